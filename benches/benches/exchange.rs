@@ -5,7 +5,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
-use ef_worker::exchange::{GateInput, InputGate, KeyGroupPartitioner, gate};
+use ef_worker::exchange::{GateInput, InputGate, KeyGroupPartitioner, create_input_gate};
 use ef_worker::frame::StreamElement;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn travel(
     channels: usize,
     mut send: impl FnMut(&RecordBatch, &InputGate<()>) + Send,
 ) -> usize {
-    let gate = gate::<()>(channels, CHANNEL_CREDIT_BYTES);
+    let gate = create_input_gate::<()>(channels, CHANNEL_CREDIT_BYTES);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             batches.iter().for_each(|batch| send(batch, &gate));
@@ -60,7 +60,7 @@ fn benches(c: &mut Criterion) {
                     rows += part.num_rows();
                     Ok(())
                 };
-                partitioner.split(batch, &mut each).expect("a key column");
+                partitioner.partition_batch(batch, &mut each).expect("a key column");
             }
             rows
         })
@@ -77,7 +77,7 @@ fn benches(c: &mut Criterion) {
                     gate.sender(target).send(StreamElement::Data(part)).expect("open");
                     Ok(())
                 };
-                partitioner.split(batch, &mut each).expect("a key column");
+                partitioner.partition_batch(batch, &mut each).expect("a key column");
             })
         })
     });

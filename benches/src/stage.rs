@@ -155,7 +155,7 @@ pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
 pub fn store(backend: StateBackendKind, folder: &Path) -> Box<dyn KeyedStateStore> {
     let subtask = SubtaskId { operator: ef_proto::ids::OperatorId(1), index: 0 };
     let stores = StateStoreFactory::open(backend, folder, 512 << 20, Incarnation(1));
-    stores.create(subtask, 0..128, Vec::new()).unwrap_or_else(|e| panic!("{e}"))
+    stores.create_store(subtask, 0..128, Vec::new()).unwrap_or_else(|e| panic!("{e}"))
 }
 
 pub fn scope<'a>(out: &'a mut dyn OutputCollector, store: &'a mut dyn KeyedStateStore) -> OperatorContext<'a> {

@@ -238,7 +238,7 @@ async fn run_async(
     let config = leader::LeaderConfig { alone: true, ..leader::LeaderConfig::new(state) };
     let time = clock.clone();
     let (leader, handle, progress) =
-        single_job::lead(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
+        single_job::create_leader(start.job(submitted), config, Arc::new(move || time.steady_ms()), nonce);
     let (stop, stopped) = watch::channel(false);
     let leading = tokio::spawn(leader.run(until(stopped.clone())));
     let (models, _serving) = registry.map(|registry| ModelCoordinator::start(registry, handle.clone())).unzip();
@@ -246,7 +246,7 @@ async fn run_async(
 
     let time = clock.clone();
     let worker = WorkerHost {
-        home: WorkerDataDir::passing(directories.work.clone(), directories.durable.clone()),
+        data_dir: WorkerDataDir::without_persistence(directories.work.clone(), directories.durable.clone()),
         identity: WorkerHello { labels, ..identity(&plan, nonce, memory_bytes) },
         coordinator: here(handle.clone()),
         clock: clock.clone(),
@@ -256,7 +256,7 @@ async fn run_async(
         bridges: BridgeRegistry::default(),
         secrets: SecretResolver::given(secrets_dir),
         resumable: state_dir.is_some(),
-        seen: Some(seen.clone()),
+        shared_metrics: Some(seen.clone()),
         bugs: PlantedWorkerBugs { commit_early, ..PlantedWorkerBugs::default() },
     };
 

@@ -45,7 +45,7 @@ impl DeviceCoordinator {
         let options = LeaderOptions { config, seed: nonce, clock: clocks.steady.clone(), nonce };
         let (mut leader, handle) = LeaderLoop::new(log, outputs, options);
         let (up, connected) = watch::channel(None);
-        leader.plan_with(uplink::planner(connected.clone()));
+        leader.set_planner(uplink::planner(connected.clone()));
 
         let settings = ModelServiceSettings::of(registry, clocks.wall.clone(), Some((&parent, &connected)));
         let _models = Feature::Learning.is_built().then(|| ModelCoordinator::start(settings, handle.clone()).1);

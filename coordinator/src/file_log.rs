@@ -8,7 +8,7 @@ use crate::log::{DecisionLog, LogOutput};
 use bytes::Bytes;
 use ef_proto::error::{Error, ErrorCode};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -187,7 +187,7 @@ impl RunningCoordinator {
         let (mut leader, handle) = LeaderLoop::new(node, log, Leading { config, seed: nonce, clock, nonce });
         let record = data_dir.join(audit::FILE);
         let audit = Arc::new(Mutex::new(AuditLog::open(&record)?));
-        leader.record_in(audit.clone());
+        leader.set_audit_log(audit.clone());
         leader.set_generation(identity.generation());
 
         let mut listeners = api::bind(listen, http).await?;
@@ -204,7 +204,7 @@ impl RunningCoordinator {
         let (up, connected) = watch::channel(None);
         let fleet = FleetHub::open(handle.clone(), &data_dir, registry.clone());
         let mut _fleet = JoinSet::new();
-        _fleet.spawn(fleet.clone().follow(leader.view()));
+        _fleet.spawn(fleet.clone().follow(leader.subscribe_to_replica_view()));
         if let Some(security) = security.clone().filter(|security| security.root().is_some()) {
             _fleet.spawn(follow_parent_clock(connected.clone(), certificate_clock, security));
         }
@@ -243,7 +243,7 @@ impl RunningCoordinator {
             has_own_worker,
             security: security.clone(),
             leader: handle.clone(),
-            replica: leader.view(),
+            replica: leader.subscribe_to_replica_view(),
             raft,
             audit,
             history: Arc::clone(&history),

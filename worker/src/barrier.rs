@@ -28,31 +28,28 @@ enum State {
 #[derive(Clone, Debug)]
 pub struct BarrierAlignment {
     state: State,
-    #[deprecated(note = "RENAME ended ended_channels")]
-    ended: Vec<bool>,
+    ended_channels: Vec<bool>,
     /// The highest checkpoint epoch that was snapshotted or aborted.
-    #[deprecated(note = "RENAME done finished_epoch")]
-    done: Epoch,
+    finished_epoch: Epoch,
 }
 
 impl BarrierAlignment {
     pub fn new(channels: usize) -> BarrierAlignment {
-        BarrierAlignment { state: State::Open, ended: vec![false; channels], done: Epoch(0) }
+        BarrierAlignment { state: State::Open, ended_channels: vec![false; channels], finished_epoch: Epoch(0) }
     }
 
     pub fn is_blocked(&self, channel: usize) -> bool {
         matches!(&self.state, State::Aligning { blocked, .. } if blocked[channel])
     }
 
-    #[deprecated(note = "RENAME all_ended have_all_channels_ended")]
-    pub fn all_ended(&self) -> bool {
-        self.ended.iter().all(|ended| *ended)
+    pub fn have_all_channels_ended(&self) -> bool {
+        self.ended_channels.iter().all(|ended| *ended)
     }
 
     /// Handles the arrival of barrier `epoch` on `channel`.
     pub fn on_barrier(&mut self, channel: usize, epoch: Epoch) -> AlignmentStep {
         assert!(!self.is_blocked(channel), "a blocked channel is not read during barrier alignment");
-        if epoch <= self.done {
+        if epoch <= self.finished_epoch {
             return AlignmentStep::Stale(epoch);
         }
 
@@ -62,38 +59,36 @@ impl BarrierAlignment {
             // A newer barrier supersedes the current alignment: the older checkpoint was aborted, or its barrier would
             // have arrived first on this channel.
             State::Open | State::Aligning { .. } => {
-                let mut blocked = vec![false; self.ended.len()];
+                let mut blocked = vec![false; self.ended_channels.len()];
                 blocked[channel] = true;
                 self.state = State::Aligning { epoch, blocked };
             }
         }
-        self.complete()
+        self.finish_if_aligned()
     }
 
     /// Handles the end of an input channel.
-    #[deprecated(note = "RENAME on_end on_channel_end")]
-    pub fn on_end(&mut self, channel: usize) -> AlignmentStep {
-        self.ended[channel] = true;
-        self.complete()
+    pub fn on_channel_end(&mut self, channel: usize) -> AlignmentStep {
+        self.ended_channels[channel] = true;
+        self.finish_if_aligned()
     }
 
     /// The coordinator aborted `epoch`: unblocks the channels and treats its barriers as stale.
     pub fn on_abort(&mut self, epoch: Epoch) {
-        self.done = self.done.max(epoch);
+        self.finished_epoch = self.finished_epoch.max(epoch);
         if matches!(&self.state, State::Aligning { epoch: current, .. } if *current <= epoch) {
             self.state = State::Open;
         }
     }
 
-    #[deprecated(note = "RENAME complete finish_if_aligned")]
-    fn complete(&mut self) -> AlignmentStep {
+    fn finish_if_aligned(&mut self) -> AlignmentStep {
         let State::Aligning { epoch, blocked } = &self.state else { return AlignmentStep::Continue };
-        if !blocked.iter().zip(&self.ended).all(|(blocked, ended)| *blocked || *ended) {
+        if !blocked.iter().zip(&self.ended_channels).all(|(blocked, ended)| *blocked || *ended) {
             return AlignmentStep::Continue;
         }
 
         let epoch = *epoch;
-        self.done = epoch;
+        self.finished_epoch = epoch;
         self.state = State::Open;
         AlignmentStep::Snapshot(epoch)
     }
@@ -110,7 +105,7 @@ mod tests {
         let mut a = BarrierAlignment::new(3);
         assert_eq!(a.on_barrier(1, E(5)), AlignmentStep::Continue);
         assert!(a.is_blocked(1) && !a.is_blocked(0));
-        assert_eq!(a.on_end(0), AlignmentStep::Continue);
+        assert_eq!(a.on_channel_end(0), AlignmentStep::Continue);
         assert_eq!(a.on_barrier(2, E(5)), AlignmentStep::Snapshot(E(5)));
         assert!(!a.is_blocked(1));
     }
@@ -119,7 +114,7 @@ mod tests {
     fn end_of_the_last_missing_channel_completes_the_alignment() {
         let mut a = BarrierAlignment::new(2);
         assert_eq!(a.on_barrier(0, E(1)), AlignmentStep::Continue);
-        assert_eq!(a.on_end(1), AlignmentStep::Snapshot(E(1)));
+        assert_eq!(a.on_channel_end(1), AlignmentStep::Snapshot(E(1)));
     }
 
     #[test]

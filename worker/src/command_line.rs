@@ -3,7 +3,8 @@
 
 use crate::agent::identity::TlsFiles;
 use crate::agent::{
-    CoordinatorEndpoint, LogBufferLayer, ResolvedWorkerSetup, WorkerHost, WorkerStartFlags, check_id, nonce,
+    CoordinatorEndpoint, LogBufferLayer, ResolvedWorkerSetup, WorkerHost, WorkerStartFlags, random_nonce,
+    validate_worker_id,
 };
 use crate::clock::ForwardOnlyClock;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -108,7 +109,7 @@ struct Args {
 }
 
 fn id(text: &str) -> std::result::Result<String, String> {
-    check_id(text).map(|()| text.to_string())
+    validate_worker_id(text).map(|()| text.to_string())
 }
 
 pub fn main() -> ExitCode {
@@ -181,14 +182,14 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             insecure: args.insecure,
         };
 
-        let ResolvedWorkerSetup { home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
-            ready = given.settle(&clock) => ready?,
+        let ResolvedWorkerSetup { data_dir: home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
+            ready = given.resolve_setup(&clock) => ready?,
             _ = &mut shutdown => return Ok(0),
         };
 
         let identity = WorkerHello {
             worker: worker.clone(),
-            boot: nonce(),
+            boot: random_nonce(),
             version: args.faults.version(),
             tier,
             site,
@@ -219,7 +220,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         let resumable = true;
         let seen = None;
         let host = WorkerHost {
-            home,
+            data_dir: home,
             identity,
             coordinator,
             clock,
@@ -229,7 +230,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             secrets,
             bridges,
             resumable,
-            seen,
+            shared_metrics: seen,
             bugs,
         };
 

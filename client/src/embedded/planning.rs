@@ -138,7 +138,7 @@ pub fn cloud_operators(sql: &str, vars: &BTreeMap<String, String>, tier: Tier) -
 struct RecordingInspector(Mutex<Files>);
 
 impl planner::ModelInspector for RecordingInspector {
-    fn inspect(
+    fn inspect_model(
         &self,
         path: &str,
         inputs: &Schema,
@@ -150,21 +150,21 @@ impl planner::ModelInspector for RecordingInspector {
         Ok(model)
     }
 
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
         let bytes = match native::declarations().filter(|_| path == NATIVE) {
             Some(bytes) => bytes,
             None => read(path, MODULE_BYTES_MAX)?,
         };
         let mut files = lock(&self.0);
-        files.modules.insert(planner::module_key(path), bytes.clone());
+        files.modules.insert(planner::module_file_key(path), bytes.clone());
         Ok(bytes)
     }
 
-    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
+    fn read_protobuf_descriptor(&self, path: &str, message: &str) -> Result<String, String> {
         let bytes = read(path, protobuf_schema::FILE_BYTES_MAX)?;
         let descriptor = protobuf_schema::prune(&bytes, message)?;
         let mut files = lock(&self.0);
-        files.descriptors.insert(planner::descriptor_key(path, message), descriptor.clone());
+        files.descriptors.insert(planner::descriptor_file_key(path, message), descriptor.clone());
         Ok(descriptor)
     }
 }

@@ -109,7 +109,8 @@ impl Screen {
             all.add(&counts.only(|counter| counter.is_told() || counter.kind() == CounterKind::Time));
             summary.failed_field = summary.failed_field.or_else(|| m.metrics.field_error.get().cloned());
             if summary.ahead_time.is_none() && counts[Counter::AheadRows] > 0 {
-                summary.ahead_time = Some(losses::shown(m.metrics.ahead_ms.load(Ordering::Relaxed)));
+                summary.ahead_time =
+                    Some(ef_proto::clock::format_timestamp(m.metrics.ahead_ms.load(Ordering::Relaxed)));
             }
 
             let late = counts[Counter::LateRows];

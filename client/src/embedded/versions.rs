@@ -57,7 +57,7 @@ impl Version {
     }
 
     fn inherit(&self, mut old: PlannedJob, plan: &mut Plan) -> Result<(), Error> {
-        plan.heirs = planner::heirs(&old, &self.planned);
+        plan.heirs = planner::list_state_inheritances(&old, &self.planned);
         // Skip operators whose table options contain `${…}` variables: they were planned with dummy values, so
         // comparing them between job versions is meaningless.
         let open: Vec<_> = old.plan.given.iter().chain(&self.planned.plan.given).map(|given| given.operator).collect();

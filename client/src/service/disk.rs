@@ -153,7 +153,7 @@ impl Disk {
 
     /// Logs how long the free disk space will last for buffered rows.
     pub fn tell(&self) {
-        match self.rate.describe(self.room.left(DiskUse::Uplink, u64::MAX)) {
+        match self.rate.describe(self.room.available_bytes(DiskUse::Uplink, u64::MAX)) {
             (what, true) => tracing::warn!("{what}"),
             (what, false) => tracing::info!("{what}"),
         }
@@ -215,7 +215,7 @@ impl Disk {
 
         let reserve = self.data_dir.join(RESERVE);
         let there = reserve.metadata().map_or(0, |file| file.len());
-        if there < self.reserve_bytes && self.room.left(DiskUse::Uplink, u64::MAX) > self.reserve_bytes {
+        if there < self.reserve_bytes && self.room.available_bytes(DiskUse::Uplink, u64::MAX) > self.reserve_bytes {
             // Write actual zeros, because a sparse file reserves no space.
             let written = std::fs::write(&reserve, vec![0; self.reserve_bytes as usize]);
             if let Err(error) = written {
@@ -287,7 +287,7 @@ mod tests {
         let disk = Disk::open(data.path(), Some("64 mb")).expect("there is room");
         let reserve = data.path().join(RESERVE).metadata().expect("it is there");
         assert_eq!(reserve.len(), 2 << 20);
-        let left = disk.room.left(DiskUse::Uplink, u64::MAX);
+        let left = disk.room.available_bytes(DiskUse::Uplink, u64::MAX);
         assert!((50 << 20..=60 << 20).contains(&left), "{left}");
         for wrong in ["1 mb", "lots", "0 %"] {
             let error = Disk::open(data.path(), Some(wrong)).err().expect("refused");

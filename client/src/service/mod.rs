@@ -15,7 +15,7 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
-use ef_worker::agent::{LogBufferLayer, WorkerDataDir, WorkerHost, nonce};
+use ef_worker::agent::{LogBufferLayer, WorkerDataDir, WorkerHost, random_nonce};
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::{self, PlantedWorkerBugs, ReachedPositions};
 use ef_worker::connector::BridgeRegistry;
@@ -105,10 +105,10 @@ impl Service {
         let memory_bytes = config::memory_bytes(budget.memory, resources::machine_memory_bytes())?;
         let disk = Disk::open(data_dir, budget.disk)?;
         let mut home = WorkerDataDir::open(&data_dir.join("worker"))?;
-        home.room = disk.room.clone();
+        home.disk_budget = disk.room.clone();
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let slots = budget.slots.unwrap_or(4 * cores);
-        Ok(Service { nonce: nonce(), clock, logs, home, disk: Some(disk), memory_bytes, slots, signals })
+        Ok(Service { nonce: random_nonce(), clock, logs, home, disk: Some(disk), memory_bytes, slots, signals })
     }
 
     /// Starts monitoring the disk. A site with a parent coordinator also logs how long the free space will last for
@@ -123,7 +123,7 @@ impl Service {
 
     /// Returns a function that reads the free space within the disk budget.
     pub fn free_bytes(&self) -> Arc<dyn Fn() -> u64 + Send + Sync> {
-        let budget = self.home.room.clone();
+        let budget = self.home.disk_budget.clone();
         Arc::new(move || budget.space().map_or(0, |space| space.free))
     }
 
@@ -149,7 +149,7 @@ impl Service {
         let Service { nonce, clock, logs, home, memory_bytes, slots, signals: [mut terminate, mut interrupt], .. } =
             self;
         let identity = WorkerHello {
-            worker: home.id()?,
+            worker: home.load_or_generate_id()?,
             boot: nonce,
             version: env!("CARGO_PKG_VERSION").into(),
             tier: config.tier,
@@ -165,7 +165,7 @@ impl Service {
 
         let time = clock.clone();
         let worker = WorkerHost {
-            home,
+            data_dir: home,
             identity,
             coordinator: here(handle),
             clock,
@@ -175,7 +175,7 @@ impl Service {
             bridges,
             secrets: SecretResolver::given(secrets_dir),
             resumable: true,
-            seen: None,
+            shared_metrics: None,
             bugs: PlantedWorkerBugs {
                 commit_early: is_planted(TEST_COMMIT_EARLY),
                 skip_replay: is_planted(TEST_SKIP_REPLAY).then(ReachedPositions::default),

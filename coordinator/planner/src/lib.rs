@@ -27,9 +27,9 @@ mod statement;
 mod text;
 
 pub use contract::edition::PlannerEdition;
-pub use contract::inspector::{ModelInspector, descriptor_key, module_key};
+pub use contract::inspector::{ModelInspector, descriptor_file_key, module_file_key};
 pub use contract::options::{JobPartSpec, PlanOptions};
-pub use contract::planned::{PlannedJob, heirs, predict_heirs};
+pub use contract::planned::{PlannedJob, list_state_inheritances, predict_state_inheritances};
 #[cfg(feature = "sql")]
 pub use logical::catalog::{
     CatalogColumn, CatalogTable, CatalogView, ColumnKind, PlannerTable, SqlCatalog, WatermarkClause,
@@ -43,7 +43,7 @@ pub use run::{plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]
 pub use text::error::{PlannerError, SqlSpan};
 #[cfg(feature = "sql")]
-pub use text::vars::{VariableUse, uses};
+pub use text::vars::{VariableUse, find_variable_uses};
 
 /// The planner's version. Different versions may distribute the same job's operators among tiers differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -44,29 +44,37 @@ pub fn plan_part(
     // In a file whose lines end with CR alone, a comment would reach to the end.
     let sql = &if sql.trim_end().contains('\n') { sql.to_owned() } else { end_lines_with_lf(sql) };
 
-    limits::on_deep_stack(|| {
-        edition::begin(options.edition);
+    limits::run_on_large_stack(|| {
+        edition::set_current_edition(options.edition);
         let bound = bind(sql, vars, models)?;
 
-        let mut notices = config::notices(&bound.config);
+        let mut notices = config::list_unknown_key_notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
-        notices.extend(bound.catalog.tables.values().filter_map(|table| table.notice()));
+        notices.extend(bound.catalog.tables.values().filter_map(|table| table.ignored_clause_warning()));
         let lossy_tables: Vec<String> = bound
             .catalog
             .tables
             .values()
-            .filter(|table| table.drops_oldest())
+            .filter(|table| table.drops_oldest_rows_when_full())
             .map(|table| table.name.clone())
             .collect();
 
         let LoweredPlan { plan, tiers, bridges, meanings, notices: plan_notices } =
-            lower::lower(bound, &options).map_err(|error| opaque::located(error, sql))?;
+            lower::lower_script(bound, &options).map_err(|error| opaque::prepare_error_for_display(error, sql))?;
         notices.extend(plan_notices);
-        notices.extend(config::without_checkpoints(&plan));
+        notices.extend(config::list_disabled_checkpoint_notices(&plan));
 
         let guarantees =
             ef_connectors::guarantee::list_paths(&plan, &|table| lossy_tables.iter().any(|name| name == table));
-        Ok(PlannedJob { guarantees, plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
+        Ok(PlannedJob {
+            guarantees,
+            plan,
+            notices,
+            tiers,
+            bridges,
+            is_corrected: edition::plan_depends_on_edition(),
+            meanings,
+        })
     })
 }
 

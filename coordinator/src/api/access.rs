@@ -23,8 +23,7 @@ use tonic::{Request, Response, Status};
 type Result<T> = std::result::Result<Response<T>, Status>;
 
 /// Number of audit log lines buffered for a client that is streaming the log.
-#[deprecated(note = "RENAME AHEAD BUFFERED_LINES_MAX")]
-const AHEAD: usize = 64;
+const BUFFERED_LINES_MAX: usize = 64;
 
 /// The gRPC service for tokens, enrolment of machines, certificates and the audit log.
 #[derive(Clone)]
@@ -46,8 +45,7 @@ impl AccessService {
         })
     }
 
-    #[deprecated(note = "RENAME describe read_authority")]
-    async fn describe(&self, handle: &LeaderHandle) -> std::result::Result<Authority, Error> {
+    async fn read_authority(&self, handle: &LeaderHandle) -> std::result::Result<Authority, Error> {
         let security = self.security()?;
         let old = security.old_root()?.map(|root| root.to_string()).unwrap_or_default();
         let at_ms = security.now_ms();
@@ -66,16 +64,14 @@ impl AccessService {
     }
 }
 
-#[deprecated(note = "RENAME role parse_member_role")]
-fn role(text: &str) -> std::result::Result<MemberRole, Error> {
+fn parse_member_role(text: &str) -> std::result::Result<MemberRole, Error> {
     let known = MemberRole::parse(text).filter(|role| *role != MemberRole::Coordinator);
     known.ok_or_else(|| {
         Error::invalid(format!("a machine cannot join with the role `{text}`; worker and site are accepted"))
     })
 }
 
-#[deprecated(note = "RENAME check_member check_member_name")]
-fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> {
+fn check_member_name(role: MemberRole, name: &str) -> std::result::Result<(), Error> {
     match role {
         MemberRole::Site => check_site(name).map_err(Error::invalid),
         _ => check_name(name),
@@ -104,8 +100,7 @@ fn check_user_token(name: &str, level: UserRole, uses: u32, jobs: &[String]) -> 
 }
 
 /// Describes the caller of a request. Fails if the caller is not authenticated.
-#[deprecated(note = "RENAME who describe_caller")]
-pub(super) fn who(
+pub(super) fn describe_caller(
     handle: &LeaderHandle,
     security: Option<&CoordinatorCertificates>,
 ) -> std::result::Result<Caller, Error> {
@@ -120,8 +115,8 @@ impl access_server::Access for AccessService {
     async fn enrol(&self, request: Request<EnrolRequest>) -> Result<Enrolled> {
         let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
-        let role = role(&request.role)?;
-        check_member(role, &request.name)?;
+        let role = parse_member_role(&request.role)?;
+        check_member_name(role, &request.name)?;
         check_public_key(&request.public_key)?;
 
         let (token, hash) = match request.token.as_str() {
@@ -159,7 +154,7 @@ impl access_server::Access for AccessService {
 
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Caller> {
         let (handle, _) = guard::split_request(&self.handle, request);
-        Ok(Response::new(who(&handle, self.security.as_deref())?))
+        Ok(Response::new(describe_caller(&handle, self.security.as_deref())?))
     }
 
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
@@ -221,22 +216,22 @@ impl access_server::Access for AccessService {
     async fn revoke_member(&self, request: Request<RevokeMemberRequest>) -> Result<wire::Member> {
         let (handle, request) = guard::split_request(&self.handle, request);
         let security = self.security()?;
-        let role = role(&request.role)?;
+        let role = parse_member_role(&request.role)?;
         let unknown = security.root().is_none();
         let at_ms = security.now_ms();
-        check_member(role, &request.name)?;
+        check_member_name(role, &request.name)?;
         Ok(Response::new(handle.revoke_member(role, request.name, unknown, at_ms).await?))
     }
 
     async fn describe_authority(&self, request: Request<DescribeAuthorityRequest>) -> Result<Authority> {
         let (handle, _) = guard::split_request(&self.handle, request);
-        Ok(Response::new(self.describe(&handle).await?))
+        Ok(Response::new(self.read_authority(&handle).await?))
     }
 
     /// Rotates the root certificate: the first call starts the rotation, the next one completes it.
     async fn replace_root(&self, request: Request<ReplaceRootRequest>) -> Result<Authority> {
         let (handle, ReplaceRootRequest { force }) = guard::split_request(&self.handle, request);
-        let current = self.describe(&handle).await?;
+        let current = self.read_authority(&handle).await?;
         let completes_rotation = !current.old_root.is_empty();
         if completes_rotation && !force && !current.waiting_for.is_empty() {
             let message = format!(
@@ -282,7 +277,7 @@ impl access_server::Access for AccessService {
         if let Some(recorded) = handle.get_metadata().await?.access.authority {
             self.security()?.install_sealed(key, &recorded)?;
         }
-        Ok(Response::new(self.describe(&handle).await?))
+        Ok(Response::new(self.read_authority(&handle).await?))
     }
 
     type AuditStream = ReceiverStream<std::result::Result<AuditLine, Status>>;
@@ -292,7 +287,7 @@ impl access_server::Access for AccessService {
         let none = || Error::new(ErrorCode::NotFound, "this process keeps no audit log");
         let path = self.audit.clone().ok_or_else(none)?;
         let head = handle.get_audit_head().await?;
-        let (lines, reader) = mpsc::channel(AHEAD);
+        let (lines, reader) = mpsc::channel(BUFFERED_LINES_MAX);
 
         tokio::task::spawn_blocking(move || {
             let read = audit::read(&path, after, &head, |text, fault| {

@@ -91,7 +91,7 @@ impl job_specs_server::JobSpecs for JobSpecsService {
 
         let pruned = pruned.into_iter().filter(|name| handle.caller().sees(name)).collect();
         let applier =
-            Applier { handle, request: &request, pruned, until: Instant::now() + CALL_TIME, calls: &self.calls };
+            Applier { handle, request: &request, pruned, deadline: Instant::now() + CALL_TIME, calls: &self.calls };
         let mut results = Vec::new();
         for name in applier.pruned.iter() {
             results.push(applier.apply(name, None, true).await?);
@@ -110,14 +110,12 @@ struct Applier<'a> {
     handle: LeaderHandle,
     request: &'a ApplyRequest,
     pruned: Arc<[String]>,
-    #[deprecated(note = "RENAME until deadline")]
-    until: Instant,
+    deadline: Instant,
     calls: &'a Arc<Mutex<ApplyCalls>>,
 }
 
 impl Applier<'_> {
-    #[deprecated(note = "RENAME decide decide_next_step")]
-    async fn decide(&self, name: &str, spec: Option<&JobSpec>) -> Result<ApplyDecision, Error> {
+    async fn decide_next_step(&self, name: &str, spec: Option<&JobSpec>) -> Result<ApplyDecision, Error> {
         let owner = self.request.owner.clone();
         self.handle.decide_apply(owner, name.into(), spec.cloned().map(Box::new), self.pruned.clone()).await
     }
@@ -144,10 +142,10 @@ impl Applier<'_> {
 
         let may_change = !self.request.dry_run && (prune || spec.is_some());
         let permit = may_change.then(|| self.acquire_permit(name, spec)).transpose();
-        let stepped = match (self.decide(name, spec).await, permit) {
-            (Ok(decision), Ok(permit)) => self.step(decision, spec, permit, &mut result).await,
+        let stepped = match (self.decide_next_step(name, spec).await, permit) {
+            (Ok(decision), Ok(permit)) => self.take_step(decision, spec, permit, &mut result).await,
             (Ok(decision), Err(step)) => {
-                self.step(ApplyDecision { step: *step, ..decision }, spec, None, &mut result).await
+                self.take_step(ApplyDecision { step: *step, ..decision }, spec, None, &mut result).await
             }
             (Err(error), _) => Err(error),
         };
@@ -169,14 +167,13 @@ impl Applier<'_> {
             }
         };
         if outcome == IN_PROGRESS && result.action != "NONE" {
-            result.job = self.decide(name, None).await?.job;
+            result.job = self.decide_next_step(name, None).await?.job;
         }
         Ok(ApplyResult { outcome: outcome.into(), ..result })
     }
 
     /// Takes one step, describes it in `result`, and returns the outcome.
-    #[deprecated(note = "RENAME step take_step")]
-    async fn step(
+    async fn take_step(
         &self,
         decision: ApplyDecision,
         spec: Option<&JobSpec>,
@@ -202,7 +199,7 @@ impl Applier<'_> {
                     _ => REFUSED,
                 });
             }
-            _ if !dry_run && Instant::now() >= self.until => return Ok(IN_PROGRESS),
+            _ if !dry_run && Instant::now() >= self.deadline => return Ok(IN_PROGRESS),
             ApplyStep::Checkpoint { .. } => "NONE",
             ApplyStep::Submit { resume: Some(_), .. } => "RESUME",
             ApplyStep::Submit { .. } => "CREATE",
@@ -246,10 +243,10 @@ impl Applier<'_> {
                         planned.name, result.name
                     )));
                 }
-                result.notices = notices(planned);
+                result.notices = collect_notices(planned);
                 result.notices.extend(resume.map(|job| format!("it continues job `{job}`")));
                 if let Some(permit) = permit {
-                    self.start(request, submission, permit).await?;
+                    self.start_job(request, submission, permit).await?;
                 }
             }
             ApplyStep::Replace { job, parallelism, ownership } => {
@@ -257,12 +254,12 @@ impl Applier<'_> {
                     .handle
                     .submit(SubmitRequest { replace: job.0.clone(), ..build_submission(parallelism)? })
                     .await?;
-                self.own(
+                self.set_ownership(
                     job,
                     Some(JobOwnership { attempt: Some((result.hash.clone(), replaced.revision)), ..ownership }),
                 )
                 .await?;
-                result.notices = notices(replaced);
+                result.notices = collect_notices(replaced);
             }
             ApplyStep::Rescale { job, parallelism } => {
                 let request =
@@ -289,7 +286,7 @@ impl Applier<'_> {
             }
             ApplyStep::Own { job, ownership } => {
                 let is_released = ownership.is_none();
-                self.own(job, ownership).await?;
+                self.set_ownership(job, ownership).await?;
                 if is_released {
                     return Ok(DONE);
                 }
@@ -302,8 +299,7 @@ impl Applier<'_> {
     }
 
     /// Submits a job. Copying its savepoint may outlast this call, and later calls must not copy it again.
-    #[deprecated(note = "RENAME start start_job")]
-    async fn start(
+    async fn start_job(
         &self,
         request: SubmitRequest,
         submission: OwnedSubmission,
@@ -322,14 +318,12 @@ impl Applier<'_> {
         }
     }
 
-    #[deprecated(note = "RENAME own set_ownership")]
-    async fn own(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
+    async fn set_ownership(&self, job: JobId, ownership: Option<JobOwnership>) -> Result<(), Error> {
         if self.request.dry_run { Ok(()) } else { self.handle.set_job_ownership(job, ownership).await }
     }
 }
 
-#[deprecated(note = "RENAME notices collect_notices")]
-fn notices(response: SubmitResponse) -> Vec<String> {
+fn collect_notices(response: SubmitResponse) -> Vec<String> {
     let loss = left(&[response.mapping, response.at_sites].concat());
     [response.notices, loss.lost, loss.changed].concat()
 }

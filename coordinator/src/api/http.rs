@@ -37,8 +37,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Timeout of health checks: a healthy leader responds immediately.
-#[deprecated(note = "RENAME ALIVE HEALTH_TIMEOUT")]
-const ALIVE: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the middleware that checks a caller's permission for one HTTP route.
 #[derive(Clone)]
@@ -49,8 +48,11 @@ struct Guard {
     needs: RequiredPermission,
 }
 
-#[deprecated(note = "RENAME admit authorize_request")]
-async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, next: Next) -> Result<Page, ApiError> {
+async fn authorize_request(
+    State(guard): State<Guard>,
+    mut request: axum::extract::Request,
+    next: Next,
+) -> Result<Page, ApiError> {
     let headers = request.headers();
     let is_forwarded = request.extensions().get::<ForwardedRequest>().is_some();
     let hosts = match guard.hosts.as_deref() {
@@ -63,7 +65,7 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
     let caller = match guard.gate.admit(peer, headers, guard.needs).await {
         Ok(caller) => Arc::new(with_idempotency_key(caller, request.uri().path(), headers)),
         Err(refused) if refused.is_stranger => {
-            return Ok(login(refused.error, headers.contains_key(header::AUTHORIZATION)));
+            return Ok(unauthorized_response(refused.error, headers.contains_key(header::AUTHORIZATION)));
         }
         Err(refused) => return Err(refused.error.into()),
     };
@@ -92,8 +94,7 @@ async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, 
 }
 
 /// A 401 response that asks the client to log in with a bearer token. `has_token` means that it sent a token that is not valid.
-#[deprecated(note = "RENAME login unauthorized_response")]
-fn login(error: Error, has_token: bool) -> Page {
+fn unauthorized_response(error: Error, has_token: bool) -> Page {
     let challenge =
         if has_token { "Bearer realm=\"EdgeFlow\", error=\"invalid_token\"" } else { "Bearer realm=\"EdgeFlow\"" };
     let mut response = ApiError(error).into_response();
@@ -108,7 +109,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
     let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
             let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), group: api_config.group(), needs };
-            router.route(path, method.route_layer(from_fn_with_state(guard, admit)))
+            router.route(path, method.route_layer(from_fn_with_state(guard, authorize_request)))
         });
         router.layer(Extension(context.clone())).with_state(gate.handle.clone())
     };
@@ -129,7 +130,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
 }
 
 async fn cluster(handle: &LeaderHandle) -> Result<ClusterResponse, Error> {
-    with_timeout(ALIVE, handle.cluster(ClusterRequest {})).await
+    with_timeout(HEALTH_TIMEOUT, handle.cluster(ClusterRequest {})).await
 }
 
 /// Liveness check. A coordinator counts as healthy if it responds, even if it is not the leader.

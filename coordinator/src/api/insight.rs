@@ -24,8 +24,10 @@ impl ApiContext {
     }
 
     /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
-    #[deprecated(note = "RENAME survey collect_overview_and_findings")]
-    pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
+    pub async fn collect_overview_and_findings(
+        &self,
+        handle: &LeaderHandle,
+    ) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = handle.get_overview().await?;
         let mut findings = overview.findings.take().unwrap_or_default().findings;
         let now_ms = now_ms();
@@ -34,7 +36,8 @@ impl ApiContext {
             Some(data_dir) if sees_all => std::path::absolute(data_dir).ok(),
             _ => None,
         };
-        findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
+        findings
+            .extend(self.read_disk_space().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.api_config.security {
             let (issued_at_ms, expires_at_ms) = security.current.get().credentials.read_validity_ms();
             findings.extend(cluster::certificate(FindingSubject::COORDINATOR, issued_at_ms, expires_at_ms, now_ms));
@@ -52,12 +55,11 @@ impl ApiContext {
     }
 
     pub async fn overview(&self, handle: &LeaderHandle) -> Result<Overview, Error> {
-        let (overview, findings) = self.survey(handle).await?;
+        let (overview, findings) = self.collect_overview_and_findings(handle).await?;
         Ok(Overview { findings: Some(finding::listed(findings)), ..overview })
     }
 
-    #[deprecated(note = "RENAME disk read_disk_space")]
-    pub fn disk(&self) -> Option<ef_store::DiskSpace> {
+    pub fn read_disk_space(&self) -> Option<ef_store::DiskSpace> {
         ef_store::space(self.api_config.data_dir.as_deref()?)
     }
 }
@@ -73,7 +75,7 @@ impl insight_server::Insight for InsightService {
     async fn why(&self, request: tonic::Request<WhyRequest>) -> Result<tonic::Response<Findings>, tonic::Status> {
         let handle = guard::by(&self.handle, request.extensions());
         let findings = match request.into_inner().job {
-            job if job.is_empty() => self.context.survey(&handle).await?.1,
+            job if job.is_empty() => self.context.collect_overview_and_findings(&handle).await?.1,
             job => handle.get_job_graph(job).await?.findings,
         };
         Ok(tonic::Response::new(finding::listed(findings)))

@@ -35,8 +35,7 @@ pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) 
     }
 }
 
-#[deprecated(note = "RENAME sites list_sites")]
-async fn sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
+async fn list_sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
     Ok(handle.list_sites(ListSitesRequest {}).await?.sites)
 }
 
@@ -45,8 +44,7 @@ fn is_device(site: &Site) -> bool {
 }
 
 /// Applies a request to a site's settings.
-#[deprecated(note = "RENAME configure apply_site_settings")]
-fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Result<SiteSettings, Error> {
+fn apply_site_settings(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Result<SiteSettings, Error> {
     for text in request.set_labels.iter().flat_map(|(key, value)| [key, value]).chain(&request.remove_labels) {
         limits::check_name("label", text)?;
         if text.is_empty() || text.contains(char::is_control) {
@@ -78,16 +76,19 @@ impl SiteAdminService {
         site_admin_server::SiteAdminServer::new(self)
     }
 
-    #[deprecated(note = "RENAME change apply_or_check_change")]
-    async fn change(&self, handle: &LeaderHandle, change: FleetChange, dry_run: bool) -> Result<(), Error> {
+    async fn apply_or_check_change(
+        &self,
+        handle: &LeaderHandle,
+        change: FleetChange,
+        dry_run: bool,
+    ) -> Result<(), Error> {
         if dry_run { self.hub.state().await?.check(&change) } else { handle.change_fleet(change).await }
     }
 
-    #[deprecated(note = "RENAME upgrade read_upgrade_progress")]
-    async fn upgrade(&self, handle: &LeaderHandle) -> Result<SiteUpgrade, Error> {
+    async fn read_upgrade_progress(&self, handle: &LeaderHandle) -> Result<SiteUpgrade, Error> {
         let never = || Error::new(ErrorCode::NotFound, "no sites have been upgraded from this coordinator");
         let mut upgrade = self.hub.state().await?.upgrade.ok_or_else(never)?;
-        for site in sites(handle).await? {
+        for site in list_sites(handle).await? {
             let release = site.release.filter(|release| release.upgrade == upgrade.id);
             upgrade
                 .sites
@@ -104,9 +105,9 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
         let (handle, AddReleaseRequest { release, offset, data }) = guard::split_request(&self.handle, request);
         let file = release.unwrap_or_default();
         let change = FleetChange::AddRelease { release: file.version.clone(), file: file.clone() };
-        self.change(&handle, change.clone(), true).await?;
+        self.apply_or_check_change(&handle, change.clone(), true).await?;
         let received = self.hub.upload(&file, offset, data).await?;
-        self.change(&handle, change, received < file.bytes).await?;
+        self.apply_or_check_change(&handle, change, received < file.bytes).await?;
         Ok(Response::new(AddReleaseResponse { received }))
     }
 
@@ -119,7 +120,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
         limits::check_required_name("version", &version)?;
         let (releases, others): (Vec<Release>, Vec<Release>) =
             self.hub.state().await?.releases.into_iter().partition(|it| it.version == version);
-        self.change(&handle, FleetChange::DeleteRelease { release: version }, dry_run).await?;
+        self.apply_or_check_change(&handle, FleetChange::DeleteRelease { release: version }, dry_run).await?;
         // The same binary may have been signed as another version too.
         for release in
             releases.iter().filter(|release| !dry_run && others.iter().all(|other| other.sha256 != release.sha256))
@@ -135,7 +136,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
         limits::check_required_name("version", &version).and_then(|()| limits::check_name("selector", &selector))?;
         let parsed = if selector.is_empty() { Ok(SiteSelector::default()) } else { SiteSelector::parse(&selector) };
         let parsed = parsed.map_err(|error| Error::invalid(format!("the selector is not valid: {error}")))?;
-        let mut sites = sites(&handle).await?;
+        let mut sites = list_sites(&handle).await?;
         sites.retain(|site| !is_device(site) && parsed.matches(&site.name, &site.labels));
         if sites.is_empty() {
             return Err(Error::new(
@@ -156,18 +157,23 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
             ..SiteUpgrade::default()
         };
 
-        self.change(&handle, FleetChange::UpgradeSites(upgrade.clone()), dry_run).await?;
+        self.apply_or_check_change(&handle, FleetChange::UpgradeSites(upgrade.clone()), dry_run).await?;
         Ok(Response::new(upgrade))
     }
 
     async fn get_upgrade(&self, request: Request<GetUpgradeRequest>) -> Answer<SiteUpgrade> {
-        Ok(Response::new(self.upgrade(&guard::by(&self.handle, request.extensions())).await?))
+        Ok(Response::new(self.read_upgrade_progress(&guard::by(&self.handle, request.extensions())).await?))
     }
 
     async fn cancel_upgrade(&self, request: Request<CancelUpgradeRequest>) -> Answer<SiteUpgrade> {
         let (handle, _) = guard::split_request(&self.handle, request);
-        self.change(&handle, FleetChange::CancelUpgrade { id: self.upgrade(&handle).await?.id }, false).await?;
-        Ok(Response::new(self.upgrade(&handle).await?))
+        self.apply_or_check_change(
+            &handle,
+            FleetChange::CancelUpgrade { id: self.read_upgrade_progress(&handle).await?.id },
+            false,
+        )
+        .await?;
+        Ok(Response::new(self.read_upgrade_progress(&handle).await?))
     }
 
     async fn configure_site(&self, request: Request<ConfigureSiteRequest>) -> Answer<SiteSettings> {
@@ -177,7 +183,7 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
         let dry_run = request.dry_run;
 
         let _changing = self.changing.lock().await;
-        match sites(&handle).await?.iter().find(|site| site.name == name) {
+        match list_sites(&handle).await?.iter().find(|site| site.name == name) {
             None => return Err(Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")).into()),
             Some(site) if is_device(site) => {
                 return Err(
@@ -187,8 +193,10 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
             Some(_) => {}
         }
 
-        let settings = configure(self.hub.state().await?.settings.remove(&name).unwrap_or_default(), request)?;
-        self.change(&handle, FleetChange::ConfigureSite { name, settings: settings.clone() }, dry_run).await?;
+        let settings =
+            apply_site_settings(self.hub.state().await?.settings.remove(&name).unwrap_or_default(), request)?;
+        self.apply_or_check_change(&handle, FleetChange::ConfigureSite { name, settings: settings.clone() }, dry_run)
+            .await?;
         Ok(Response::new(settings))
     }
 

@@ -24,8 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Timeout for a site's first message, the Hello.
-#[deprecated(note = "RENAME GREETING HELLO_TIMEOUT")]
-const GREETING: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a site has to read the error that ends its stream.
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -122,9 +121,9 @@ impl Session {
         stop: impl Future<Output = Error>,
     ) -> Error {
         let mut stop = std::pin::pin!(stop);
-        let late = |_| Error::invalid(format!("the site sent no Hello within {} s", GREETING.as_secs()));
+        let late = |_| Error::invalid(format!("the site sent no Hello within {} s", HELLO_TIMEOUT.as_secs()));
         let hello = tokio::select! {
-            hello = timeout(GREETING, self.greeting(&mut reports)) => hello.map_err(late).flatten(),
+            hello = timeout(HELLO_TIMEOUT, self.read_hello(&mut reports)) => hello.map_err(late).flatten(),
             end = &mut stop => return end,
         };
         let hello = match hello {
@@ -150,9 +149,8 @@ impl Session {
     }
 
     /// Reads the site's Hello. If the site has a certificate, that determines its name.
-    #[deprecated(note = "RENAME greeting read_hello")]
-    async fn greeting(&self, reports: &mut Streaming<SiteReport>) -> Result<SiteHello, Error> {
-        let Some(Report::Hello(mut hello)) = next(reports).await? else {
+    async fn read_hello(&self, reports: &mut Streaming<SiteReport>) -> Result<SiteHello, Error> {
+        let Some(Report::Hello(mut hello)) = read_report(reports).await? else {
             return Err(Error::invalid("the first report must be a Hello message when a site connects"));
         };
 
@@ -189,14 +187,14 @@ impl Session {
             state.clock_offset_ms = state.clock_ms.map_or(0, |site_ms| measure_offset_ms(site_ms, read_system_ms()));
             self.handle.report_site_state(site.into(), link.clone(), state)
         };
-        let Some(Report::State(first)) = next(&mut reports).await? else {
+        let Some(Report::State(first)) = read_report(&mut reports).await? else {
             return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
         };
 
         let revisions_at_site = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
         publish_state(first).await?;
         let inbound = async {
-            while let Some(report) = next(&mut reports).await? {
+            while let Some(report) = read_report(&mut reports).await? {
                 let Report::State(state) = report else {
                     return Err(Error::invalid("the site sent a second Hello on one stream"));
                 };
@@ -207,20 +205,19 @@ impl Session {
 
         tokio::select! {
             end = inbound => end,
-            end = self.outbound(wanted_updates, revisions_at_site) => end,
+            end = self.send_job_lists(wanted_updates, revisions_at_site) => end,
         }
     }
 
     /// Sends the site its job list whenever that changes.
-    #[deprecated(note = "RENAME outbound send_job_lists")]
-    async fn outbound(
+    async fn send_job_lists(
         &self,
         mut wanted_updates: watch::Receiver<SiteJobListUpdate>,
         mut revisions_at_site: BTreeMap<String, u32>,
     ) -> Result<(), Error> {
         loop {
             let wanted = wanted_updates.borrow_and_update().clone()?;
-            if self.send_texts(&wanted, &mut revisions_at_site).await? {
+            if self.send_missing_revisions(&wanted, &mut revisions_at_site).await? {
                 revisions_at_site.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
@@ -233,8 +230,7 @@ impl Session {
 
     /// Sends an edge site the SQL of the job revisions that it lacks. Returns false if a revision no longer exists,
     /// which means that the leader already has a newer job list for the site.
-    #[deprecated(note = "RENAME send_texts send_missing_revisions")]
-    async fn send_texts(
+    async fn send_missing_revisions(
         &self,
         wanted: &SiteWanted,
         revisions_at_site: &mut BTreeMap<String, u32>,
@@ -260,8 +256,7 @@ impl Session {
 }
 
 /// Reads the next report. None if the site has closed the stream.
-#[deprecated(note = "RENAME next read_report")]
-async fn next(reports: &mut Streaming<SiteReport>) -> Result<Option<Report>, Error> {
+async fn read_report(reports: &mut Streaming<SiteReport>) -> Result<Option<Report>, Error> {
     let report = reports.message().await.map_err(|status| Error::from_status(&status))?;
     let empty = || Error::invalid("the site has sent a report without content");
     report.map(|report| report.body.ok_or_else(empty)).transpose()

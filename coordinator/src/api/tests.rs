@@ -341,7 +341,8 @@ async fn stream_ends_with_its_error() {
 async fn polling_stops_when_the_client_disconnects() {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (_close, closing) = watch::channel(false);
-    let mut items = follow::events(LeaderHandle::new(sender), "j".into(), true, closing);
+    let handle = LeaderHandle::new(sender);
+    let mut items = follow::stream_pages(true, closing, move |after| handle.read_job_events("j".into(), after));
     let answer = |message: Option<LeaderMessage>| match message {
         Some(LeaderMessage::Request { request, reply, .. }) => drop(reply.send(echo(request))),
         other => panic!("{other:?}"),

@@ -71,7 +71,7 @@ pub async fn write_fences(store: &MetadataStore, meta: &ClusterMetadata, generat
 }
 
 async fn write_job_fence(job: &JobRecord, generation: u64) -> Result<(), Error> {
-    let root = CheckpointLocation::of(&job.state_root, &job.plan)?.state()?;
+    let root = CheckpointLocation::from_state_root(&job.state_root, &job.plan)?.open_store_root()?;
     ManifestStore::open_shared(&root, job.id.clone())?.write_fence(generation).await
 }
 

@@ -12,11 +12,11 @@ pub fn list_active(meta: &ClusterMetadata) -> impl Iterator<Item = &JobRecord> {
 
 /// Opens a job's directory without creating it. None if a file system has no such directory.
 pub fn open_existing(job: &JobRecord) -> Result<Option<ManifestStore>, Error> {
-    let location = CheckpointLocation::of(&job.state_root, &job.plan)?;
-    if !location.may_hold(&job.id) {
+    let location = CheckpointLocation::from_state_root(&job.state_root, &job.plan)?;
+    if !location.may_hold_job(&job.id) {
         return Ok(None);
     }
-    ManifestStore::open_shared(&location.state()?, job.id.clone()).map(Some)
+    ManifestStore::open_shared(&location.open_store_root()?, job.id.clone()).map(Some)
 }
 
 pub fn add_job_context(job: &JobRecord, error: Error) -> Error {

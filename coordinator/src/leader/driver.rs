@@ -79,24 +79,18 @@ pub struct LeaderLoop {
     result_receiver: mpsc::Receiver<LeaderEvent>,
     /// The command stream of each connected worker.
     sessions: HashMap<SessionId, mpsc::Sender<CoordinatorMessage>>,
-    #[deprecated(note = "RENAME replies pending_calls")]
-    replies: HashMap<RequestId, PendingCall>,
-    #[deprecated(note = "RENAME requests last_request_id")]
-    requests: u64,
+    pending_calls: HashMap<RequestId, PendingCall>,
+    last_request_id: u64,
     /// Entries that the log could not accept yet, in order.
     unproposed: VecDeque<Box<DecisionEntry>>,
     stores: Arc<CheckpointStores>,
     /// The new checkpoint directory of each job whose checkpoints were moved, until the log has recorded the move.
-    #[deprecated(note = "RENAME moved moved_state_roots")]
-    moved: HashMap<JobId, String>,
+    moved_state_roots: HashMap<JobId, String>,
     options: LeaderOptions,
-    #[deprecated(note = "RENAME applied applied_index")]
-    applied: u64,
-    #[deprecated(note = "RENAME compacted compacted_index")]
-    compacted: u64,
+    applied_index: u64,
+    compacted_index: u64,
     /// Set only under `efctl run`: its single job, and the channel that publishes the job's progress.
-    #[deprecated(note = "RENAME watched single_job")]
-    watched: Option<(JobId, watch::Sender<JobProgress>)>,
+    single_job: Option<(JobId, watch::Sender<JobProgress>)>,
     /// The audit log, which records changes with their authors.
     audit: Option<SharedAuditLog>,
     planner: PlannerBackend,
@@ -112,11 +106,10 @@ impl LeaderLoop {
         outputs: mpsc::Receiver<LogOutput>,
         options: LeaderOptions,
     ) -> (LeaderLoop, LeaderHandle) {
-        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs, bytes_until_compaction: 0 }), options)
+        LeaderLoop::with_typed_log(Box::new(JsonDecisionLog { log, outputs, bytes_until_compaction: 0 }), options)
     }
 
-    #[deprecated(note = "RENAME over with_typed_log")]
-    pub(super) fn over(log: Box<dyn TypedDecisionLog>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
+    pub(super) fn with_typed_log(log: Box<dyn TypedDecisionLog>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
         let (messages, mailbox) = mpsc::channel(MAILBOX_CAPACITY);
         let (result_sender, result_receiver) = mpsc::channel(RESULTS_CAPACITY);
         let core = LeaderCore::new(options.config.clone(), SmallRng::seed_from_u64(options.seed), (options.clock)());
@@ -128,15 +121,15 @@ impl LeaderLoop {
             result_sender,
             result_receiver,
             sessions: HashMap::new(),
-            replies: HashMap::new(),
-            requests: 0,
+            pending_calls: HashMap::new(),
+            last_request_id: 0,
             unproposed: VecDeque::new(),
             stores: Arc::new(CheckpointStores::new(options.nonce)),
-            moved: HashMap::new(),
+            moved_state_roots: HashMap::new(),
             options,
-            applied: 0,
-            compacted: 0,
-            watched: None,
+            applied_index: 0,
+            compacted_index: 0,
+            single_job: None,
             audit: None,
             planner: PlannerBackend::Here,
             term: None,
@@ -146,22 +139,19 @@ impl LeaderLoop {
         (leader, LeaderHandle::new(messages))
     }
 
-    #[deprecated(note = "RENAME record_in set_audit_log")]
-    pub fn record_in(&mut self, audit: SharedAuditLog) {
+    pub fn set_audit_log(&mut self, audit: SharedAuditLog) {
         self.audit = Some(audit);
     }
 
-    #[deprecated(note = "RENAME plan_with set_planner")]
-    pub fn plan_with(&mut self, planner: PlannerBackend) {
+    pub fn set_planner(&mut self, planner: PlannerBackend) {
         self.planner = planner;
     }
 
     /// Sets up a single-job process: returns a receiver of the job's progress, and makes the leader delete unretained
     /// checkpoints at exit.
-    #[deprecated(note = "RENAME watch watch_single_job")]
-    pub(super) fn watch(&mut self, job: JobId, stores: CheckpointStores) -> watch::Receiver<JobProgress> {
+    pub(super) fn watch_single_job(&mut self, job: JobId, stores: CheckpointStores) -> watch::Receiver<JobProgress> {
         let (sender, progress) = watch::channel(JobProgress::default());
-        self.watched = Some((job, sender));
+        self.single_job = Some((job, sender));
         self.stores = Arc::new(stores);
         progress
     }
@@ -201,10 +191,10 @@ impl LeaderLoop {
 
         if self.core.supports(1) {
             // After a downgrade, the older version may not know the commands in the log.
-            self.compact_log(self.applied);
+            self.compact_log(self.applied_index);
         }
 
-        if let Some((job, _)) = &self.watched
+        if let Some((job, _)) = &self.single_job
             && tokio::time::timeout(EXIT_COLLECTION_TIMEOUT, self.collect_garbage_at_exit(job)).await.is_err()
         {
             tracing::warn!("old checkpoints are not cleaned up yet: the state store takes too long");
@@ -220,7 +210,7 @@ impl LeaderLoop {
             }
             LeaderEvent::Tick if CLUSTER => {
                 // Forget the calls whose planning has failed: the background task has answered them.
-                self.replies.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
+                self.pending_calls.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
                 self.advance_leadership_confirmation((self.options.clock)());
                 self.step(LeaderEvent::Tick);
             }
@@ -235,7 +225,7 @@ impl LeaderLoop {
 
     /// Only `efctl run` and standalone binaries, which may run on a battery, tick less often while their jobs just run.
     fn tick_interval(&self) -> Duration {
-        let may_sleep = self.watched.is_some() || !CLUSTER;
+        let may_sleep = self.single_job.is_some() || !CLUSTER;
         Duration::from_millis(if may_sleep { self.core.tick_interval_ms((self.options.clock)()) } else { TICK_MS })
     }
 
@@ -251,7 +241,7 @@ impl LeaderLoop {
             None => self.core.step(event, now),
         };
 
-        if let Some(call) = request_id.and_then(|id| self.replies.get_mut(&id)) {
+        if let Some(call) = request_id.and_then(|id| self.pending_calls.get_mut(&id)) {
             call.may_have_effect |= effects
                 .iter()
                 .any(|effect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::Dispose { .. }));
@@ -266,11 +256,11 @@ impl LeaderLoop {
     }
 
     fn find_caller(&self, request_id: RequestId) -> Option<Arc<ApiCaller>> {
-        self.replies.get(&request_id).map(|call| call.caller.clone())
+        self.pending_calls.get(&request_id).map(|call| call.caller.clone())
     }
 
     fn publish_job_progress(&self) {
-        let Some((job, sender)) = &self.watched else { return };
+        let Some((job, sender)) = &self.single_job else { return };
         let progress = self.core.progress(job);
         sender.send_if_modified(|published| {
             let has_changed = *published != progress;
@@ -283,9 +273,9 @@ impl LeaderLoop {
     fn convert_message_to_event(&mut self, message: LeaderMessage) -> LeaderEvent {
         match message {
             LeaderMessage::Request { request, caller, reply } => {
-                self.requests += 1;
-                let id = RequestId(self.requests);
-                self.replies.insert(id, PendingCall { caller, reply, may_have_effect: false, is_planned: false });
+                self.last_request_id += 1;
+                let id = RequestId(self.last_request_id);
+                self.pending_calls.insert(id, PendingCall { caller, reply, may_have_effect: false, is_planned: false });
                 LeaderEvent::Request { id, request }
             }
             LeaderMessage::Connected { session, hello, orders } => {

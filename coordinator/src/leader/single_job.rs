@@ -26,17 +26,14 @@ use tokio::sync::{mpsc, watch};
 const TERM: u64 = 1;
 
 /// Capacity of the queue of entries waiting to be committed. The leader buffers those that do not fit.
-#[deprecated(note = "RENAME QUEUE QUEUE_CAPACITY")]
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 /// Delay before retrying a store that does not respond.
-#[deprecated(note = "RENAME AGAIN RETRY_DELAY")]
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout for writing the marker that a job has finished. Without the marker, the next start commits the last
 /// checkpoint again, which is harmless.
-#[deprecated(note = "RENAME NOTE FINISHED_MARKER_TIMEOUT")]
-const NOTE: Duration = Duration::from_secs(5);
+const FINISHED_MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A job to run in this process, with what was found in its state directory.
 pub struct SingleJob {
@@ -54,8 +51,7 @@ pub struct SingleJob {
 }
 
 /// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
-#[deprecated(note = "RENAME lead create_leader")]
-pub fn lead(
+pub fn create_leader(
     job: SingleJob,
     config: LeaderConfig,
     clock: LeaderClock,
@@ -80,9 +76,10 @@ pub fn lead(
         .map(restored_checkpoint_record)
         .collect();
 
-    let (proposal_sender, proposal_receiver) = mpsc::channel(QUEUE);
-    let (output_sender, output_receiver) = mpsc::channel(QUEUE);
-    let recorder = DecisionRecorder { manifests: manifests.clone(), nonce, incarnation, newest: start_epoch };
+    let (proposal_sender, proposal_receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let (output_sender, output_receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let recorder =
+        DecisionRecorder { manifests: manifests.clone(), nonce, incarnation, newest_checkpoint: start_epoch };
     tokio::spawn(async move {
         // A send error means that the leader has stopped and the process is exiting.
         let _ = recorder.commit_proposals(meta, proposal_receiver, output_sender).await;
@@ -90,9 +87,9 @@ pub fn lead(
 
     let log = SingleJobLog { proposals: proposal_sender, outputs: output_receiver };
     let options = LeaderOptions { config, seed: nonce, clock, nonce };
-    let (mut leader, handle) = LeaderLoop::over(Box::new(log), options);
-    let stores = CheckpointStores::of_own(manifests, SingleJobStart { start, earlier: last_epoch });
-    let progress = leader.watch(job_id, stores);
+    let (mut leader, handle) = LeaderLoop::with_typed_log(Box::new(log), options);
+    let stores = CheckpointStores::for_single_job(manifests, SingleJobStart { start, last_earlier_epoch: last_epoch });
+    let progress = leader.watch_single_job(job_id, stores);
     (leader, handle, progress)
 }
 
@@ -133,8 +130,7 @@ struct DecisionRecorder {
     nonce: u64,
     /// The last incarnation (deployment attempt number) that this process has claimed in the state directory.
     incarnation: Incarnation,
-    #[deprecated(note = "RENAME newest newest_checkpoint")]
-    newest: Option<Epoch>,
+    newest_checkpoint: Option<Epoch>,
 }
 
 impl DecisionRecorder {
@@ -150,7 +146,7 @@ impl DecisionRecorder {
         let mut index = 0;
         while let Some(mut entry) = proposals.recv().await {
             index += 1;
-            self.record(&mut entry.command).await;
+            self.persist_command(&mut entry.command).await;
             outputs.send(LogOutput::Applied { index, term: TERM, data: entry }).await?;
         }
         Ok(())
@@ -158,8 +154,7 @@ impl DecisionRecorder {
 
     /// Writes to the state directory whatever must be durable before `command` takes effect. May replace `command` with
     /// a job failure.
-    #[deprecated(note = "RENAME record persist_command")]
-    async fn record(&mut self, command: &mut MetaCommand) {
+    async fn persist_command(&mut self, command: &mut MetaCommand) {
         match command {
             MetaCommand::Deploy { job, at_ms, regions, .. } => {
                 let target = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
@@ -168,8 +163,8 @@ impl DecisionRecorder {
                     *command = MetaCommand::failure(job, *at_ms, JobState::Failed, failure);
                 }
             }
-            MetaCommand::Complete { checkpoint, .. } => self.newest = Some(checkpoint.epoch),
-            MetaCommand::State { state: JobState::Finished, .. } => self.note_end().await,
+            MetaCommand::Complete { checkpoint, .. } => self.newest_checkpoint = Some(checkpoint.epoch),
+            MetaCommand::State { state: JobState::Finished, .. } => self.write_finished_marker().await,
             _ => {}
         }
     }
@@ -186,17 +181,16 @@ impl DecisionRecorder {
                         %error,
                         "cannot take ownership of the state directory, so the job cannot be deployed again yet"
                     );
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
         true
     }
 
-    #[deprecated(note = "RENAME note_end write_finished_marker")]
-    async fn note_end(&self) {
-        let Some(epoch) = self.newest else { return };
-        match tokio::time::timeout(NOTE, self.manifests.finish(epoch)).await {
+    async fn write_finished_marker(&self) {
+        let Some(epoch) = self.newest_checkpoint else { return };
+        match tokio::time::timeout(FINISHED_MARKER_TIMEOUT, self.manifests.finish(epoch)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the end of the job could not be recorded"),
             Err(_) => tracing::warn!("the end of the job could not be recorded: the state store timed out"),

@@ -20,37 +20,30 @@ const OPEN_MAX: usize = 4096;
 /// The location of a job's checkpoints, with the options to open it.
 #[derive(Clone, Debug)]
 pub struct CheckpointLocation {
-    #[deprecated(note = "RENAME location root")]
-    location: StoreLocation,
+    root: StoreLocation,
     options: StoreOptions,
 }
 
 impl CheckpointLocation {
     /// Returns a job's checkpoint location under `state_root`. `plan` is the job's encoded plan, whose `SET` options
     /// configure access to the store.
-    #[deprecated(note = "RENAME of from_state_root")]
-    pub fn of(state_root: &str, plan: &[u8]) -> Result<CheckpointLocation> {
+    pub fn from_state_root(state_root: &str, plan: &[u8]) -> Result<CheckpointLocation> {
         let plan = Plan::decode(plan)?;
-        Ok(CheckpointLocation {
-            location: StoreLocation::parse(state_root)?,
-            options: StoreOptions::parse(&plan.config)?,
-        })
+        Ok(CheckpointLocation { root: StoreLocation::parse(state_root)?, options: StoreOptions::parse(&plan.config)? })
     }
 
     /// Returns false if this is a local directory that lacks the job's checkpoints. Object stores are not checked,
     /// because only a local directory can vanish without causing an error.
-    #[deprecated(note = "RENAME may_hold may_hold_job")]
-    pub fn may_hold(&self, job: &JobId) -> bool {
-        match &self.location {
+    pub fn may_hold_job(&self, job: &JobId) -> bool {
+        match &self.root {
             StoreLocation::Directory(state_root) => state_root.join("jobs").join(&job.0).is_dir(),
             StoreLocation::Memory | StoreLocation::Remote(_) => true,
         }
     }
 
     /// Whether this location is a directory that contains the job's checkpoint `epoch`.
-    #[deprecated(note = "RENAME has has_checkpoint")]
-    fn has(&self, job: &JobId, epoch: Epoch) -> bool {
-        match &self.location {
+    fn has_checkpoint(&self, job: &JobId, epoch: Epoch) -> bool {
+        match &self.root {
             StoreLocation::Directory(state_root) => {
                 state_root.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file()
             }
@@ -61,19 +54,17 @@ impl CheckpointLocation {
     /// Whether a job should switch from this checkpoint location to `configured`, the one that the coordinator was
     /// started with. It should if only `configured` has the job's directory, or if `configured` has its latest
     /// checkpoint: a coordinator started on a copy of a data directory then leaves the original untouched.
-    #[deprecated(note = "RENAME moves_to should_move_to")]
-    pub fn moves_to(&self, configured: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
-        configured.has(job, newest) || !self.may_hold(job) && configured.may_hold(job)
+    pub fn should_move_to(&self, configured: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
+        configured.has_checkpoint(job, newest) || !self.may_hold_job(job) && configured.may_hold_job(job)
     }
 
     /// Fails if the job's checkpoint directory is missing. Opening it would create it.
-    #[deprecated(note = "RENAME check_holds check_job_directory_exists")]
-    fn check_holds(&self, job: &JobId) -> Result<()> {
-        if self.may_hold(job) {
+    fn check_job_directory_exists(&self, job: &JobId) -> Result<()> {
+        if self.may_hold_job(job) {
             return Ok(());
         }
 
-        let location = &self.location;
+        let location = &self.root;
         Err(Error::new(
             ErrorCode::NotFound,
             format!(
@@ -87,9 +78,8 @@ impl CheckpointLocation {
         &self.options
     }
 
-    #[deprecated(note = "RENAME state open_store_root")]
-    pub fn state(&self) -> Result<StoreRoot> {
-        StoreRoot::open(&self.location, &self.options, RetryBudget::Full)
+    pub fn open_store_root(&self) -> Result<StoreRoot> {
+        StoreRoot::open(&self.root, &self.options, RetryBudget::Full)
     }
 }
 
@@ -97,17 +87,13 @@ impl CheckpointLocation {
 pub struct CheckpointStores {
     /// A random number that identifies this process as the creator of objects in the store.
     nonce: u64,
-    #[deprecated(note = "RENAME jobs open_stores")]
-    jobs: Mutex<HashMap<JobId, Arc<ManifestStore>>>,
+    open_stores: Mutex<HashMap<JobId, Arc<ManifestStore>>>,
     /// Jobs whose checkpoint files are being garbage collected.
-    #[deprecated(note = "RENAME sweeping jobs_in_collection")]
-    sweeping: Mutex<HashSet<JobId>>,
+    jobs_in_collection: Mutex<HashSet<JobId>>,
     /// Locations that have been verified to support create-only puts.
-    #[deprecated(note = "RENAME checked checked_locations")]
-    checked: Mutex<HashSet<String>>,
+    checked_locations: Mutex<HashSet<String>>,
     /// Set only under `efctl run`: the checkpoint that its single job resumed from.
-    #[deprecated(note = "RENAME own single_job")]
-    own: Option<SingleJobStart>,
+    single_job: Option<SingleJobStart>,
     /// The cluster's generation. None for a process that cannot be restored from the store.
     generation: Option<u64>,
 }
@@ -118,26 +104,24 @@ pub struct SingleJobStart {
     pub start: Option<Manifest>,
     /// The highest checkpoint id (epoch) of the job's earlier runs. No checkpoint is deleted until this run has
     /// completed a later one.
-    #[deprecated(note = "RENAME earlier last_earlier_epoch")]
-    pub earlier: Epoch,
+    pub last_earlier_epoch: Epoch,
 }
 
 impl CheckpointStores {
     pub fn new(nonce: u64) -> CheckpointStores {
         CheckpointStores {
             nonce,
-            jobs: Mutex::default(),
-            sweeping: Mutex::default(),
-            checked: Mutex::default(),
-            own: None,
+            open_stores: Mutex::default(),
+            jobs_in_collection: Mutex::default(),
+            checked_locations: Mutex::default(),
+            single_job: None,
             generation: None,
         }
     }
 
-    #[deprecated(note = "RENAME of_own for_single_job")]
-    pub fn of_own(manifests: Arc<ManifestStore>, single_job: SingleJobStart) -> CheckpointStores {
+    pub fn for_single_job(manifests: Arc<ManifestStore>, single_job: SingleJobStart) -> CheckpointStores {
         let jobs = Mutex::new(HashMap::from([(manifests.job().clone(), manifests)]));
-        CheckpointStores { jobs, own: Some(single_job), ..CheckpointStores::new(0) }
+        CheckpointStores { open_stores: jobs, single_job: Some(single_job), ..CheckpointStores::new(0) }
     }
 
     pub fn with_generation(self, generation: u64) -> CheckpointStores {
@@ -145,8 +129,7 @@ impl CheckpointStores {
     }
 
     /// Fails if a later generation of the cluster has been restored from this store.
-    #[deprecated(note = "RENAME check_fence check_not_fenced")]
-    async fn check_fence(&self, manifests: &ManifestStore) -> Result<()> {
+    async fn check_not_fenced(&self, manifests: &ManifestStore) -> Result<()> {
         match self.generation {
             Some(generation) if CLUSTER => manifests.check_fence(generation).await,
             _ => Ok(()),
@@ -154,11 +137,10 @@ impl CheckpointStores {
     }
 
     /// Writes a manifest. Its checkpoint may be completed only if this succeeds.
-    #[deprecated(note = "RENAME put write_manifest")]
-    pub async fn put(&self, location: CheckpointLocation, manifest: &Manifest) -> Result<()> {
-        let manifests = self.job(&manifest.job, location).await?;
+    pub async fn write_manifest(&self, location: CheckpointLocation, manifest: &Manifest) -> Result<()> {
+        let manifests = self.open_job_store(&manifest.job, location).await?;
         manifests.put(manifest).await?;
-        self.check_fence(&manifests).await
+        self.check_not_fenced(&manifests).await
     }
 
     /// Marks the manifests after `recorded` and up to `upto`. The job may restart without them only if this succeeds.
@@ -169,38 +151,36 @@ impl CheckpointStores {
         recorded: Epoch,
         upto: Epoch,
     ) -> Result<()> {
-        if self.generation.is_none() || !location.may_hold(job) {
+        if self.generation.is_none() || !location.may_hold_job(job) {
             return Ok(());
         }
 
-        let manifests = self.job(job, location).await?;
+        let manifests = self.open_job_store(job, location).await?;
         for epoch in manifests.list().await?.into_iter().filter(|epoch| recorded < *epoch && *epoch <= upto) {
             manifests.mark_abandoned(epoch).await?;
         }
-        self.check_fence(&manifests).await
+        self.check_not_fenced(&manifests).await
     }
 
     /// Reads the manifest of a job's completed checkpoint.
-    #[deprecated(note = "RENAME manifest read_manifest")]
-    pub async fn manifest(&self, job: &JobId, location: CheckpointLocation, epoch: Epoch) -> Result<Manifest> {
-        if let Some(SingleJobStart { start: Some(start), .. }) = &self.own
+    pub async fn read_manifest(&self, job: &JobId, location: CheckpointLocation, epoch: Epoch) -> Result<Manifest> {
+        if let Some(SingleJobStart { start: Some(start), .. }) = &self.single_job
             && start.epoch == epoch
         {
             return Ok(start.clone());
         }
 
-        location.check_holds(job)?;
-        self.job(job, location).await?.get(epoch).await
+        location.check_job_directory_exists(job)?;
+        self.open_job_store(job, location).await?.get(epoch).await
     }
 
-    #[deprecated(note = "RENAME job open_job_store")]
-    pub async fn job(&self, job: &JobId, location: CheckpointLocation) -> Result<Arc<ManifestStore>> {
-        if let Some(manifests) = lock(&self.jobs).get(job) {
+    pub async fn open_job_store(&self, job: &JobId, location: CheckpointLocation) -> Result<Arc<ManifestStore>> {
+        if let Some(manifests) = lock(&self.open_stores).get(job) {
             return Ok(manifests.clone());
         }
 
-        let manifests = Arc::new(ManifestStore::open_shared(&location.state()?, job.clone())?);
-        let mut jobs = lock(&self.jobs);
+        let manifests = Arc::new(ManifestStore::open_shared(&location.open_store_root()?, job.clone())?);
+        let mut jobs = lock(&self.open_stores);
         if jobs.len() >= OPEN_MAX {
             jobs.clear(); // each job's store is reopened on demand
         }
@@ -209,14 +189,13 @@ impl CheckpointStores {
     }
 
     /// Reads the manifest of a running job's checkpoint, or of a later one if that has replaced it in the meantime.
-    #[deprecated(note = "RENAME manifest_or_later read_manifest_or_later")]
-    pub async fn manifest_or_later(
+    pub async fn read_manifest_or_later(
         &self,
         job: &JobId,
         location: CheckpointLocation,
         mut epoch: Epoch,
     ) -> Result<Manifest> {
-        let manifests = self.job(job, location).await?;
+        let manifests = self.open_job_store(job, location).await?;
         loop {
             match manifests.get(epoch).await {
                 Ok(manifest) => return Ok(manifest),
@@ -229,41 +208,38 @@ impl CheckpointStores {
     }
 
     /// Fails if a location cannot store checkpoints safely. Each location is checked once.
-    #[deprecated(note = "RENAME check check_location_is_safe")]
-    pub async fn check(&self, location: &CheckpointLocation) -> Result<()> {
-        let url = location.location.to_string();
-        if lock(&self.checked).contains(&url) {
+    pub async fn check_location_is_safe(&self, location: &CheckpointLocation) -> Result<()> {
+        let url = location.root.to_string();
+        if lock(&self.checked_locations).contains(&url) {
             return Ok(());
         }
-        StoreRoot::open_checked(&location.location, &location.options, self.nonce).await?;
-        lock(&self.checked).insert(url);
+        StoreRoot::open_checked(&location.root, &location.options, self.nonce).await?;
+        lock(&self.checked_locations).insert(url);
         Ok(())
     }
 
     /// Deletes the files that no retained checkpoint needs, and returns their number. Only one such garbage collection
     /// per job runs at a time; a second one fails and is retried later.
-    #[deprecated(note = "RENAME sweep collect_garbage")]
-    pub async fn sweep(
+    pub async fn collect_garbage(
         &self,
         job: &JobId,
         location: CheckpointLocation,
         retained_epochs: &[Epoch],
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
-        if !lock(&self.sweeping).insert(job.clone()) {
+        if !lock(&self.jobs_in_collection).insert(job.clone()) {
             return Err(Error::new(
                 ErrorCode::Conflict,
                 "another garbage collection of the job's checkpoints is in progress",
             ));
         }
 
-        let result = self.sweep_now(job, location, retained_epochs, last_completed).await;
-        lock(&self.sweeping).remove(job);
+        let result = self.delete_unretained_files(job, location, retained_epochs, last_completed).await;
+        lock(&self.jobs_in_collection).remove(job);
         result
     }
 
-    #[deprecated(note = "RENAME sweep_now delete_unretained_files")]
-    async fn sweep_now(
+    async fn delete_unretained_files(
         &self,
         job: &JobId,
         location: CheckpointLocation,
@@ -272,22 +248,26 @@ impl CheckpointStores {
     ) -> Result<usize> {
         // Under `efctl run`, delete nothing before this run's first checkpoint or after the job has ended, because the
         // next start resumes from these files.
-        if self.own.as_ref().is_some_and(|single_job| last_completed.is_none_or(|last| last <= single_job.earlier)) {
+        if self
+            .single_job
+            .as_ref()
+            .is_some_and(|single_job| last_completed.is_none_or(|last| last <= single_job.last_earlier_epoch))
+        {
             return Ok(0);
         }
         if !retained_epochs.is_empty() {
-            location.check_holds(job)?;
+            location.check_job_directory_exists(job)?;
         }
 
-        let manifests = self.job(job, location.clone()).await?;
+        let manifests = self.open_job_store(job, location.clone()).await?;
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in retained_epochs {
             // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's
             // files.
-            retained.push(self.manifest(job, location.clone(), *epoch).await?);
+            retained.push(self.read_manifest(job, location.clone(), *epoch).await?);
         }
 
-        self.check_fence(&manifests).await?;
+        self.check_not_fenced(&manifests).await?;
         let deleted = manifests.sweep(&retained, last_completed).await?;
         Ok(deleted.manifests.len() + deleted.files.len())
     }
@@ -301,15 +281,14 @@ impl CheckpointStores {
         metadata: Option<SavepointMetadata>,
     ) -> Result<u64> {
         let target = StoreRoot::open(&StoreLocation::parse(path)?, &location.options, RetryBudget::Full)?;
-        let manifests = self.job(job, location).await?;
+        let manifests = self.open_job_store(job, location).await?;
         let manifest = manifests.get(epoch).await?;
         let metadata =
             metadata.unwrap_or(SavepointMetadata { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
         savepoint::copy(manifests.root(), &manifest, &metadata, &target).await
     }
 
-    #[deprecated(note = "RENAME dispose delete_savepoint")]
-    pub async fn dispose(&self, path: &str, options: &StoreOptions) -> Result<()> {
+    pub async fn delete_savepoint(&self, path: &str, options: &StoreOptions) -> Result<()> {
         match savepoint::open(path, options)? {
             Some(root) => savepoint::dispose(&root).await,
             None => Ok(()),
@@ -329,7 +308,7 @@ mod tests {
         let manifest = state_root.join("jobs").join(&job.0).join(path::manifest(epoch));
         std::fs::create_dir_all(manifest.parent().expect("a folder of its own")).expect("writable");
         std::fs::write(manifest, "").expect("writable");
-        CheckpointLocation { location: StoreLocation::Directory(state_root.into()), options: StoreOptions::default() }
+        CheckpointLocation { root: StoreLocation::Directory(state_root.into()), options: StoreOptions::default() }
     }
 
     #[test]
@@ -337,9 +316,9 @@ mod tests {
         let (work, job) = (tempfile::tempdir().expect("a temporary directory"), JobId("j".into()));
         let at = |name: &str, epoch| checkpoint(&work.path().join(name), &job, Epoch(epoch));
         let (original, copy, old) = (at("original", 7), at("copy", 7), at("old", 5));
-        assert!(original.moves_to(&copy, &job, Epoch(7)), "the copy of a backup, started beside the original");
-        assert!(!original.moves_to(&old, &job, Epoch(7)), "a directory that has older checkpoints only");
+        assert!(original.should_move_to(&copy, &job, Epoch(7)), "the copy of a backup, started beside the original");
+        assert!(!original.should_move_to(&old, &job, Epoch(7)), "a directory that has older checkpoints only");
         std::fs::remove_dir_all(work.path().join("original")).expect("writable");
-        assert!(original.moves_to(&old, &job, Epoch(7)), "the rest of what was moved");
+        assert!(original.should_move_to(&old, &job, Epoch(7)), "the rest of what was moved");
     }
 }

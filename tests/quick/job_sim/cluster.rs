@@ -245,14 +245,14 @@ impl Cluster {
 
     pub fn wake_sources(&mut self) {
         let Some(deployment) = &mut self.deployment else { return };
-        let roots: Vec<SubtaskId> = deployment.roots().collect();
+        let roots: Vec<SubtaskId> = deployment.list_task_roots().collect();
         for (task, root) in roots.into_iter().enumerate() {
             if self
                 .plan
                 .operator(root.operator)
                 .is_some_and(|operator| matches!(operator.kind, OperatorKind::Source(_)))
             {
-                deployment.wake(task);
+                deployment.wake_task(task);
             }
         }
     }
@@ -273,7 +273,7 @@ impl Cluster {
     fn run_steps(&mut self, steps: u32, starved: u64) -> Checked<bool> {
         for _ in 0..steps {
             let Some(deployment) = &mut self.deployment else { return Ok(true) };
-            let tasks = deployment.roots().len();
+            let tasks = deployment.list_task_roots().len();
             let first = self.random.random_range(0..tasks);
             let receive = |task: usize| {
                 Some((task, deployment.receive(task, &|channel| starved >> ((5 * task + channel) % 64) & 1 == 1)?))
@@ -327,8 +327,8 @@ impl Cluster {
 
         // A thread waits for a duration, whatever the clock shows.
         let Some(deployment) = &mut self.deployment else { return };
-        let tasks = deployment.roots().len();
-        (0..tasks).for_each(|task| deployment.wake(task));
+        let tasks = deployment.list_task_roots().len();
+        (0..tasks).for_each(|task| deployment.wake_task(task));
     }
 
     pub fn trigger_checkpoint(&mut self) {

@@ -59,5 +59,5 @@ impl KeyedStateStore for SimulatedDiskStore {
         self.snapshots.snapshot()
     }
 
-    fn confirm(&mut self, _sequence: u64) {}
+    fn confirm_snapshot(&mut self, _sequence: u64) {}
 }

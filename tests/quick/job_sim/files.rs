@@ -50,7 +50,7 @@ pub fn write_model() -> &'static Path {
 pub struct SimulatedFiles;
 
 impl ModelInspector for SimulatedFiles {
-    fn inspect(
+    fn inspect_model(
         &self,
         path: &str,
         inputs: &Schema,
@@ -61,7 +61,7 @@ impl ModelInspector for SimulatedFiles {
     }
 
     /// The second declaration gives each version its own digest.
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
         Ok(module::native(&[DECLARATION, &DECLARATION.replace("shift", path)]))
     }
 }

@@ -51,7 +51,10 @@ impl Revision {
         let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
         let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
         let (heirs, columns) = planner::inherit_state(&old.meanings, &new.meanings, &self.columns);
-        next.continued.extend(bridges::continued(&bridges::inherited(old.bridges.clone(), &heirs), &new.bridges));
+        next.continued.extend(bridges::map_new_bridge_ids_to_old(
+            &bridges::replace_inherited_operator_ids(old.bridges.clone(), &heirs),
+            &new.bridges,
+        ));
         next.columns = columns;
         Ok(next)
     }
@@ -66,7 +69,7 @@ impl Revision {
     ) -> Checked<Vec<StateInheritance>> {
         let old = self.plan_part(scenario, parallelism, location)?;
         let new = next.plan_part(scenario, parallelism, location)?;
-        Ok(planner::heirs(&old, &new))
+        Ok(planner::list_state_inheritances(&old, &new))
     }
 
     /// The plan of the operators at one location, which may be none.

@@ -206,7 +206,13 @@ pub fn sql(settings: usize, parts: &[&str]) -> String {
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
+    fn inspect_model(
+        &self,
+        _: &str,
+        _: &Schema,
+        _: &Schema,
+        _: &BTreeMap<String, String>,
+    ) -> Result<ModelSpec, String> {
         Err("there is no runtime".into())
     }
 }

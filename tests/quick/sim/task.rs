@@ -161,7 +161,7 @@ impl SimTask {
             let Some(channel) = place.world.pick(&readable) else { break };
             let frame = self.channels[channel].pop_front().expect("it is readable");
             self.frame(channel, frame, place)?;
-            if self.alignment.all_ended() {
+            if self.alignment.have_all_channels_ended() {
                 return self.finish(place);
             }
         }
@@ -234,7 +234,7 @@ impl SimTask {
     fn frame(&mut self, channel: usize, frame: SimFrame, place: &mut SimTaskContext<'_>) -> SimStepResult {
         let change = match frame {
             SimFrame::Rows(rows) => return self.flow(0, SimFrame::Rows(rows), place, &mut Vec::new()),
-            SimFrame::Mark(mark) => self.merge.advance(channel, mark),
+            SimFrame::Mark(mark) => self.merge.advance_channel(channel, mark),
             SimFrame::Barrier(epoch, completed, generation) => {
                 self.generation = self.generation.max(generation);
                 self.completed = self.completed.max(completed);
@@ -242,14 +242,14 @@ impl SimTask {
                 return self.aligned(step, place);
             }
             SimFrame::End => {
-                let step = self.alignment.on_end(channel);
+                let step = self.alignment.on_channel_end(channel);
                 self.aligned(step, place)?;
                 // An input channel that ended with a stop-with-savepoint must keep holding back the watermark, because
                 // a later job continues its rows.
-                if !place.world.options.bugs.stopped_channels_close || self.alignment.all_ended() {
+                if !place.world.options.bugs.stopped_channels_close || self.alignment.have_all_channels_ended() {
                     return Ok(());
                 }
-                self.merge.close(channel)
+                self.merge.close_channel(channel)
             }
         };
         match change {

@@ -94,7 +94,7 @@ impl SimWorker {
     pub fn held(&self) -> Vec<DeploymentId> {
         let mut session = self.session.clone();
         session.step(Step::Connected, 0);
-        match session.pull() {
+        match session.take_next_report() {
             Some(WorkerMessage::Hello(hello)) => hello.deployments.into_iter().map(|held| held.deployment).collect(),
             other => unreachable!("the first report is a Hello, not {other:?}"),
         }
@@ -168,7 +168,7 @@ impl SimCluster {
             SimWorkerEvent::Order { link, order } => {
                 if self.workers[worker].link == Some(link) && self.links.get(&link).is_some_and(|link| !link.cut) {
                     note!(self, "w{worker} <- {}", words(&order));
-                    self.step_session(worker, Step::Order(*order));
+                    self.step_session(worker, Step::Message(*order));
                 }
             }
             SimWorkerEvent::Down { link } => {
@@ -235,7 +235,7 @@ impl SimCluster {
         self.workers[worker].pulling = false;
         let room = self.between(1, 8);
         for _ in 0..room {
-            let Some(report) = self.workers[worker].session.pull() else { break };
+            let Some(report) = self.workers[worker].session.take_next_report() else { break };
             note!(self, "w{worker} -> {}", said(&report));
             self.send_report(link, report);
         }
@@ -258,13 +258,13 @@ impl SimCluster {
         let mut actions = VecDeque::from(self.workers[worker].session.step(event, now));
         while let Some(action) = actions.pop_front() {
             let consequence = match action {
-                Action::KeepTerm(term) => {
+                Action::PersistTerm(term) => {
                     if self.calm_at_ms.is_none() && self.chance(0.01) {
                         self.stream_hung_up(worker);
                         Some(Step::Disconnected)
                     } else {
                         self.workers[worker].disk_term = term;
-                        Some(Step::TermKept)
+                        Some(Step::TermPersisted)
                     }
                 }
                 Action::Welcomed { .. } => {
@@ -306,7 +306,7 @@ impl SimCluster {
         }
         self.pull_soon(worker);
         let process = &mut self.workers[worker];
-        if let Some(at) = process.session.wake_at()
+        if let Some(at) = process.session.next_tick_ms()
             && process.woken_at.is_none_or(|known| at < known)
         {
             process.woken_at = Some(at);

@@ -122,8 +122,7 @@ impl DiskBudget {
     }
 
     /// Describes which disk space is exhausted, for use in error and log messages.
-    #[deprecated(note = "RENAME shortage describe_shortage")]
-    pub fn shortage(&self) -> String {
+    pub fn describe_shortage(&self) -> String {
         let Some(shared) = &self.0 else { return "the disk is full".into() };
         let place =
             shared.directory.as_ref().map_or(String::new(), |directory| format!(" of `{}`", directory.display()));
@@ -151,8 +150,7 @@ impl DiskBudget {
     }
 
     /// Bytes that a log whose current size is `held` bytes may write now.
-    #[deprecated(note = "RENAME left available_bytes")]
-    pub fn left(&self, need: DiskUse, held: u64) -> u64 {
+    pub fn available_bytes(&self, need: DiskUse, held: u64) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         // The logs of a low-priority job are full first, and those of a high-priority job last.
         let kept = self.pool(total).keep(need, held);
@@ -167,7 +165,7 @@ impl DiskBudget {
     pub fn intake(&self, held: u64, unread: u64) -> u64 {
         let Some(DiskSpace { total, .. }) = self.space() else { return u64::MAX };
         let need = if self.pool(total).is_small(unread) { DiskUse::Input } else { DiskUse::Unread };
-        self.left(need, held)
+        self.available_bytes(need, held)
     }
 
     /// The size of each segment file of a log whose maximum size is `limit`.
@@ -177,8 +175,7 @@ impl DiskBudget {
 
     /// Maximum bytes of rows for the parent site that may be logged between two checkpoints. The limit shrinks as the
     /// disk fills up, because such rows can be neither sent nor deleted until they are checkpointed.
-    #[deprecated(note = "RENAME between_checkpoints max_bytes_between_checkpoints")]
-    pub fn between_checkpoints(&self) -> u64 {
+    pub fn max_bytes_between_checkpoints(&self) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         let kept = self.pool(total).keep(DiskUse::Uplink, u64::MAX);
         // Allow only a small share of the free space, so that the checkpoint itself still fits after sinks and sources
@@ -187,8 +184,7 @@ impl DiskBudget {
     }
 
     /// Records that the size of a log has changed from `before` to `now`.
-    #[deprecated(note = "RENAME changed record_log_size")]
-    pub fn changed(&self, before: &mut u64, now: u64) {
+    pub fn record_log_size(&self, before: &mut u64, now: u64) {
         let Some(shared) = &self.0 else { return };
         let before = std::mem::replace(before, now);
         let taken = |taken: u64| Some((taken + now).saturating_sub(before));
@@ -196,8 +192,7 @@ impl DiskBudget {
     }
 
     /// Adds to the count of bytes written to logs for the parent site.
-    #[deprecated(note = "RENAME uplink record_uplink_bytes")]
-    pub fn uplink(&self, bytes: u64) {
+    pub fn record_uplink_bytes(&self, bytes: u64) {
         if let Some(shared) = &self.0 {
             shared.uplink.fetch_add(bytes, Ordering::Relaxed);
         }
@@ -209,8 +204,7 @@ impl DiskBudget {
     }
 
     /// Records that a log for the parent site will reach its limit after this time, at the current rate of rows.
-    #[deprecated(note = "RENAME log_lasts record_time_until_full")]
-    pub fn log_lasts(&self, ms: u64) {
+    pub fn record_time_until_full(&self, ms: u64) {
         if let Some(shared) = &self.0 {
             shared.log_lasts_ms.fetch_min(ms, Ordering::Relaxed);
         }

@@ -249,7 +249,7 @@ pub(super) fn unit(bits: u64) -> f64 {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use ef_proto::ids::OperatorId;
+
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 

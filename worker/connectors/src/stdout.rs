@@ -198,7 +198,7 @@ pub(super) mod tests {
     use super::*;
     use crate::SubtaskContext;
     use arrow_array::{ArrayRef, Int8Array, Int32Array, StringArray};
-    use ef_proto::ids::OperatorId;
+
     use ef_proto::schema::Field;
     use std::sync::{Arc, Mutex};
 

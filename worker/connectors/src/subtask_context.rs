@@ -29,8 +29,7 @@ pub struct SubtaskContext {
     /// the job's current run.
     pub scratch: PathBuf,
     /// The space budget of the disk that holds this subtask's temporary and durable directories.
-    #[deprecated(note = "RENAME room disk_budget")]
-    pub room: DiskBudget,
+    pub disk_budget: DiskBudget,
     /// A directory for this operator of this job on this worker that outlives restarts of the job and of the worker. It holds
     /// data that was acknowledged to a device and is not in a checkpoint yet. None: this process has no durable
     /// storage.
@@ -38,8 +37,7 @@ pub struct SubtaskContext {
     /// True when the job cannot be resumed after its current run, so state that servers keep for it, such as MQTT
     /// sessions, can be deleted. Set from the start if checkpoints do not outlive the process, otherwise when the job
     /// ends.
-    #[deprecated(note = "RENAME last is_last_run")]
-    pub last: Arc<AtomicBool>,
+    pub is_last_run: Arc<AtomicBool>,
     /// The job has an error table for the rows that this source cannot decode, or that this sink cannot write.
     pub keeps_errors: bool,
     /// Number of retained completed checkpoints: the job may start from any of them.
@@ -64,9 +62,9 @@ impl SubtaskContext {
             now_ms: 0,
             secrets: Default::default(),
             scratch: Default::default(),
-            room: Default::default(),
+            disk_budget: Default::default(),
             durable: None,
-            last: Default::default(),
+            is_last_run: Default::default(),
             keeps_errors: false,
             retained: 1,
             debloat_target_ms: 0,
@@ -76,6 +74,6 @@ impl SubtaskContext {
     }
 
     pub fn is_last(&self) -> bool {
-        self.last.load(Ordering::Acquire)
+        self.is_last_run.load(Ordering::Acquire)
     }
 }

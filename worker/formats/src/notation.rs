@@ -186,7 +186,7 @@ impl ValueNotation {
     #[inline(never)]
     pub fn timestamp(&self, text: &[u8], unit: TimestampUnit) -> Result<i64, TimeRejection> {
         let (seconds, nanos) = self.instant(text)?;
-        civil::ticks(seconds, nanos, unit).ok_or(TimeRejection::Form)
+        civil::ticks_from_seconds(seconds, nanos, unit).ok_or(TimeRejection::Form)
     }
 
     /// Days since 1970. If the text also has a time, it must be midnight.

@@ -492,5 +492,5 @@ fn timestamp(bytes: &[u8], unit: TimestampUnit) -> FieldParseResult<i64> {
 
     let shown = || problem(format!("{seconds} s and {nanos} ns are not a valid timestamp"));
     let nanos = u32::try_from(nanos).ok().filter(|nanos| *nanos < 1_000_000_000).ok_or_else(shown)?;
-    civil::ticks(seconds, nanos, unit).ok_or_else(shown)
+    civil::ticks_from_seconds(seconds, nanos, unit).ok_or_else(shown)
 }

@@ -19,67 +19,61 @@ pub(super) struct ConnectorOptionResolver<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
     secrets: &'a SecretResolver,
-    #[deprecated(note = "RENAME given deferred")]
-    given: &'a [DeferredOptions],
+    deferred: &'a [DeferredOptions],
     /// The secret values substituted so far. They are kept to redact error messages, because connectors do not know
     /// that they are secrets.
-    #[deprecated(note = "RENAME revealed substituted_secrets")]
-    revealed: RefCell<Vec<String>>,
+    substituted_secrets: RefCell<Vec<String>>,
 }
 
 impl<'a> ConnectorOptionResolver<'a> {
     /// Creates the resolver. `deferred` lists the plan's options that contain references.
     pub fn new(config: &'a WorkerConfig, deferred: &'a [DeferredOptions]) -> ConnectorOptionResolver<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
-        ConnectorOptionResolver { site, labels, secrets, given: deferred, revealed: RefCell::default() }
+        ConnectorOptionResolver { site, labels, secrets, deferred, substituted_secrets: RefCell::default() }
     }
 
-    #[deprecated(note = "RENAME source resolve_source_options")]
-    pub fn source<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
-        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(source)) };
+    pub fn resolve_source_options<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
+        let Some(deferred) = self.find_deferred_options(id) else { return Ok(Cow::Borrowed(source)) };
         let (connector, mut format) = deferred
-            .source(&source.connector, &|reference| self.value(reference), connector::parse_source)
-            .map_err(wrong)?;
+            .source(&source.connector, &|reference| self.resolve_reference(reference), connector::parse_source)
+            .map_err(invalid_option_error)?;
         if let Some(parsed) = &mut format {
             parsed.set_keyed(source.format.as_ref().is_some_and(TableFormat::is_keyed));
         }
         Ok(Cow::Owned(Source { connector, format, ..source.clone() }))
     }
 
-    #[deprecated(note = "RENAME sink resolve_sink_options")]
-    pub fn sink<'s>(&self, id: OperatorId, sink: &'s Sink) -> Result<Cow<'s, Sink>> {
-        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(sink)) };
-        let (connector, format) =
-            deferred.sink(&sink.connector, &|reference| self.value(reference), connector::parse_sink).map_err(wrong)?;
+    pub fn resolve_sink_options<'s>(&self, id: OperatorId, sink: &'s Sink) -> Result<Cow<'s, Sink>> {
+        let Some(deferred) = self.find_deferred_options(id) else { return Ok(Cow::Borrowed(sink)) };
+        let (connector, format) = deferred
+            .sink(&sink.connector, &|reference| self.resolve_reference(reference), connector::parse_sink)
+            .map_err(invalid_option_error)?;
         Ok(Cow::Owned(Sink { connector, format, ..sink.clone() }))
     }
 
-    #[deprecated(note = "RENAME lookup resolve_lookup_options")]
-    pub fn lookup<'s>(&self, id: OperatorId, join: &'s LookupJoin) -> Result<Cow<'s, LookupJoin>> {
-        let Some(deferred) = self.of(id) else { return Ok(Cow::Borrowed(join)) };
+    pub fn resolve_lookup_options<'s>(&self, id: OperatorId, join: &'s LookupJoin) -> Result<Cow<'s, LookupJoin>> {
+        let Some(deferred) = self.find_deferred_options(id) else { return Ok(Cow::Borrowed(join)) };
         let planned = (&join.connector, &join.options);
-        let (connector, format, options) =
-            deferred.lookup(planned, &|reference| self.value(reference), connector::parse_lookup).map_err(wrong)?;
+        let (connector, format, options) = deferred
+            .lookup(planned, &|reference| self.resolve_reference(reference), connector::parse_lookup)
+            .map_err(invalid_option_error)?;
         Ok(Cow::Owned(LookupJoin { connector, format, options, ..join.clone() }))
     }
 
     /// Returns the secrets substituted so far, for redacting error messages.
-    #[deprecated(note = "RENAME hidden secrets_to_redact")]
-    pub fn hidden(&self) -> HiddenSecrets {
-        HiddenSecrets::new(self.revealed.borrow().iter().cloned())
+    pub fn secrets_to_redact(&self) -> HiddenSecrets {
+        HiddenSecrets::new(self.substituted_secrets.borrow().iter().cloned())
     }
 
-    #[deprecated(note = "RENAME of find_deferred_options")]
-    fn of(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
-        self.given.iter().find(|deferred| deferred.operator == id)
+    fn find_deferred_options(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
+        self.deferred.iter().find(|deferred| deferred.operator == id)
     }
 
-    #[deprecated(note = "RENAME value resolve_reference")]
-    fn value(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
+    fn resolve_reference(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
         match reference {
             TemplateReference::Secret(name) => {
                 let value = self.secrets.value(name).map_err(|error| error.message)?;
-                self.revealed.borrow_mut().push(value.clone());
+                self.substituted_secrets.borrow_mut().push(value.clone());
                 Ok(value)
             }
             TemplateReference::Site(name) => match self.labels.get(name) {
@@ -91,8 +85,7 @@ impl<'a> ConnectorOptionResolver<'a> {
     }
 }
 
-#[deprecated(note = "RENAME wrong invalid_option_error")]
-fn wrong(error: OptionError) -> Error {
+fn invalid_option_error(error: OptionError) -> Error {
     Error::invalid(error.message)
 }
 
@@ -132,9 +125,14 @@ mod tests {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let revealed = RefCell::default();
-        let values =
-            ConnectorOptionResolver { site: "plant-oslo", labels: &labels, secrets, given: &[given], revealed };
-        (values.source(ID, &source).map(Cow::into_owned), values.hidden())
+        let values = ConnectorOptionResolver {
+            site: "plant-oslo",
+            labels: &labels,
+            secrets,
+            deferred: &[given],
+            substituted_secrets: revealed,
+        };
+        (values.resolve_source_options(ID, &source).map(Cow::into_owned), values.secrets_to_redact())
     }
 
     #[test]

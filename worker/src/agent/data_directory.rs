@@ -6,7 +6,7 @@ use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::ids::WorkerId;
 use ef_store::{FileLock, create_directory};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A worker's data directory, which holds its id, the highest leader election term it has seen, and its jobs' local
@@ -22,8 +22,7 @@ pub struct WorkerDataDir {
     /// Directory for the local copies of checkpoint files. Created on first use. None: no copies are kept.
     pub state_copies: Option<PathBuf>,
     /// The free-space budget of the disk that holds this worker's work directories and durable connector data.
-    #[deprecated(note = "RENAME room disk_budget")]
-    pub room: DiskBudget,
+    pub disk_budget: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
     _lock: Option<FileLock>,
 }
@@ -61,44 +60,40 @@ impl WorkerDataDir {
             work,
             durable,
             state_copies,
-            room: disk_budget,
+            disk_budget,
             _lock: Some(lock),
         })
     }
 
     /// Creates a data directory without a lock or a stored id, for an embedded worker that lives only as long as its
     /// coordinator. No other process may use the directories.
-    #[deprecated(note = "RENAME passing without_persistence")]
-    pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
+    pub fn without_persistence(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
         let disk_budget = DiskBudget::on(&work, None);
-        WorkerDataDir { directory: None, work, durable, state_copies: None, room: disk_budget, _lock: None }
+        WorkerDataDir { directory: None, work, durable, state_copies: None, disk_budget, _lock: None }
     }
 
     /// Returns the worker's id, which is generated at its first start.
-    #[deprecated(note = "RENAME id load_or_generate_id")]
-    pub fn id(&self) -> Result<WorkerId> {
-        self.id_or(None)
+    pub fn load_or_generate_id(&self) -> Result<WorkerId> {
+        self.load_or_store_id(None)
     }
 
     /// Returns the worker's stored id. If there is none yet, stores and returns `proposed`, or else a generated id.
-    #[deprecated(note = "RENAME id_or load_or_store_id")]
-    pub fn id_or(&self, proposed: Option<String>) -> Result<WorkerId> {
-        if let Some(id) = self.read("id")? {
-            check_id(&id)
+    pub fn load_or_store_id(&self, proposed: Option<String>) -> Result<WorkerId> {
+        if let Some(id) = self.read_file("id")? {
+            validate_worker_id(&id)
                 .map_err(|e| Error::corrupt(format!("the file `id` of the data directory is invalid: {e}")))?;
             return Ok(WorkerId(id));
         }
         // The generated id differs between processes, because `random_nonce` uses the standard library's randomly keyed
         // hasher.
-        let id = proposed.unwrap_or_else(|| format!("worker-{:012x}", nonce() >> 16));
-        self.write("id", &id)?;
+        let id = proposed.unwrap_or_else(|| format!("worker-{:012x}", random_nonce() >> 16));
+        self.write_file_atomically("id", &id)?;
         Ok(WorkerId(id))
     }
 
     /// The highest leader election term that this worker has stored, or 0 if none is stored.
-    #[deprecated(note = "RENAME term load_term")]
-    pub fn term(&self) -> Result<u64> {
-        let Some(text) = self.read("term")? else { return Ok(0) };
+    pub fn load_term(&self) -> Result<u64> {
+        let Some(text) = self.read_file("term")? else { return Ok(0) };
         text.parse().map_err(|_| {
             Error::corrupt(format!(
                 "the file `term` of the data directory holds `{text}`, expected a number: the file is damaged"
@@ -107,14 +102,12 @@ impl WorkerDataDir {
     }
 
     /// Stores the coordinator's election term durably: on return it survives a crash and a power loss.
-    #[deprecated(note = "RENAME keep_term persist_term")]
-    pub fn keep_term(&self, term: u64) -> Result<()> {
-        self.write("term", &term.to_string())
+    pub fn persist_term(&self, term: u64) -> Result<()> {
+        self.write_file_atomically("term", &term.to_string())
     }
 
     /// Returns the file's trimmed contents, or None if it does not exist.
-    #[deprecated(note = "RENAME read read_file")]
-    fn read(&self, name: &str) -> Result<Option<String>> {
+    fn read_file(&self, name: &str) -> Result<Option<String>> {
         let Some(directory) = &self.directory else { return Ok(None) };
         let path = directory.join(name);
         match std::fs::read_to_string(&path) {
@@ -125,8 +118,7 @@ impl WorkerDataDir {
     }
 
     /// Replaces the file's contents atomically and durably.
-    #[deprecated(note = "RENAME write write_file_atomically")]
-    fn write(&self, name: &str, text: &str) -> Result<()> {
+    fn write_file_atomically(&self, name: &str, text: &str) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let path = directory.join(name);
         let temporary = directory.join(format!("{name}.new"));
@@ -137,14 +129,12 @@ impl WorkerDataDir {
 }
 
 /// Returns a random number that differs for each process.
-#[deprecated(note = "RENAME nonce random_nonce")]
-pub fn nonce() -> u64 {
+pub fn random_nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
 /// Checks that a worker id is safe to use in messages, paths and tables.
-#[deprecated(note = "RENAME check_id validate_worker_id")]
-pub fn check_id(id: &str) -> std::result::Result<(), String> {
+pub fn validate_worker_id(id: &str) -> std::result::Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if id.is_empty() || id.len() > 128 || !id.chars().all(is_allowed) {
         return Err(format!("`{id}` is not a worker id: up to 128 letters, digits, `-`, `_` and `.` are accepted"));
@@ -161,14 +151,14 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a directory");
         let directory = scratch.path().join("not/there/yet");
         let home = WorkerDataDir::open(&directory).expect("opens");
-        let id = home.id().expect("made");
-        assert_eq!(home.term(), Ok(0));
-        home.keep_term(41).expect("kept");
-        home.keep_term(42).expect("kept");
+        let id = home.load_or_generate_id().expect("made");
+        assert_eq!(home.load_term(), Ok(0));
+        home.persist_term(41).expect("kept");
+        home.persist_term(42).expect("kept");
         std::fs::write(home.work.join("left over"), "x").expect("writable");
         drop(home);
         let home = WorkerDataDir::open(&directory).expect("opens again");
-        assert_eq!((home.id(), home.term()), (Ok(id), Ok(42)));
+        assert_eq!((home.load_or_generate_id(), home.load_term()), (Ok(id), Ok(42)));
         assert_eq!(std::fs::read_dir(&home.work).expect("there").count(), 0);
     }
 
@@ -188,14 +178,14 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a directory");
         let home = WorkerDataDir::open(scratch.path()).expect("opens");
         std::fs::write(scratch.path().join("term"), "4x").expect("writable");
-        assert_eq!(home.term().expect_err("damaged").code, ErrorCode::Corrupt);
+        assert_eq!(home.load_term().expect_err("damaged").code, ErrorCode::Corrupt);
     }
 
     #[test]
     fn ids_that_would_harm_a_path_or_a_table_are_refused() {
         for id in ["", "a b", "../x", "a/b", "é"] {
-            assert!(check_id(id).is_err(), "{id}");
+            assert!(validate_worker_id(id).is_err(), "{id}");
         }
-        assert_eq!(check_id("plant-a_line.3"), Ok(()));
+        assert_eq!(validate_worker_id("plant-a_line.3"), Ok(()));
     }
 }

@@ -12,9 +12,9 @@ mod threads;
 use super::connector_options::ConnectorOptionResolver;
 use super::full_disk_notice;
 use super::models::DeploymentModels;
-use super::scratch::{self, scratch};
+use super::scratch::{self, deployment_scratch_dir};
 use super::stand_ins::StandIns;
-use super::wiring::{TaskControlHandle, TaskWiring, operator};
+use super::wiring::{TaskControlHandle, TaskWiring, find_operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
@@ -31,7 +31,7 @@ use ef_proto::job_config::{JobConfig, JobPriority};
 use ef_proto::plan::{EdgeOutput, OperatorKind, Plan, PlanOperator};
 use ef_proto::rpc::DeployRequest;
 use ef_proto::state_transfer::StateTransfer;
-use restore::{assign_states, download_boxed, to_download};
+use restore::{assign_states_to_operators, download_boxed, list_states_to_download};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -48,8 +48,7 @@ pub(super) struct DeploymentContext {
     pub bridges: BridgeRegistry,
     pub events: TaskEventSender,
     /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
-    #[deprecated(note = "RENAME last is_final_run")]
-    pub last: Arc<AtomicBool>,
+    pub is_final_run: Arc<AtomicBool>,
 }
 
 /// Resources that a job's tasks on this worker share. Each task drops its reference before it drops its event sender,
@@ -76,8 +75,7 @@ pub(super) type OperatorFailure = (OperatorId, Error);
 
 /// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs. `root` holds the job's
 /// checkpoints, and `local_copies` are this worker's copies of their files.
-#[deprecated(note = "RENAME deploy restore_and_start_tasks")]
-pub(super) async fn deploy(
+pub(super) async fn restore_and_start_tasks(
     context: DeploymentContext,
     mut request: DeployRequest,
     root: StoreRoot,
@@ -85,7 +83,7 @@ pub(super) async fn deploy(
 ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
     let plan = Plan::decode(&request.plan).map_err(failure_without_operator)?;
     if request.restore.is_none()
-        && let Some(notice) = full_disk_notice::startup_notice(&plan)
+        && let Some(notice) = full_disk_notice::describe_full_disk_behavior(&plan)
     {
         tracing::info!("{notice}");
     }
@@ -98,12 +96,14 @@ pub(super) async fn deploy(
     let modules = plan.modules.clone();
     let loaded_modules =
         tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await.map_err(failure_from_join_error)?;
-    let scratch_dir = scratch(&context.config.work_dir, &context.id);
+    let scratch_dir = deployment_scratch_dir(&context.config.work_dir, &context.id);
 
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
         Some(op) => {
-            let loading = DeploymentModels::start(&request, &plan, |subtask| wiring.is_here(subtask));
+            let loading = DeploymentModels::open_and_load_initial_models(&request, &plan, |subtask| {
+                wiring.is_on_this_worker(subtask)
+            });
             Some(loading.await.map_err(|e| (op.id, e))?)
         }
         None => None,
@@ -116,10 +116,10 @@ pub(super) async fn deploy(
         models: models.clone(),
     });
 
-    let transfer = assign_states(request.restore.as_mut(), &plan);
+    let transfer = assign_states_to_operators(request.restore.as_mut(), &plan);
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
     let copies = local_copies.clone().zip(request.restore.as_ref().map(|manifest| manifest.epoch));
-    for (subtask, state) in to_download(&request, &plan, &wiring) {
+    for (subtask, state) in list_states_to_download(&request, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, state.index);
         let downloaded = download_boxed(root.clone(), state, resources.scratch.path().join(name), copies.clone())
             .await
@@ -129,7 +129,7 @@ pub(super) async fn deploy(
 
     // The prefetched files have been restored, and need no more protection.
     if let Some(copies) = &local_copies {
-        copies.pin(&[]);
+        copies.protect_from_deletion(&[]);
     }
 
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
@@ -151,18 +151,13 @@ pub(super) fn failure_from_join_error(error: tokio::task::JoinError) -> Operator
 
 /// Builds the tasks of one deployment from its plan and its downloaded state.
 struct TaskBuilder<'a> {
-    #[deprecated(note = "RENAME with context")]
-    with: &'a DeploymentContext,
-    #[deprecated(note = "RENAME command request")]
-    command: &'a DeployRequest,
+    context: &'a DeploymentContext,
+    request: &'a DeployRequest,
     plan: &'a Plan,
-    #[deprecated(note = "RENAME values option_resolver")]
-    values: ConnectorOptionResolver<'a>,
+    option_resolver: ConnectorOptionResolver<'a>,
     wiring: TaskWiring,
-    #[deprecated(note = "RENAME held resources")]
-    held: Arc<DeploymentResources>,
-    #[deprecated(note = "RENAME restored downloaded_states")]
-    restored: HashMap<SubtaskId, Vec<DownloadedState>>,
+    resources: Arc<DeploymentResources>,
+    downloaded_states: HashMap<SubtaskId, Vec<DownloadedState>>,
 
     transfer: StateTransfer,
     stores: StateStoreFactory,
@@ -171,16 +166,13 @@ struct TaskBuilder<'a> {
     in_flight: crate::task::InFlightBatches,
     priority: JobPriority,
     /// The number of completed checkpoints that the job retains.
-    #[deprecated(note = "RENAME retained retained_checkpoints")]
-    retained: usize,
-    #[deprecated(note = "RENAME metered subtask_metrics")]
-    metered: Vec<LabelledMetrics>,
+    retained_checkpoints: usize,
+    subtask_metrics: Vec<LabelledMetrics>,
     /// For each subtask, the list in which its connector reports why it makes no progress. It is held here until the
     /// subtask's metrics are created.
     stall_reasons: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
-    #[deprecated(note = "RENAME outlets send_queues")]
-    outlets: Vec<Arc<RemoteSendQueue>>,
+    send_queues: Vec<Arc<RemoteSendQueue>>,
 }
 
 /// A task that is ready for its first step.
@@ -207,41 +199,41 @@ impl<'a> TaskBuilder<'a> {
         transfer: StateTransfer,
     ) -> std::result::Result<TaskBuilder<'a>, OperatorFailure> {
         let backend = config::backend(&plan.config).map_err(failure_without_operator)?;
-        let memory_bytes = share(context.config.memory_bytes, request.slots, context.config.slots);
+        let memory_bytes = compute_memory_share(context.config.memory_bytes, request.slots, context.config.slots);
         let stores = StateStoreFactory::open(backend, resources.scratch.path(), memory_bytes, context.id.incarnation);
-        let memory_share =
-            stores.hot_bytes(memory_bytes) as usize / keyed_here(plan, |subtask| wiring.is_here(subtask)).max(1);
+        let memory_share = stores.operator_memory_bytes(memory_bytes) as usize
+            / count_local_stateful_subtasks(plan, |subtask| wiring.is_on_this_worker(subtask)).max(1);
 
         let options =
             JobConfig::parse(&plan.config).map_err(|e| failure_without_operator(Error::invalid(e.to_string())))?;
         let retained = options.checkpoints.config(None).retained;
 
         Ok(TaskBuilder {
-            with: context,
-            command: request,
+            context,
+            request,
             plan,
-            values: ConnectorOptionResolver::new(&context.config, &plan.given),
+            option_resolver: ConnectorOptionResolver::new(&context.config, &plan.given),
             wiring,
-            held: resources,
-            restored,
+            resources,
+            downloaded_states: restored,
             transfer,
             stores,
             memory_share,
-            batch_budget: BatchBudget::of_job(memory_bytes),
+            batch_budget: BatchBudget::from_job_memory(memory_bytes),
             in_flight: Default::default(),
             priority: options.scheduling.priority,
-            retained,
-            metered: Vec::new(),
+            retained_checkpoints: retained,
+            subtask_metrics: Vec::new(),
             stall_reasons: HashMap::new(),
-            outlets: Vec::new(),
+            send_queues: Vec::new(),
         })
     }
 
     fn build_tasks(&mut self) -> std::result::Result<Vec<BuiltTask>, OperatorFailure> {
         let mut tasks = Vec::new();
-        for root in self.wiring.roots() {
-            let (control, task, subtasks) = self.task(root).map_err(|error| {
-                let redacted_message = self.values.hidden().hide(&error.message);
+        for root in self.wiring.list_task_roots() {
+            let (control, task, subtasks) = self.build_task(root).map_err(|error| {
+                let redacted_message = self.option_resolver.secrets_to_redact().hide(&error.message);
                 (root.operator, error.with_message(redacted_message))
             })?;
             tasks.push((root, control, task, subtasks));
@@ -249,11 +241,11 @@ impl<'a> TaskBuilder<'a> {
 
         // Sources and sinks can be linked only now that the metrics of all subtasks exist.
         let mut built = Vec::new();
-        self.link_published_tables();
+        self.link_published_tables_to_sources();
         for (root, control, task, subtasks) in tasks {
             let task: Box<dyn SteppedTask> = match task {
                 Task::Source(mut task) => {
-                    self.introduce(root, &mut task).map_err(|error| (root.operator, error))?;
+                    self.link_source_to_other_sources(root, &mut task).map_err(|error| (root.operator, error))?;
                     task
                 }
                 Task::Gated(task) => task,
@@ -263,41 +255,37 @@ impl<'a> TaskBuilder<'a> {
         Ok(built)
     }
 
-    #[deprecated(note = "RENAME task build_task")]
-    fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
-        let op = operator(self.plan, root.operator)?;
+    fn build_task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
+        let op = find_operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
         let task = if let OperatorKind::Source(source) = &op.kind {
-            Task::Source(Box::new(self.source(op, source, root, &mut subtasks)?))
+            Task::Source(Box::new(self.build_source_task(op, source, root, &mut subtasks)?))
         } else {
-            let node = self.node(op, root.index, &mut subtasks)?;
+            let node = self.build_node(op, root.index, &mut subtasks)?;
             let (gate, inputs) = self.wiring.take_gate(root);
 
             let mut layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
             if Feature::Joins.is_built() && self.awaits_table_load(op) {
                 layout.table_end = crate::task::TableEnd::Barrier;
             }
-            Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
+            Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.context.events.clone())))
         };
 
-        let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));
+        let handle = self.wiring.create_control_handle(root, std::mem::take(&mut self.send_queues));
         Ok((handle, task, subtasks))
     }
 
-    #[deprecated(note = "RENAME restored_state find_restored_state")]
-    fn restored_state(&self, id: OperatorId) -> Option<&'a OperatorState> {
-        self.command.restore.as_ref().and_then(|manifest: &Manifest| manifest.operators.iter().find(|op| op.id == id))
+    fn find_restored_state(&self, id: OperatorId) -> Option<&'a OperatorState> {
+        self.request.restore.as_ref().and_then(|manifest: &Manifest| manifest.operators.iter().find(|op| op.id == id))
     }
 
-    #[deprecated(note = "RENAME blobs list_restored_blobs")]
-    fn blobs(&self, id: OperatorId) -> Vec<Vec<u8>> {
-        let Some(state) = self.restored_state(id) else { return Vec::new() };
+    fn list_restored_blobs(&self, id: OperatorId) -> Vec<Vec<u8>> {
+        let Some(state) = self.find_restored_state(id) else { return Vec::new() };
         state.subtasks.iter().map(|subtask| subtask.blob.clone()).collect()
     }
 
-    #[deprecated(note = "RENAME place create_subtask_context")]
-    fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
-        let stall_reasons = self.no_stall_reasons();
+    fn create_subtask_context(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
+        let stall_reasons = self.create_empty_stall_reasons();
         self.stall_reasons.insert(SubtaskId { operator: op.id, index }, stall_reasons.clone());
 
         SubtaskContext {
@@ -305,35 +293,33 @@ impl<'a> TaskBuilder<'a> {
             table: table.to_string(),
             index,
             parallelism: op.parallelism,
-            job: self.with.id.job.0.clone(),
+            job: self.context.id.job.0.clone(),
             operator: op.id,
-            incarnation: self.with.id.incarnation.0,
-            now_ms: (self.with.clock)(),
-            secrets: self.with.config.secrets.clone(),
-            scratch: self.held.scratch.path().join(format!("connector-{}-{index}", op.id)),
-            room: self.with.config.room.for_priority(self.priority),
-            durable: self.with.config.durable_dir.as_ref().map(|directory| {
-                let job = scratch::job_name(&self.with.id.job.0);
+            incarnation: self.context.id.incarnation.0,
+            now_ms: (self.context.clock)(),
+            secrets: self.context.config.secrets.clone(),
+            scratch: self.resources.scratch.path().join(format!("connector-{}-{index}", op.id)),
+            disk_budget: self.context.config.room.for_priority(self.priority),
+            durable: self.context.config.durable_dir.as_ref().map(|directory| {
+                let job = scratch::job_directory_name(&self.context.id.job.0);
                 directory.join(job).join(op.id.to_string())
             }),
-            last: self.with.last.clone(),
+            is_last_run: self.context.is_final_run.clone(),
             keeps_errors: self.plan.edges.iter().any(|edge| edge.from == op.id && edge.output == EdgeOutput::Errors),
-            retained: self.retained,
-            bridges: self.with.bridges.clone(),
+            retained: self.retained_checkpoints,
+            bridges: self.context.bridges.clone(),
             stall_reasons,
         }
     }
 
     /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
-    #[deprecated(note = "RENAME no_stall_reasons create_empty_stall_reasons")]
-    fn no_stall_reasons(&self) -> StallReasons {
-        StallReasons::new(self.with.clock.clone(), self.values.hidden())
+    fn create_empty_stall_reasons(&self) -> StallReasons {
+        StallReasons::new(self.context.clock.clone(), self.option_resolver.secrets_to_redact())
     }
 }
 
 /// Counts the stateful subtasks on this worker, so that memory can be divided before they are built.
-#[deprecated(note = "RENAME keyed_here count_local_stateful_subtasks")]
-fn keyed_here(plan: &Plan, is_local: impl Fn(SubtaskId) -> bool) -> usize {
+fn count_local_stateful_subtasks(plan: &Plan, is_local: impl Fn(SubtaskId) -> bool) -> usize {
     plan.operators
         .iter()
         .filter(|op| op.kind.has_state())
@@ -343,8 +329,7 @@ fn keyed_here(plan: &Plan, is_local: impl Fn(SubtaskId) -> bool) -> usize {
 }
 
 /// The share of `memory_bytes` for a job that uses `job_slots` of the worker's task slots.
-#[deprecated(note = "RENAME share compute_memory_share")]
-fn share(memory_bytes: u64, job_slots: u32, worker_slots: u32) -> u64 {
+fn compute_memory_share(memory_bytes: u64, job_slots: u32, worker_slots: u32) -> u64 {
     let worker_slots = worker_slots.max(1);
     (u128::from(memory_bytes) * u128::from(job_slots.clamp(1, worker_slots)) / u128::from(worker_slots)) as u64
 }

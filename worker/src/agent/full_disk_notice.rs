@@ -6,8 +6,7 @@ use ef_proto::plan::{OperatorKind, Plan, Sink};
 
 /// Returns the startup notice that a full disk buffer will block the job. None if that cannot happen to any sink at
 /// this edge site.
-#[deprecated(note = "RENAME startup_notice describe_full_disk_behavior")]
-pub fn startup_notice(plan: &Plan) -> Option<String> {
+pub fn describe_full_disk_behavior(plan: &Plan) -> Option<String> {
     let blocking_bridge = list_sinks(plan)
         .find(|sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest))?;
     let local_sink = list_sinks(plan).find(|sink| !matches!(sink.connector, SinkConnector::Bridge(_)))?;
@@ -35,7 +34,7 @@ mod tests {
     #[test]
     fn full_buffer_blocks_site_table_unless_oldest_rows_are_dropped() {
         let mut plan = testing::plan(SinkConnector::Blackhole);
-        assert_eq!(startup_notice(&plan), None, "nothing goes up");
+        assert_eq!(describe_full_disk_behavior(&plan), None, "nothing goes up");
         let bridge = |drops_oldest| {
             SinkConnector::Bridge(BridgeSinkOptions {
                 stream: "s".into(),
@@ -50,9 +49,9 @@ mod tests {
         };
         let up = |connector| testing::plan(connector).operators.pop().expect("its sink");
         plan.operators.push(up(bridge(true)));
-        assert_eq!(startup_notice(&plan), None);
+        assert_eq!(describe_full_disk_behavior(&plan), None);
         plan.operators.push(up(bridge(false)));
-        assert!(startup_notice(&plan).expect("it waits").contains("also stops writing to table `out`"));
-        assert_eq!(startup_notice(&testing::plan(bridge(false))), None, "nothing is written here");
+        assert!(describe_full_disk_behavior(&plan).expect("it waits").contains("also stops writing to table `out`"));
+        assert_eq!(describe_full_disk_behavior(&testing::plan(bridge(false))), None, "nothing is written here");
     }
 }

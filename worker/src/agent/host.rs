@@ -15,7 +15,7 @@ use super::link::{self, CoordinatorEndpoint, ReportStream};
 use super::local_recovery::LocalRecovery;
 use super::logs::LogBufferLayer;
 use super::run::AgentContext;
-use super::scratch::job_name;
+use super::scratch::job_directory_name;
 use super::session::{self, Action, CoordinatorSession};
 use crate::clock::{DeploymentClock, ForwardOnlyClock};
 use crate::config::{PlantedWorkerBugs, WorkerConfig};
@@ -40,14 +40,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// Capacity of the queue that carries events from all running jobs to the worker's main loop. Commands to each job have
 /// their own queue.
-#[deprecated(note = "RENAME EVENTS EVENT_QUEUE_CAPACITY")]
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 
 /// How long tasks get to stop on shutdown, and how long sending the final reports may take.
-#[deprecated(note = "RENAME LEAVE TASK_EXIT_TIMEOUT")]
-const LEAVE: Duration = Duration::from_millis(session::TASK_EXIT_TIMEOUT_MS);
-#[deprecated(note = "RENAME GOODBYE FINAL_REPORTS_TIMEOUT")]
-const GOODBYE: Duration = Duration::from_millis(300);
+const TASK_EXIT_TIMEOUT: Duration = Duration::from_millis(session::TASK_EXIT_TIMEOUT_MS);
+const FINAL_REPORTS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Lower bound on the heartbeat interval that a coordinator may request, because heartbeats cost CPU time.
 const HEARTBEAT_MIN_MS: u64 = 50;
@@ -58,8 +55,7 @@ const LOGGED_ERRORS_MAX: usize = 64;
 
 /// A worker's identity and resources, from which its main loop is started.
 pub struct WorkerHost {
-    #[deprecated(note = "RENAME home data_dir")]
-    pub home: WorkerDataDir,
+    pub data_dir: WorkerDataDir,
     /// The message with which the worker registers at the coordinator. Its fields for the election term and the running
     /// jobs are filled in when it is sent.
     pub identity: WorkerHello,
@@ -76,8 +72,7 @@ pub struct WorkerHost {
     pub resumable: bool,
     /// Where the tasks' metrics are shared, if this process displays them itself instead of only sending them to the
     /// coordinator.
-    #[deprecated(note = "RENAME seen shared_metrics")]
-    pub seen: Option<SharedTaskMetrics>,
+    pub shared_metrics: Option<SharedTaskMetrics>,
     pub bugs: PlantedWorkerBugs,
 }
 
@@ -102,53 +97,52 @@ impl WorkerHost {
         on_ready: &mut (dyn FnMut() + Send),
         shutdown: impl Future<Output = Duration> + Send,
     ) -> Result<usize> {
-        self.identity.term = self.home.term()?;
+        self.identity.term = self.data_dir.load_term()?;
         let boot = self.identity.boot;
-        let (events, mut agent_events) = mpsc::channel(EVENTS);
+        let (events, mut agent_events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let (mut host_loop, coordinator) = HostLoop::new(self, events, on_ready);
-        let mut link = link::dial(coordinator, boot);
+        let mut link = link::spawn_connection_loop(coordinator, boot);
         let mut shutdown = std::pin::pin!(shutdown);
         let mut is_draining = false;
         let mut exit_deadline = None;
 
-        while exit_deadline.is_none() || host_loop.session.agents() > 0 {
-            let reports = host_loop.waiting_reports();
-            let wake_at = host_loop.wake_at();
+        while exit_deadline.is_none() || host_loop.session.count_live_agents() > 0 {
+            let reports = host_loop.sender_if_reports_pending();
+            let wake_at = host_loop.next_timer_deadline();
             tokio::select! {
                 drain_timeout = &mut shutdown, if !is_draining => {
                     is_draining = true;
                     host_loop.step(session::Event::Drain { within_ms: drain_timeout.as_millis() as u64 }).await;
                 }
-                (job, epoch) = host_loop.recovery.prefetched() => {
+                (job, epoch) = host_loop.recovery.wait_for_finished_prefetch() => {
                     host_loop.step(session::Event::Prefetched { job, epoch }).await;
                 }
-                () = at(exit_deadline) => break,
-                Some(event) = link.recv() => host_loop.link(event).await,
-                Some(event) = agent_events.recv() => host_loop.agent(event).await,
-                permit = reserve_report(reports) => host_loop.report(permit).await,
-                () = at(wake_at) => host_loop.wake().await,
+                () = sleep_until_or_forever(exit_deadline) => break,
+                Some(event) = link.recv() => host_loop.handle_link_event(event).await,
+                Some(event) = agent_events.recv() => host_loop.handle_agent_event(event).await,
+                permit = reserve_report_slot(reports) => host_loop.send_next_report(permit).await,
+                () = sleep_until_or_forever(wake_at) => host_loop.handle_timer().await,
             }
 
             if host_loop.session.is_shut_down() {
-                exit_deadline.get_or_insert_with(|| Instant::now() + LEAVE);
+                exit_deadline.get_or_insert_with(|| Instant::now() + TASK_EXIT_TIMEOUT);
             }
         }
 
-        let stuck_deployments = host_loop.session.agents();
+        let stuck_deployments = host_loop.session.count_live_agents();
         HAS_STUCK_TASKS.fetch_or(stuck_deployments > 0, Ordering::Relaxed);
-        host_loop.goodbye(&mut link).await;
+        host_loop.flush_reports_and_disconnect(&mut link).await;
         Ok(stuck_deployments)
     }
 }
 
 /// Deletes the connector data of these jobs and waits for that to finish: the next command may start a job with the
 /// same id.
-#[deprecated(note = "RENAME delete_jobs delete_job_directories")]
-async fn delete_jobs(durable_dir: Option<PathBuf>, jobs: Vec<String>) {
+async fn delete_job_directories(durable_dir: Option<PathBuf>, jobs: Vec<String>) {
     let Some(durable_dir) = durable_dir else { return };
     let deletion = tokio::task::spawn_blocking(move || {
         for job in jobs {
-            let path = durable_dir.join(job_name(&job));
+            let path = durable_dir.join(job_directory_name(&job));
             match std::fs::remove_dir_all(&path) {
                 Ok(()) => tracing::info!(job, "the job was cancelled: `{}` is deleted", path.display()),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -164,8 +158,7 @@ async fn delete_jobs(durable_dir: Option<PathBuf>, jobs: Vec<String>) {
     }
 }
 
-#[deprecated(note = "RENAME at sleep_until_or_forever")]
-async fn at(instant: Option<Instant>) {
+async fn sleep_until_or_forever(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
         None => std::future::pending().await,
@@ -177,8 +170,7 @@ type ReportPermit = OwnedPermit<WorkerMessage>;
 
 /// Reserves capacity for one report in the stream to the coordinator; None if the stream is closed. Never resolves if
 /// `reports` is None.
-#[deprecated(note = "RENAME reserve_report reserve_report_slot")]
-async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
+async fn reserve_report_slot(reports: Option<Reports>) -> Option<ReportPermit> {
     match reports {
         Some(reports) => reports.reserve_owned().await.ok(),
         None => std::future::pending().await,
@@ -191,8 +183,7 @@ struct RunningAgent {
     /// `DeploymentId`.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
-    #[deprecated(note = "RENAME metered subtask_metrics")]
-    metered: Arc<Mutex<Vec<LabelledMetrics>>>,
+    subtask_metrics: Arc<Mutex<Vec<LabelledMetrics>>>,
     clock: Arc<DeploymentClock>,
 }
 
@@ -207,8 +198,7 @@ struct AgentEvent {
 
 /// The state of the worker's main loop.
 struct HostLoop<'a> {
-    #[deprecated(note = "RENAME home data_dir")]
-    home: Arc<WorkerDataDir>,
+    data_dir: Arc<WorkerDataDir>,
     /// The configuration and shared resources for running a job's tasks on this worker.
     agent_context: AgentContext,
     clock: Arc<ForwardOnlyClock>,
@@ -217,24 +207,18 @@ struct HostLoop<'a> {
     agents: BTreeMap<DeploymentId, RunningAgent>,
     recovery: LocalRecovery,
     /// The number of agents (controllers of one job's tasks) started so far.
-    #[deprecated(note = "RENAME started started_agent_count")]
-    started: u64,
+    started_agent_count: u64,
     events: mpsc::Sender<AgentEvent>,
-    #[deprecated(note = "RENAME line report_stream")]
-    line: Option<ReportStream>,
+    report_stream: Option<ReportStream>,
     /// Whether this worker itself closed the stream to the coordinator, and so has already logged the reason.
-    #[deprecated(note = "RENAME hung_up has_closed_stream")]
-    hung_up: bool,
-    #[deprecated(note = "RENAME heartbeat heartbeat_interval")]
-    heartbeat: Duration,
+    has_closed_stream: bool,
+    heartbeat_interval: Duration,
     /// When the next heartbeat is due. None until the coordinator has sent its `Welcome`.
     heartbeat_at: Option<Instant>,
     last_cpu_sample: CpuSample,
     logged_errors: BTreeSet<String>,
-    #[deprecated(note = "RENAME seen shared_metrics")]
-    seen: Option<SharedTaskMetrics>,
-    #[deprecated(note = "RENAME ready on_ready")]
-    ready: Option<&'a mut (dyn FnMut() + Send)>,
+    shared_metrics: Option<SharedTaskMetrics>,
+    on_ready: Option<&'a mut (dyn FnMut() + Send)>,
 }
 
 impl<'a> HostLoop<'a> {
@@ -246,23 +230,23 @@ impl<'a> HostLoop<'a> {
         let config = WorkerConfig {
             memory_bytes: host.identity.memory_bytes,
             slots: host.identity.slots,
-            work_dir: host.home.work.clone(),
+            work_dir: host.data_dir.work.clone(),
             site: host.identity.site.clone(),
             labels: host.identity.labels.clone(),
             secrets: host.secrets,
-            durable_dir: host.home.durable.clone(),
-            room: host.home.room.clone(),
+            durable_dir: host.data_dir.durable.clone(),
+            room: host.data_dir.disk_budget.clone(),
             resumable: host.resumable,
             bugs: host.bugs,
         };
 
         let host_loop = HostLoop {
             recovery: LocalRecovery::new(
-                host.home.state_copies.clone(),
-                host.home.work.clone(),
+                host.data_dir.state_copies.clone(),
+                host.data_dir.work.clone(),
                 host.clock.steady_ms(),
             ),
-            home: Arc::new(host.home),
+            data_dir: Arc::new(host.data_dir),
             agent_context: AgentContext {
                 config,
                 clock: host.task_clock,
@@ -275,15 +259,15 @@ impl<'a> HostLoop<'a> {
             clock: host.clock,
             logs: host.logs,
             agents: BTreeMap::new(),
-            started: 0,
+            started_agent_count: 0,
             events,
-            line: None,
-            hung_up: false,
-            heartbeat: Duration::from_secs(1),
+            report_stream: None,
+            has_closed_stream: false,
+            heartbeat_interval: Duration::from_secs(1),
             heartbeat_at: None,
             logged_errors: BTreeSet::new(),
-            seen: host.seen,
-            ready: Some(on_ready),
+            shared_metrics: host.shared_metrics,
+            on_ready: Some(on_ready),
         };
         (host_loop, host.coordinator)
     }
@@ -301,20 +285,20 @@ impl<'a> HostLoop<'a> {
     /// Returns the action's outcome, if the state machine must know it.
     async fn execute_action(&mut self, action: Action) -> Option<session::Event> {
         match action {
-            Action::KeepTerm(term) => return Some(self.keep_term(term).await),
+            Action::PersistTerm(term) => return Some(self.persist_term(term).await),
             Action::Hangup(reason) => {
                 self.log_connection_error(reason);
-                return Some(self.hang_up());
+                return Some(self.close_coordinator_stream());
             }
-            Action::StartAgent { deployment, deploy } => return self.start(deployment, deploy),
-            Action::Command { deployment, command } => return self.command(deployment, command),
+            Action::StartAgent { deployment, deploy } => return self.start_agent(deployment, deploy),
+            Action::Command { deployment, command } => return self.send_command_to_agent(deployment, command),
 
-            Action::Welcomed { heartbeat_interval_ms } => self.welcomed(heartbeat_interval_ms),
+            Action::Welcomed { heartbeat_interval_ms } => self.on_coordinator_welcome(heartbeat_interval_ms),
             Action::Sites { deleted, connected } => self.agent_context.bridges.hear_of_sites(deleted, connected),
-            Action::DeleteJobs(jobs) => delete_jobs(self.home.durable.clone(), jobs).await,
+            Action::DeleteJobs(jobs) => delete_job_directories(self.data_dir.durable.clone(), jobs).await,
             Action::Prefetch(request) => {
                 if CLUSTER {
-                    self.recovery.prefetch(*request, self.clock.steady_ms());
+                    self.recovery.start_prefetch(*request, self.clock.steady_ms());
                 }
             }
             Action::DropAgent(deployment) => self.drop_agent(&deployment),
@@ -324,35 +308,33 @@ impl<'a> HostLoop<'a> {
         None
     }
 
-    #[deprecated(note = "RENAME keep_term persist_term")]
-    async fn keep_term(&mut self, term: u64) -> session::Event {
-        let data_dir = self.home.clone();
-        let result = tokio::task::spawn_blocking(move || data_dir.keep_term(term))
+    async fn persist_term(&mut self, term: u64) -> session::Event {
+        let data_dir = self.data_dir.clone();
+        let result = tokio::task::spawn_blocking(move || data_dir.persist_term(term))
             .await
             .unwrap_or_else(|e| Err(Error::new(ErrorCode::Internal, e.to_string())));
 
         match result {
-            Ok(()) => session::Event::TermKept,
+            Ok(()) => session::Event::TermPersisted,
             Err(error) => {
                 self.log_connection_error(format!("the coordinator's term {term} cannot be stored: {error}"));
-                self.hang_up()
+                self.close_coordinator_stream()
             }
         }
     }
 
-    #[deprecated(note = "RENAME welcomed on_coordinator_welcome")]
-    fn welcomed(&mut self, heartbeat_interval_ms: u64) {
+    fn on_coordinator_welcome(&mut self, heartbeat_interval_ms: u64) {
         if self.heartbeat_at.is_none() {
             tracing::info!("the coordinator has accepted this worker");
         }
         self.logged_errors.clear();
-        self.heartbeat = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));
+        self.heartbeat_interval = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));
         self.heartbeat_at = Some(Instant::now());
 
-        if let Some(stream) = &self.line {
+        if let Some(stream) = &self.report_stream {
             stream.welcomed.store(true, Ordering::Relaxed);
         }
-        if let Some(on_ready) = self.ready.take() {
+        if let Some(on_ready) = self.on_ready.take() {
             on_ready();
         }
     }
@@ -368,95 +350,87 @@ impl<'a> HostLoop<'a> {
         }
     }
 
-    #[deprecated(note = "RENAME hang_up close_coordinator_stream")]
-    fn hang_up(&mut self) -> session::Event {
-        self.hung_up = true;
-        self.disconnected()
+    fn close_coordinator_stream(&mut self) -> session::Event {
+        self.has_closed_stream = true;
+        self.mark_disconnected()
     }
 
-    #[deprecated(note = "RENAME disconnected mark_disconnected")]
-    fn disconnected(&mut self) -> session::Event {
-        self.line = None;
+    fn mark_disconnected(&mut self) -> session::Event {
+        self.report_stream = None;
         self.heartbeat_at = None;
         session::Event::Disconnected
     }
 
-    #[deprecated(note = "RENAME link handle_link_event")]
-    async fn link(&mut self, event: link::CoordinatorLinkEvent) {
+    async fn handle_link_event(&mut self, event: link::CoordinatorLinkEvent) {
         match event {
             link::CoordinatorLinkEvent::Open(stream) => {
-                self.line = Some(stream);
-                self.hung_up = false;
+                self.report_stream = Some(stream);
+                self.has_closed_stream = false;
                 self.step(session::Event::Connected).await;
             }
-            link::CoordinatorLinkEvent::Order(message) => self.step(session::Event::Order(message)).await,
+            link::CoordinatorLinkEvent::Message(message) => self.step(session::Event::Message(message)).await,
             link::CoordinatorLinkEvent::Renewed => {
                 tracing::info!("restarting the session with the coordinator to use the new certificate");
-                let event = self.disconnected();
+                let event = self.mark_disconnected();
                 self.step(event).await;
             }
             link::CoordinatorLinkEvent::Down { url, reason } => {
-                if !self.hung_up {
+                if !self.has_closed_stream {
                     let was_connected = self.heartbeat_at.is_some();
                     let subject = if was_connected { "the connection to the coordinator" } else { "no connection to" };
                     self.log_connection_error(format!("{subject} {url}: {reason}"));
                 }
 
-                let event = self.disconnected();
+                let event = self.mark_disconnected();
                 self.step(event).await;
             }
         }
     }
 
     /// Returns the sender of the stream to the coordinator, if reports are pending and the stream is open.
-    #[deprecated(note = "RENAME waiting_reports sender_if_reports_pending")]
-    fn waiting_reports(&self) -> Option<Reports> {
-        let stream = self.line.as_ref()?;
+    fn sender_if_reports_pending(&self) -> Option<Reports> {
+        let stream = self.report_stream.as_ref()?;
         if self.session.has_reports() { Some(stream.reports.clone()) } else { None }
     }
 
-    #[deprecated(note = "RENAME report send_next_report")]
-    async fn report(&mut self, permit: Option<ReportPermit>) {
+    async fn send_next_report(&mut self, permit: Option<ReportPermit>) {
         match permit {
             Some(permit) => {
-                if let Some(report) = self.session.pull() {
+                if let Some(report) = self.session.take_next_report() {
                     permit.send(report);
                 }
             }
             // The stream to the coordinator is closed; the connection task (`link`) will report the reason.
             None => {
-                self.line = None;
+                self.report_stream = None;
                 self.step(session::Event::Disconnected).await;
             }
         }
     }
 
-    #[deprecated(note = "RENAME wake_at next_timer_deadline")]
-    fn wake_at(&self) -> Option<Instant> {
+    fn next_timer_deadline(&self) -> Option<Instant> {
         let tick_at = self
             .session
-            .wake_at()
+            .next_tick_ms()
             .map(|tick_ms| Instant::now() + Duration::from_millis(tick_ms.saturating_sub(self.clock.steady_ms())));
         tick_at.into_iter().chain(self.heartbeat_at).min()
     }
 
-    #[deprecated(note = "RENAME wake handle_timer")]
-    async fn wake(&mut self) {
+    async fn handle_timer(&mut self) {
         let now = Instant::now();
         if self.heartbeat_at.is_some_and(|due_at| due_at <= now) {
-            self.heartbeat_at = Some(now + self.heartbeat);
-            self.heartbeat();
-            self.recovery.expire(self.clock.steady_ms());
+            self.heartbeat_at = Some(now + self.heartbeat_interval);
+            self.send_heartbeat();
+            self.recovery.delete_unused_copies(self.clock.steady_ms());
         }
         self.step(session::Event::Tick).await;
     }
 
     /// Sends the pending reports and closes the worker's side of the stream.
-    #[deprecated(note = "RENAME goodbye flush_reports_and_disconnect")]
-    async fn goodbye(mut self, link: &mut mpsc::Receiver<link::CoordinatorLinkEvent>) {
-        let Some(ReportStream { reports, hangup, .. }) = self.line.take() else { return };
+    async fn flush_reports_and_disconnect(mut self, link: &mut mpsc::Receiver<link::CoordinatorLinkEvent>) {
+        let Some(ReportStream { reports, hangup, .. }) = self.report_stream.take() else { return };
         let flush_reports = async {
-            while let Some(report) = self.session.pull() {
+            while let Some(report) = self.session.take_next_report() {
                 if reports.send(report).await.is_err() {
                     return;
                 }
@@ -471,7 +445,7 @@ impl<'a> HostLoop<'a> {
         };
 
         // A timeout is ignored: the coordinator then detects the shutdown by the missing heartbeats.
-        let _ = timeout(GOODBYE, flush_reports).await;
+        let _ = timeout(FINAL_REPORTS_TIMEOUT, flush_reports).await;
         drop(hangup);
     }
 }

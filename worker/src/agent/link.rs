@@ -25,44 +25,36 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-#[deprecated(note = "RENAME CONNECT CONNECT_TIMEOUT")]
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The keepalive interval. On a network link saturated with rows, the response may take seconds. Interval plus timeout
 /// are just below the coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
-#[deprecated(note = "RENAME KEEPALIVE_ANSWER KEEPALIVE_TIMEOUT")]
-const KEEPALIVE_ANSWER: Duration = Duration::from_secs(7);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// After this long without a byte from its coordinator, which is one unanswered keepalive, the worker tries the others.
-#[deprecated(note = "RENAME SILENCE SILENCE_TIMEOUT")]
-const SILENCE: Duration = Duration::from_secs(3);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the worker waits for the coordinator's first response after sending its `Hello`. This is longer than a
 /// coordinator needs to find out that it is not the leader.
-#[deprecated(note = "RENAME WELCOME WELCOME_TIMEOUT")]
-const WELCOME: Duration = Duration::from_secs(10);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Capacity of the queue of reports to the coordinator. Reports that do not fit wait in the worker's protocol state
 /// machine.
-#[deprecated(note = "RENAME REPORTS REPORT_QUEUE_CAPACITY")]
-const REPORTS: usize = 32;
+const REPORT_QUEUE_CAPACITY: usize = 32;
 
 /// Capacity of the queue of coordinator commands for the worker's main loop.
-#[deprecated(note = "RENAME ORDERS COMMAND_QUEUE_CAPACITY")]
-const ORDERS: usize = 32;
+const COMMAND_QUEUE_CAPACITY: usize = 32;
 
 /// Capacity of the command queue from a coordinator in the same process. The coordinator never waits for free space in
 /// it, so it is larger than one worker's jobs ever need.
-#[deprecated(note = "RENAME ORDERS_HERE IN_PROCESS_COMMAND_CAPACITY")]
-const ORDERS_HERE: usize = 1024;
+const IN_PROCESS_COMMAND_CAPACITY: usize = 1024;
 
 /// The size limit of a command from the coordinator. It is large because a deploy command contains a plan and a
 /// checkpoint manifest.
-#[deprecated(note = "RENAME ORDER_BYTES_MAX COMMAND_BYTES_MAX")]
-const ORDER_BYTES_MAX: usize = 256 << 20;
+const COMMAND_BYTES_MAX: usize = 256 << 20;
 
 /// How the worker reaches the coordinator.
 pub enum CoordinatorEndpoint {
@@ -85,12 +77,14 @@ pub struct InProcessSession {
 pub(super) enum CoordinatorLinkEvent {
     /// A stream to the coordinator was opened. The first report on it must be a `Hello`.
     Open(ReportStream),
-    #[deprecated(note = "RENAME Order Message")]
-    Order(CoordinatorMessage),
+    Message(CoordinatorMessage),
     /// The worker closed its stream to the coordinator to reopen it with a new certificate.
     Renewed,
     /// The stream to the coordinator has ended or could not be opened.
-    Down { url: String, reason: String },
+    Down {
+        url: String,
+        reason: String,
+    },
 }
 
 /// The worker's end of the stream on which it sends reports to the coordinator. Dropping it closes the stream.
@@ -102,28 +96,31 @@ pub(super) struct ReportStream {
 }
 
 /// Connects and reconnects to the coordinator in the background, until the returned receiver is dropped.
-#[deprecated(note = "RENAME dial spawn_connection_loop")]
-pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receiver<CoordinatorLinkEvent> {
-    let (events, receiver) = mpsc::channel(ORDERS);
+pub(super) fn spawn_connection_loop(
+    coordinator: CoordinatorEndpoint,
+    seed: u64,
+) -> mpsc::Receiver<CoordinatorLinkEvent> {
+    let (events, receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
     match coordinator {
         CoordinatorEndpoint::At(_) | CoordinatorEndpoint::Known(..) if !CLUSTER => {
             unreachable!("a standalone binary has its own coordinator and never connects to a remote one")
         }
-        CoordinatorEndpoint::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
-        CoordinatorEndpoint::Known(urls, member) => {
-            drop(tokio::spawn(run(urls, Some(member), SmallRng::seed_from_u64(seed), events)));
+        CoordinatorEndpoint::At(urls) => {
+            drop(tokio::spawn(run_reconnect_loop(urls, None, SmallRng::seed_from_u64(seed), events)))
         }
-        CoordinatorEndpoint::Here(connections) => drop(tokio::spawn(here(connections, events))),
+        CoordinatorEndpoint::Known(urls, member) => {
+            drop(tokio::spawn(run_reconnect_loop(urls, Some(member), SmallRng::seed_from_u64(seed), events)));
+        }
+        CoordinatorEndpoint::Here(connections) => drop(tokio::spawn(run_in_process_sessions(connections, events))),
     }
     receiver
 }
 
 /// Runs sessions with the in-process coordinator until the worker or the coordinator stops.
-#[deprecated(note = "RENAME here run_in_process_sessions")]
-async fn here(sessions: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
+async fn run_in_process_sessions(sessions: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
     loop {
-        let (reports, reports_rx) = mpsc::channel(REPORTS);
-        let (commands, mut commands_rx) = mpsc::channel(ORDERS_HERE);
+        let (reports, reports_rx) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+        let (commands, mut commands_rx) = mpsc::channel(IN_PROCESS_COMMAND_CAPACITY);
         let (hangup, mut hung_up) = oneshot::channel();
         if sessions.send(InProcessSession { reports: reports_rx, orders: commands }).await.is_err() {
             return;
@@ -143,7 +140,7 @@ async fn here(sessions: mpsc::Sender<InProcessSession>, events: mpsc::Sender<Coo
             is_open = command.is_some();
 
             let event = match command {
-                Some(command) => CoordinatorLinkEvent::Order(command),
+                Some(command) => CoordinatorLinkEvent::Message(command),
                 None => CoordinatorLinkEvent::Down {
                     url: "in this process".into(),
                     reason: "the session with the coordinator was closed".into(),
@@ -158,8 +155,7 @@ async fn here(sessions: mpsc::Sender<InProcessSession>, events: mpsc::Sender<Coo
     }
 }
 
-#[deprecated(note = "RENAME run run_reconnect_loop")]
-async fn run(
+async fn run_reconnect_loop(
     coordinators: CoordinatorList,
     member: Option<MemberHandle>,
     mut rng: SmallRng,
@@ -171,7 +167,7 @@ async fn run(
         let mut alternative = None;
         let welcomed = Arc::new(AtomicBool::new(false));
         let reason = loop {
-            match session(&url, &coordinators, member.as_ref(), &events, &welcomed).await {
+            match run_remote_session(&url, &coordinators, member.as_ref(), &events, &welcomed).await {
                 Ok(()) => break "the stream was closed".to_string(),
                 Err(StreamEndReason::Broken(reason)) => break reason,
                 Err(StreamEndReason::Silent { other }) => {
@@ -192,7 +188,7 @@ async fn run(
         let urls = coordinators.urls();
         let next = urls.iter().position(|other| *other == url).map_or(0, |index| (index + 1) % urls.len());
         url = alternative.unwrap_or_else(|| urls[next].clone());
-        let delay = backoff.next(urls.len());
+        let delay = backoff.next_delay(urls.len());
 
         // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
         tokio::time::sleep(delay.mul_f64(rng.random_range(0.5..=1.0))).await;
@@ -223,8 +219,7 @@ impl From<Status> for StreamEndReason {
     }
 }
 
-#[deprecated(note = "RENAME session run_remote_session")]
-async fn session(
+async fn run_remote_session(
     url: &str,
     coordinators: &CoordinatorList,
     member: Option<&MemberHandle>,
@@ -234,21 +229,21 @@ async fn session(
     let broken = |e: tonic::transport::Error| StreamEndReason::Broken(causes(&e));
     // Subscribe to certificate changes before reading the certificate, so that no replacement is missed.
     let mut changes = member.map(|member| member.current().changes());
-    let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(broken)?;
-    let endpoint = ef_tls::enable_keepalive(endpoint, KEEPALIVE_EVERY, KEEPALIVE_ANSWER);
+    let endpoint = ef_tls::create_endpoint(url, CONNECT_TIMEOUT).map_err(broken)?;
+    let endpoint = ef_tls::enable_keepalive(endpoint, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT);
     let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
-    let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_ANSWER).await.map_err(broken)?;
-    let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);
+    let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_TIMEOUT).await.map_err(broken)?;
+    let mut client = AgentsClient::new(channel).max_decoding_message_size(COMMAND_BYTES_MAX);
 
-    let (reports, reports_rx) = mpsc::channel(REPORTS);
+    let (reports, reports_rx) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let (hangup, mut hung_up) = oneshot::channel();
     let stream = ReportStream { reports, welcomed: welcomed.clone(), hangup };
     events.send(CoordinatorLinkEvent::Open(stream)).await.map_err(|_| StreamEndReason::HostGone)?;
 
     tokio::select! {
         _ = &mut hung_up => Ok(()),
-        () = replaced(&mut changes) => Err(StreamEndReason::Renewed),
-        other = coordinators.alternative(url, &way, &heard, SILENCE) => Err(StreamEndReason::Silent { other }),
+        () = wait_for_new_certificate(&mut changes) => Err(StreamEndReason::Renewed),
+        other = coordinators.alternative(url, &way, &heard, SILENCE_TIMEOUT) => Err(StreamEndReason::Silent { other }),
         result = exchange_messages(&mut client, reports_rx, coordinators, member, events) => result,
     }
 }
@@ -262,7 +257,8 @@ async fn exchange_messages(
     events: &mpsc::Sender<CoordinatorLinkEvent>,
 ) -> Result<(), StreamEndReason> {
     let encoded_reports = ReceiverStream::new(reports).map(|report| wire::Report::from(&report));
-    let response = timeout(WELCOME, client.session(encoded_reports)).await.map_err(|_| welcome_timeout_error())?;
+    let response =
+        timeout(WELCOME_TIMEOUT, client.session(encoded_reports)).await.map_err(|_| welcome_timeout_error())?;
     if let Some(member) = member {
         record_certificate_outcome(member, &response);
     }
@@ -278,19 +274,20 @@ async fn exchange_messages(
                 // Present this connection error as a refusal message from the coordinator, so that the worker
                 // handles both in the same way.
                 let refusal = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error) };
-                events.send(CoordinatorLinkEvent::Order(refusal)).await.map_err(|_| StreamEndReason::HostGone)?;
+                events.send(CoordinatorLinkEvent::Message(refusal)).await.map_err(|_| StreamEndReason::HostGone)?;
             }
             return Err(StreamEndReason::from(status));
         }
     };
 
-    let mut next_message = timeout(WELCOME, commands.message()).await.map_err(|_| welcome_timeout_error())??;
+    let mut next_message =
+        timeout(WELCOME_TIMEOUT, commands.message()).await.map_err(|_| welcome_timeout_error())??;
     while let Some(message) = next_message {
         let command = CoordinatorMessage::try_from(message).map_err(|fault| {
             let reason = format!("the coordinator sent a message that this worker does not understand: {fault}");
             StreamEndReason::Broken(reason)
         })?;
-        events.send(CoordinatorLinkEvent::Order(command)).await.map_err(|_| StreamEndReason::HostGone)?;
+        events.send(CoordinatorLinkEvent::Message(command)).await.map_err(|_| StreamEndReason::HostGone)?;
         next_message = commands.message().await?;
     }
     Ok(())
@@ -308,11 +305,10 @@ fn record_certificate_outcome<T>(member: &MemberHandle, response: &Result<Respon
 }
 
 fn welcome_timeout_error() -> StreamEndReason {
-    StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME.as_secs()))
+    StreamEndReason::Broken(format!("the coordinator did not respond for {} s", WELCOME_TIMEOUT.as_secs()))
 }
 
-#[deprecated(note = "RENAME replaced wait_for_new_certificate")]
-async fn replaced(changes: &mut Option<watch::Receiver<Arc<ActiveTlsConfig>>>) {
+async fn wait_for_new_certificate(changes: &mut Option<watch::Receiver<Arc<ActiveTlsConfig>>>) {
     let changed = match changes {
         Some(changes) => changes.changed().await.is_ok(),
         None => false,
@@ -329,8 +325,7 @@ struct Backoff {
 }
 
 impl Backoff {
-    #[deprecated(note = "RENAME next next_delay")]
-    fn next(&mut self, address_count: usize) -> Duration {
+    fn next_delay(&mut self, address_count: usize) -> Duration {
         let rounds = (self.attempts / address_count.max(1)).min(16);
         self.attempts += 1;
         BACKOFF_MAX.min(BACKOFF_MIN * (1 << rounds))
@@ -344,11 +339,11 @@ mod tests {
     #[test]
     fn each_round_over_the_addresses_waits_longer_up_to_two_seconds() {
         let mut backoff = Backoff::default();
-        let waits: Vec<u128> = (0..6).map(|_| backoff.next(2).as_millis()).collect();
+        let waits: Vec<u128> = (0..6).map(|_| backoff.next_delay(2).as_millis()).collect();
         assert_eq!(waits, [50, 50, 100, 100, 200, 200]);
         for _ in 0..1000 {
-            backoff.next(2);
+            backoff.next_delay(2);
         }
-        assert_eq!(backoff.next(2), BACKOFF_MAX);
+        assert_eq!(backoff.next_delay(2), BACKOFF_MAX);
     }
 }

@@ -32,18 +32,17 @@ struct Buffer {
 
 impl Buffer {
     fn push(&mut self, line: LogLine) {
-        self.bytes += bytes(&line);
+        self.bytes += line_size_bytes(&line);
         self.lines.push_back(line);
         while self.lines.len() > LINES_MAX || self.bytes > BYTES_MAX {
             let Some(oldest) = self.lines.pop_front() else { break };
-            self.bytes -= bytes(&oldest);
+            self.bytes -= line_size_bytes(&oldest);
             self.lost += 1;
         }
     }
 }
 
-#[deprecated(note = "RENAME bytes line_size_bytes")]
-fn bytes(line: &LogLine) -> usize {
+fn line_size_bytes(line: &LogLine) -> usize {
     line.message.len() + line.job.as_ref().map_or(0, String::len) + line.level.len() + size_of::<LogLine>()
 }
 
@@ -95,7 +94,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
             return;
         }
 
-        let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message: visitor.finish() };
+        let line = LogLine {
+            at_ms: self.clock.wall_ms(),
+            level: level.to_string(),
+            job,
+            message: visitor.into_truncated_message(),
+        };
         lock(&self.buffer).push(line);
     }
 }
@@ -109,8 +113,7 @@ struct LogLineVisitor {
 }
 
 impl LogLineVisitor {
-    #[deprecated(note = "RENAME finish into_truncated_message")]
-    fn finish(self) -> String {
+    fn into_truncated_message(self) -> String {
         let mut text = self.message + &self.fields;
         if text.len() > LINE_BYTES_MAX {
             text.truncate(text.floor_char_boundary(LINE_BYTES_MAX));
@@ -181,7 +184,7 @@ mod tests {
         assert_eq!(lines[0].message, "5");
         let long = "é".repeat(LINE_BYTES_MAX);
         let (lines, lost) = logged(|| (0..LINES_MAX).for_each(|_| tracing::warn!("{long}")));
-        assert!(lines.iter().map(bytes).sum::<usize>() <= BYTES_MAX);
+        assert!(lines.iter().map(line_size_bytes).sum::<usize>() <= BYTES_MAX);
         assert_eq!(lines.len() as u64 + lost, LINES_MAX as u64);
         assert!(lines.iter().all(|line| line.message.len() <= LINE_BYTES_MAX + '…'.len_utf8()));
     }

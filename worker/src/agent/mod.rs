@@ -25,7 +25,7 @@ pub mod rules {
     pub use super::session::{Action, CoordinatorSession, Event, TASK_EXIT_TIMEOUT_MS};
 }
 
-pub use data_directory::{WorkerDataDir, check_id, nonce};
+pub use data_directory::{WorkerDataDir, random_nonce, validate_worker_id};
 pub use deploy::stepped::{SteppedDeployment, SteppedEnvironment};
 pub use ef_tls::member as identity;
 pub use host::{SharedTaskMetrics, WorkerHost};

@@ -39,8 +39,7 @@ impl DeploymentModels {
     }
 
     /// Opens the registry and loads the initial model versions.
-    #[deprecated(note = "RENAME start open_and_load_initial_models")]
-    pub fn start(
+    pub fn open_and_load_initial_models(
         request: &DeployRequest,
         plan: &Plan,
         is_local: impl Fn(SubtaskId) -> bool,
@@ -69,26 +68,23 @@ impl DeploymentModels {
                 operators,
                 offered: OfferedGeneration::default(),
             };
-            models.offer(models.load(assignment).await?);
+            models.offer_to_operators(models.load_assigned_models(assignment).await?);
             Ok(models)
         })
     }
 
-    #[deprecated(note = "RENAME load load_assigned_models")]
-    pub fn load(&self, assignment: ModelAssignment) -> Loading<ModelGeneration> {
+    pub fn load_assigned_models(&self, assignment: ModelAssignment) -> Loading<ModelGeneration> {
         let DeploymentModels { registry, operators, .. } = self.clone();
         Box::pin(async move { ModelGeneration::load(&registry, &operators, &assignment).await })
     }
 
-    #[deprecated(note = "RENAME offer offer_to_operators")]
-    pub fn offer(&self, generation: ModelGeneration) {
+    pub fn offer_to_operators(&self, generation: ModelGeneration) {
         self.offered.offer(generation);
     }
 
     /// Creates the subtask of an operator that uses the model registry. `switches_at_once` injects a bug for the tests
     /// to find.
-    #[deprecated(note = "RENAME operator create_model_operator")]
-    pub fn operator(
+    pub fn create_model_operator(
         &self,
         (plan, job): (&Plan, &JobId),
         (op, index): (&plan::PlanOperator, u32),

@@ -9,7 +9,8 @@ mod tests;
 mod uploads;
 
 use super::deploy::{
-    DeploymentContext, OperatorFailure, StartedTask, deploy, failure_from_join_error, failure_without_operator,
+    DeploymentContext, OperatorFailure, StartedTask, failure_from_join_error, failure_without_operator,
+    restore_and_start_tasks,
 };
 use super::models::DeploymentModels;
 use crate::config::WorkerConfig;
@@ -35,17 +36,14 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tracing::Instrument;
 
 /// Capacity of the command and event queues. The messages are small; rows do not pass through here.
-#[deprecated(note = "RENAME MAILBOX QUEUE_CAPACITY")]
-const MAILBOX: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// The channels for sending commands to one job's tasks on this worker and for receiving their reports.
 pub struct AgentHandle {
     pub commands: mpsc::Sender<AgentCommand>,
-    #[deprecated(note = "RENAME events reports")]
-    pub events: mpsc::Receiver<DeploymentReport>,
+    pub reports: mpsc::Receiver<DeploymentReport>,
     /// The deployed job's metrics; empty until it is deployed.
-    #[deprecated(note = "RENAME metered subtask_metrics")]
-    pub metered: Arc<Mutex<Vec<LabelledMetrics>>>,
+    pub subtask_metrics: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
 /// The configuration and shared resources needed to run a job's tasks on this worker.
@@ -65,23 +63,17 @@ pub struct AgentContext {
 pub struct DeploymentAgent {
     id: DeploymentId,
     agent_context: AgentContext,
-    #[deprecated(note = "RENAME events reports")]
-    events: mpsc::Sender<DeploymentReport>,
+    reports: mpsc::Sender<DeploymentReport>,
     /// The sender for task events. It is moved to the job's tasks, so the channel closes when the last task has exited.
-    #[deprecated(note = "RENAME tasks task_event_sender")]
-    tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
-    #[deprecated(note = "RENAME metered subtask_metrics")]
-    metered: Arc<Mutex<Vec<LabelledMetrics>>>,
+    task_event_sender: Option<mpsc::Sender<TaskToAgentEvent>>,
+    subtask_metrics: Arc<Mutex<Vec<LabelledMetrics>>>,
     /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
-    #[deprecated(note = "RENAME last is_final_run")]
-    last: Arc<AtomicBool>,
+    is_final_run: Arc<AtomicBool>,
     stage: AgentStage,
     /// The job's next set of model versions, while it is being loaded in the background.
-    #[deprecated(note = "RENAME preparing pending_model_load")]
-    preparing: Option<PendingModelLoad>,
+    pending_model_load: Option<PendingModelLoad>,
     /// Whether the tasks have already failed or been cancelled. Later errors are only consequences of that.
-    #[deprecated(note = "RENAME leaving is_stopping")]
-    leaving: bool,
+    is_stopping: bool,
 }
 
 /// The generation number of a set of model versions, and the future that loads them.
@@ -102,36 +94,34 @@ enum AgentStage {
 
 struct DeployedTasks {
     root: StoreRoot,
-    #[deprecated(note = "RENAME started tasks")]
-    started: Vec<StartedTask>,
-    #[deprecated(note = "RENAME metered subtask_metrics")]
-    metered: Vec<LabelledMetrics>,
+    tasks: Vec<StartedTask>,
+    subtask_metrics: Vec<LabelledMetrics>,
     models: Option<Box<DeploymentModels>>,
 }
 
 impl DeploymentAgent {
     /// Spawns, on the current tokio runtime, the controller (agent) for one run of a job's tasks on this worker.
     pub fn start(id: DeploymentId, agent_context: AgentContext) -> AgentHandle {
-        let (commands, commands_rx) = mpsc::channel(MAILBOX);
-        let (reports, reports_rx) = mpsc::channel(MAILBOX);
-        let (task_events, task_events_rx) = mpsc::channel(MAILBOX);
+        let (commands, commands_rx) = mpsc::channel(QUEUE_CAPACITY);
+        let (reports, reports_rx) = mpsc::channel(QUEUE_CAPACITY);
+        let (task_events, task_events_rx) = mpsc::channel(QUEUE_CAPACITY);
         let metrics = Arc::new(Mutex::new(Vec::new()));
         let span = tracing::info_span!("deployment", job = %id.job, region = id.region, incarnation = %id.incarnation);
 
         let agent = DeploymentAgent {
             id,
-            last: Arc::new(AtomicBool::new(!agent_context.config.resumable)),
+            is_final_run: Arc::new(AtomicBool::new(!agent_context.config.resumable)),
             agent_context,
-            events: reports,
-            tasks: Some(task_events),
-            metered: metrics.clone(),
+            reports,
+            task_event_sender: Some(task_events),
+            subtask_metrics: metrics.clone(),
             stage: AgentStage::Idle,
-            preparing: None,
-            leaving: false,
+            pending_model_load: None,
+            is_stopping: false,
         };
 
         tokio::spawn(agent.run(commands_rx, task_events_rx).instrument(span));
-        AgentHandle { commands, events: reports_rx, metered: metrics }
+        AgentHandle { commands, reports: reports_rx, subtask_metrics: metrics }
     }
 
     async fn run(
@@ -141,18 +131,18 @@ impl DeploymentAgent {
     ) {
         let mut has_stopped = false;
         loop {
-            let accepts_events = self.hears_tasks() && !has_stopped;
+            let accepts_events = self.accepts_task_events() && !has_stopped;
             let reports = tokio::select! {
                 command = commands.recv() => match command {
-                    Some(command) => self.command(command),
+                    Some(command) => self.handle_command(command),
                     // The sender of commands (the coordinator or the worker's main loop) is gone, and an in-process
                     // channel cannot reconnect.
                     None => break,
                 },
-                deployed = starting(&mut self.stage) => self.deployed(deployed),
-                (generation, loaded) = preparing(&mut self.preparing) => self.prepared(generation, loaded),
+                deployed = wait_for_tasks_to_start(&mut self.stage) => self.on_deploy_finished(deployed),
+                (generation, loaded) = wait_for_model_load(&mut self.pending_model_load) => self.on_models_loaded(generation, loaded),
                 event = task_events.recv(), if accepts_events => match event {
-                    Some(event) => self.task_event(event),
+                    Some(event) => self.handle_task_event(event),
                     None => {
                         has_stopped = true;
                         self.stage = AgentStage::Gone;
@@ -162,62 +152,59 @@ impl DeploymentAgent {
             };
 
             for report in reports {
-                if self.events.send(report).await.is_err() {
+                if self.reports.send(report).await.is_err() {
                     break;
                 }
             }
         }
-        self.cancel();
+        self.cancel_tasks_and_uploads();
     }
 
     /// Whether task events are handled now. They are handled once all tasks run or have ended, but not while tasks are
     /// starting.
-    #[deprecated(note = "RENAME hears_tasks accepts_task_events")]
-    fn hears_tasks(&self) -> bool {
+    fn accepts_task_events(&self) -> bool {
         matches!(self.stage, AgentStage::Deployed { .. } | AgentStage::Gone)
     }
 
-    #[deprecated(note = "RENAME control send_to_all_tasks")]
-    fn control(&self, message: &TaskControlMessage) {
+    fn send_to_all_tasks(&self, message: &TaskControlMessage) {
         if let AgentStage::Deployed { job, .. } = &self.stage {
-            job.started.iter().for_each(|started| started.control.control(message.clone()));
+            job.tasks.iter().for_each(|started| started.control.send_control(message.clone()));
         }
     }
 
-    #[deprecated(note = "RENAME command handle_command")]
-    fn command(&mut self, command: AgentCommand) -> Vec<DeploymentReport> {
+    fn handle_command(&mut self, command: AgentCommand) -> Vec<DeploymentReport> {
         match command {
-            AgentCommand::Deploy(deploy) => self.deploy(*deploy),
+            AgentCommand::Deploy(deploy) => self.start_deploying(*deploy),
             // These commands are ignored while the tasks are starting; the coordinator does not send them then.
-            AgentCommand::Prepare(assignment) => self.prepare(assignment),
+            AgentCommand::Prepare(assignment) => self.start_loading_models(assignment),
             AgentCommand::Trigger { epoch, generation } => {
                 if let AgentStage::Deployed { job, .. } = &self.stage {
-                    job.started.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
+                    job.tasks.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
                 }
-                self.control(&TaskControlMessage::Trigger(epoch, generation));
+                self.send_to_all_tasks(&TaskControlMessage::Trigger(epoch, generation));
             }
             AgentCommand::Complete { epoch } => {
-                self.control(&TaskControlMessage::Complete(epoch));
-                self.prune(move |copies| copies.completed(epoch));
+                self.send_to_all_tasks(&TaskControlMessage::Complete(epoch));
+                self.prune_local_copies(move |copies| copies.delete_copies_older_than(epoch));
             }
             AgentCommand::Abort { epoch } => {
-                self.prune(move |copies| copies.aborted(epoch));
-                self.abandon(epoch);
-                self.control(&TaskControlMessage::Abort(epoch));
+                self.prune_local_copies(move |copies| copies.delete_copies_of_aborted_checkpoint(epoch));
+                self.abort_uploads_up_to(epoch);
+                self.send_to_all_tasks(&TaskControlMessage::Abort(epoch));
             }
             AgentCommand::Sample { operator, rows } if CLUSTER => {
-                let metrics = lock(&self.metered);
+                let metrics = lock(&self.subtask_metrics);
                 for labelled in metrics.iter().filter(|labelled| labelled.subtask.operator == operator) {
                     labelled.metrics.tap.open(rows);
                 }
             }
             AgentCommand::Sample { .. } => {}
-            AgentCommand::Stop { drain } => self.control(&TaskControlMessage::Stop { drain }),
-            AgentCommand::Cancel => self.cancel(),
+            AgentCommand::Stop { drain } => self.send_to_all_tasks(&TaskControlMessage::Stop { drain }),
+            AgentCommand::Cancel => self.cancel_tasks_and_uploads(),
             AgentCommand::End => {
-                self.last.store(true, Ordering::Release);
-                self.prune(|copies| copies.completed(Epoch(u64::MAX)));
-                self.cancel();
+                self.is_final_run.store(true, Ordering::Release);
+                self.prune_local_copies(|copies| copies.delete_copies_older_than(Epoch(u64::MAX)));
+                self.cancel_tasks_and_uploads();
             }
         }
 
@@ -225,40 +212,37 @@ impl DeploymentAgent {
     }
 
     /// The local copies of the job's state files, if the job can have any.
-    #[deprecated(note = "RENAME copies local_state_copies")]
-    fn copies(&self) -> Option<JobStateCopies> {
+    fn local_state_copies(&self) -> Option<JobStateCopies> {
         if cfg!(feature = "rocksdb") { self.agent_context.copies.clone() } else { None }
     }
 
     /// Deletes obsolete local copies of state files, in the background because that can block.
-    #[deprecated(note = "RENAME prune prune_local_copies")]
-    fn prune(&self, delete: impl FnOnce(&JobStateCopies) + Send + 'static) {
-        if let Some(copies) = self.copies().filter(|copies| !copies.is_empty()) {
+    fn prune_local_copies(&self, delete: impl FnOnce(&JobStateCopies) + Send + 'static) {
+        if let Some(copies) = self.local_state_copies().filter(|copies| !copies.is_empty()) {
             tokio::task::spawn_blocking(move || delete(&copies));
         }
     }
 
     /// Starts loading the ML model versions that the coordinator has newly assigned to the job, replacing any other
     /// load in progress.
-    #[deprecated(note = "RENAME prepare start_loading_models")]
-    fn prepare(&mut self, assignment: ModelAssignment) {
+    fn start_loading_models(&mut self, assignment: ModelAssignment) {
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
-        let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
-        if Feature::Learning.is_built() && !is_repeated && !self.leaving {
-            self.preparing = Some((assignment.generation, models.load(assignment)));
+        let is_repeated =
+            self.pending_model_load.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
+        if Feature::Learning.is_built() && !is_repeated && !self.is_stopping {
+            self.pending_model_load = Some((assignment.generation, models.load_assigned_models(assignment)));
         }
     }
 
-    #[deprecated(note = "RENAME prepared on_models_loaded")]
-    fn prepared(&mut self, generation: u32, loaded: Result<ModelGeneration>) -> Vec<DeploymentReport> {
-        self.preparing = None;
+    fn on_models_loaded(&mut self, generation: u32, loaded: Result<ModelGeneration>) -> Vec<DeploymentReport> {
+        self.pending_model_load = None;
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else {
             return Vec::new();
         };
 
         let refusal = match loaded {
             Ok(versions) => {
-                models.offer(versions);
+                models.offer_to_operators(versions);
                 None
             }
             Err(error) => Some(error),
@@ -267,12 +251,11 @@ impl DeploymentAgent {
     }
 
     /// Cancels all tasks and uploads.
-    #[deprecated(note = "RENAME cancel cancel_tasks_and_uploads")]
-    fn cancel(&mut self) {
-        self.leaving = true;
-        self.preparing = None;
+    fn cancel_tasks_and_uploads(&mut self) {
+        self.is_stopping = true;
+        self.pending_model_load = None;
         // Drop the event sender that new tasks would need, so that a `DeployRequest` that arrives later starts nothing.
-        self.tasks = None;
+        self.task_event_sender = None;
 
         match std::mem::replace(&mut self.stage, AgentStage::Gone) {
             // Aborting stops a state download. If the tasks are already being built on a blocking thread, that
@@ -280,24 +263,23 @@ impl DeploymentAgent {
             AgentStage::Starting(starting) => starting.abort(),
             AgentStage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
-                job.started.iter().for_each(|started| started.control.cancel());
+                job.tasks.iter().for_each(|started| started.control.cancel());
                 self.stage = AgentStage::Deployed { job, uploads: Vec::new() };
             }
             AgentStage::Idle | AgentStage::Gone => {}
         }
     }
 
-    #[deprecated(note = "RENAME deploy start_deploying")]
-    fn deploy(&mut self, request: DeployRequest) {
+    fn start_deploying(&mut self, request: DeployRequest) {
         // A duplicate `DeployRequest` is ignored.
-        let Some(task_events) = self.tasks.take() else { return };
+        let Some(task_events) = self.task_event_sender.take() else { return };
         let id = self.id.clone();
-        let is_final_run = self.last.clone();
+        let is_final_run = self.is_final_run.clone();
         let AgentContext { config, clock, exchange, bridges, .. } = self.agent_context.clone();
-        let copies = self.copies();
+        let copies = self.local_state_copies();
 
         self.stage = AgentStage::Starting(tokio::spawn(async move {
-            let root = open_job_root(request.plan.clone(), request.state.clone(), &id.job)
+            let root = open_job_checkpoint_store(request.plan.clone(), request.state.clone(), &id.job)
                 .await
                 .map_err(|error| failure_without_operator(error.or_kind(ErrorKind::StateStore)))?;
             let context = DeploymentContext {
@@ -308,35 +290,36 @@ impl DeploymentAgent {
                 exchange,
                 bridges,
                 events: task_events,
-                last: is_final_run,
+                is_final_run,
             };
-            let (started, metrics, models) = deploy(context, request, root.clone(), copies).await?;
-            Ok(DeployedTasks { root, started, metered: metrics, models: models.map(Box::new) })
+            let (started, metrics, models) = restore_and_start_tasks(context, request, root.clone(), copies).await?;
+            Ok(DeployedTasks { root, tasks: started, subtask_metrics: metrics, models: models.map(Box::new) })
         }));
     }
 
-    #[deprecated(note = "RENAME deployed on_deploy_finished")]
-    fn deployed(&mut self, deployed: std::result::Result<DeployedTasks, OperatorFailure>) -> Vec<DeploymentReport> {
+    fn on_deploy_finished(
+        &mut self,
+        deployed: std::result::Result<DeployedTasks, OperatorFailure>,
+    ) -> Vec<DeploymentReport> {
         match deployed {
             Ok(job) => {
-                *lock(&self.metered) = job.metered.clone();
+                *lock(&self.subtask_metrics) = job.subtask_metrics.clone();
                 self.stage = AgentStage::Deployed { job, uploads: Vec::new() };
                 vec![DeploymentReport::Running]
             }
             Err((operator, error)) => {
                 self.stage = AgentStage::Gone;
-                self.leaving = true;
+                self.is_stopping = true;
                 vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
         }
     }
 
-    #[deprecated(note = "RENAME task_event handle_task_event")]
-    fn task_event(&mut self, event: TaskToAgentEvent) -> Vec<DeploymentReport> {
+    fn handle_task_event(&mut self, event: TaskToAgentEvent) -> Vec<DeploymentReport> {
         match event {
             TaskToAgentEvent::Failed { operator, error } => {
-                let is_consequence = self.leaving;
-                self.cancel();
+                let is_consequence = self.is_stopping;
+                self.cancel_tasks_and_uploads();
                 if is_consequence {
                     return Vec::new();
                 }
@@ -346,9 +329,9 @@ impl DeploymentAgent {
                 let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
                 vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
-            _ if self.leaving => Vec::new(),
+            _ if self.is_stopping => Vec::new(),
             TaskToAgentEvent::Snapshot { epoch, nodes } => {
-                nodes.into_iter().filter_map(|snapshot| self.acknowledge(epoch, snapshot)).collect()
+                nodes.into_iter().filter_map(|snapshot| self.upload_and_acknowledge(epoch, snapshot)).collect()
             }
             TaskToAgentEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
             TaskToAgentEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
@@ -360,8 +343,11 @@ impl DeploymentAgent {
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
-#[deprecated(note = "RENAME open_job_root open_job_checkpoint_store")]
-pub(super) async fn open_job_root(encoded_plan: Vec<u8>, location: String, job: &JobId) -> Result<StoreRoot> {
+pub(super) async fn open_job_checkpoint_store(
+    encoded_plan: Vec<u8>,
+    location: String,
+    job: &JobId,
+) -> Result<StoreRoot> {
     let location_for_error = location.clone();
     let job = job.0.clone();
     // Opening a directory on a network file system can block.
@@ -373,8 +359,7 @@ pub(super) async fn open_job_root(encoded_plan: Vec<u8>, location: String, job: 
 }
 
 /// Waits until the tasks have started or failed to start. Never resolves in any other stage.
-#[deprecated(note = "RENAME starting wait_for_tasks_to_start")]
-async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, OperatorFailure> {
+async fn wait_for_tasks_to_start(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, OperatorFailure> {
     match stage {
         AgentStage::Starting(starting) => starting.await.map_err(failure_from_join_error)?,
         _ => std::future::pending().await,
@@ -382,8 +367,7 @@ async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, 
 }
 
 /// Waits until the job's next set of model versions is loaded. Never resolves if none is being loaded.
-#[deprecated(note = "RENAME preparing wait_for_model_load")]
-async fn preparing(pending_load: &mut Option<PendingModelLoad>) -> (u32, Result<ModelGeneration>) {
+async fn wait_for_model_load(pending_load: &mut Option<PendingModelLoad>) -> (u32, Result<ModelGeneration>) {
     match pending_load {
         Some((generation, loading)) => (*generation, loading.await),
         None => std::future::pending().await,

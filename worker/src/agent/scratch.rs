@@ -9,19 +9,16 @@ const NAME_CHARS_MAX: usize = 80;
 
 /// Returns the work directory of one run of a job, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first
 /// write and removed when the value is dropped.
-#[deprecated(note = "RENAME scratch deployment_scratch_dir")]
-pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
-    tempdir::OwnedTempDir::new(work_dir.join(name(id)))
+pub(super) fn deployment_scratch_dir(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
+    tempdir::OwnedTempDir::new(work_dir.join(deployment_directory_name(id)))
 }
 
-#[deprecated(note = "RENAME name deployment_directory_name")]
-fn name(id: &DeploymentId) -> String {
-    format!("{}-{}-{}", job_name(&id.job.0), id.region, id.incarnation)
+fn deployment_directory_name(id: &DeploymentId) -> String {
+    format!("{}-{}-{}", job_directory_name(&id.job.0), id.region, id.incarnation)
 }
 
 /// Converts a job's id to a safe path component.
-#[deprecated(note = "RENAME job_name job_directory_name")]
-pub(super) fn job_name(job: &str) -> String {
+pub(super) fn job_directory_name(job: &str) -> String {
     let sanitized: String = job
         .chars()
         .take(NAME_CHARS_MAX)
@@ -41,7 +38,7 @@ mod tests {
     use ef_proto::ids::{Incarnation, JobId};
 
     fn named(job: &str) -> String {
-        name(&DeploymentId { job: JobId(job.into()), region: 2, incarnation: Incarnation(7) })
+        deployment_directory_name(&DeploymentId { job: JobId(job.into()), region: 2, incarnation: Incarnation(7) })
     }
 
     #[test]

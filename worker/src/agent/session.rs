@@ -39,11 +39,9 @@ pub enum Event {
     /// A stream to the coordinator was opened. The first report to send on it is the `WorkerHello`.
     Connected,
     Disconnected,
-    #[deprecated(note = "RENAME Order Message")]
-    Order(CoordinatorMessage),
+    Message(CoordinatorMessage),
     /// The coordinator's election term has been written to disk, as `Action::PersistTerm` requested.
-    #[deprecated(note = "RENAME TermKept TermPersisted")]
-    TermKept,
+    TermPersisted,
     Agent {
         deployment: DeploymentId,
         event: rpc::DeploymentReport,
@@ -70,8 +68,7 @@ pub enum Event {
 pub enum Action {
     /// Write the coordinator's election term to disk, then respond with `Event::TermPersisted`, or
     /// `Event::Disconnected` if that fails.
-    #[deprecated(note = "RENAME KeepTerm PersistTerm")]
-    KeepTerm(u64),
+    PersistTerm(u64),
     /// The coordinator has accepted this worker.
     Welcomed {
         heartbeat_interval_ms: u64,
@@ -112,8 +109,7 @@ enum QueuedReport {
     Ended(DeploymentId, SubtaskId),
     Committed(DeploymentId, SubtaskId),
     /// A subtask's ack or decline of a checkpoint.
-    #[deprecated(note = "RENAME Answer CheckpointResponse")]
-    Answer(DeploymentId, Epoch, SubtaskId),
+    CheckpointResponse(DeploymentId, Epoch, SubtaskId),
     Failed(DeploymentId),
     Stopped(DeploymentId),
     CheckpointWanted(DeploymentId),
@@ -132,8 +128,7 @@ enum HandshakeState {
     /// The `WorkerHello` has not been sent yet.
     Open,
     /// The `WorkerHello` was sent; nothing else is sent before the `Welcome`.
-    #[deprecated(note = "RENAME Greeted HelloSent")]
-    Greeted,
+    HelloSent,
     Welcomed,
 }
 
@@ -145,21 +140,17 @@ pub struct CoordinatorSession {
     identity: WorkerHello,
     /// The highest leader election term that this worker has seen and persisted.
     term: u64,
-    #[deprecated(note = "RENAME stream handshake")]
-    stream: HandshakeState,
+    handshake: HandshakeState,
     /// A command from a coordinator with a new election term. It is held back until that term is persisted.
-    #[deprecated(note = "RENAME waiting message_awaiting_term")]
-    waiting: Option<CoordinatorMessage>,
+    message_awaiting_term: Option<CoordinatorMessage>,
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
     queued: BTreeSet<QueuedReport>,
     /// Whether the coordinator moves the tasks of a worker that is shutting down.
     coordinator_drains: bool,
     /// While the worker is draining: when it shuts down at the latest.
-    #[deprecated(note = "RENAME drain_by_ms drain_deadline_ms")]
-    drain_by_ms: Option<u64>,
-    #[deprecated(note = "RENAME shutdown is_shut_down")]
-    shutdown: bool,
+    drain_deadline_ms: Option<u64>,
+    is_shut_down: bool,
     /// The names of the deleted edge sites.
     deleted_sites: Vec<String>,
     is_any_site_connected: bool,
@@ -171,14 +162,14 @@ impl CoordinatorSession {
         CoordinatorSession {
             term: identity.term,
             identity,
-            stream: HandshakeState::Down,
-            waiting: None,
+            handshake: HandshakeState::Down,
+            message_awaiting_term: None,
             deployments: BTreeMap::new(),
             outbox: VecDeque::new(),
             queued: BTreeSet::new(),
             coordinator_drains: false,
-            drain_by_ms: None,
-            shutdown: false,
+            drain_deadline_ms: None,
+            is_shut_down: false,
             deleted_sites: Vec::new(),
             is_any_site_connected: false,
         }
@@ -188,34 +179,34 @@ impl CoordinatorSession {
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
-            Event::Connected => self.open(HandshakeState::Open),
-            Event::Disconnected => self.open(HandshakeState::Down),
+            Event::Connected => self.reset_stream_state(HandshakeState::Open),
+            Event::Disconnected => self.reset_stream_state(HandshakeState::Down),
             // Ignore late commands from a closed stream: the coordinator resends them on the next stream.
-            Event::Order(_) if self.stream == HandshakeState::Down || self.shutdown => {}
-            Event::Order(message) => self.order(message, now_ms, &mut actions),
-            Event::TermKept => {
+            Event::Message(_) if self.handshake == HandshakeState::Down || self.is_shut_down => {}
+            Event::Message(message) => self.check_term_and_handle_message(message, now_ms, &mut actions),
+            Event::TermPersisted => {
                 // Execute the command that waited for its term to be persisted, unless it was discarded because the
                 // stream broke meanwhile.
-                if let Some(message) = self.waiting.take() {
+                if let Some(message) = self.message_awaiting_term.take() {
                     self.term = message.term;
-                    self.obey(message.body, now_ms, &mut actions);
+                    self.execute_message(message.body, now_ms, &mut actions);
                 }
             }
-            Event::Agent { deployment, event } => self.agent(&deployment, event, now_ms, &mut actions),
-            Event::AgentLost(deployment) => self.agent_lost(&deployment, now_ms, &mut actions),
+            Event::Agent { deployment, event } => self.handle_agent_report(&deployment, event, now_ms, &mut actions),
+            Event::AgentLost(deployment) => self.handle_lost_agent(&deployment, now_ms, &mut actions),
             Event::Prefetched { job, epoch } => self.queue_report(QueuedReport::Prefetched(job, epoch)),
             Event::Drain { within_ms } => {
-                self.drain_by_ms = Some(now_ms.saturating_add(within_ms));
+                self.drain_deadline_ms = Some(now_ms.saturating_add(within_ms));
                 if self.coordinator_drains && within_ms > 0 {
                     self.queue_report(QueuedReport::ShuttingDown { within_ms });
                 }
             }
             Event::Shutdown => self.shut_down(now_ms, &mut actions),
-            Event::Tick => self.tick(now_ms, &mut actions),
+            Event::Tick => self.handle_overdue_task_exits(now_ms, &mut actions),
         }
 
-        let can_move_tasks = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
-        if let Some(deadline_ms) = self.drain_by_ms
+        let can_move_tasks = self.coordinator_drains && self.handshake == HandshakeState::Welcomed;
+        if let Some(deadline_ms) = self.drain_deadline_ms
             && (self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
         {
             self.shut_down(now_ms, &mut actions);
@@ -225,34 +216,30 @@ impl CoordinatorSession {
 
     /// Whether all tasks have been cancelled for good. The process may exit once they have stopped.
     pub fn is_shut_down(&self) -> bool {
-        self.shutdown
+        self.is_shut_down
     }
 
     /// When a `Tick` is needed next.
-    #[deprecated(note = "RENAME wake_at next_tick_ms")]
-    pub fn wake_at(&self) -> Option<u64> {
-        self.deployments.values().filter_map(TrackedDeployment::late_at).chain(self.drain_by_ms).min()
+    pub fn next_tick_ms(&self) -> Option<u64> {
+        self.deployments.values().filter_map(TrackedDeployment::exit_deadline_ms).chain(self.drain_deadline_ms).min()
     }
 
     /// The number of deployed jobs (or parts of jobs) whose tasks have not exited yet.
-    #[deprecated(note = "RENAME agents count_live_agents")]
-    pub fn agents(&self) -> usize {
+    pub fn count_live_agents(&self) -> usize {
         self.deployments.values().filter(|tracked| tracked.has_agent()).count()
     }
 
-    #[deprecated(note = "RENAME open reset_stream_state")]
-    fn open(&mut self, handshake: HandshakeState) {
-        self.stream = handshake;
-        self.waiting = None;
+    fn reset_stream_state(&mut self, handshake: HandshakeState) {
+        self.handshake = handshake;
+        self.message_awaiting_term = None;
         self.outbox.clear();
         self.queued.clear();
     }
 
-    #[deprecated(note = "RENAME order check_term_and_handle_message")]
-    fn order(&mut self, message: CoordinatorMessage, now_ms: u64, actions: &mut Vec<Action>) {
-        assert!(self.waiting.is_none(), "the host persists a term before it accepts the next command");
+    fn check_term_and_handle_message(&mut self, message: CoordinatorMessage, now_ms: u64, actions: &mut Vec<Action>) {
+        assert!(self.message_awaiting_term.is_none(), "the host persists a term before it accepts the next command");
         if let CoordinatorMessageBody::Refused(error) = message.body {
-            return self.refused(error, now_ms, actions);
+            return self.handle_refusal(error, now_ms, actions);
         }
 
         if message.term < self.term {
@@ -271,28 +258,26 @@ impl CoordinatorSession {
         }
 
         if message.term > self.term {
-            actions.push(Action::KeepTerm(message.term));
-            self.waiting = Some(message);
+            actions.push(Action::PersistTerm(message.term));
+            self.message_awaiting_term = Some(message);
             return;
         }
-        self.obey(message.body, now_ms, actions);
+        self.execute_message(message.body, now_ms, actions);
     }
 
     /// Handles a refusal by the coordinator: closes the stream. If access was denied, the worker also cancels its
     /// tasks, which other workers take over.
-    #[deprecated(note = "RENAME refused handle_refusal")]
-    fn refused(&mut self, error: Error, now_ms: u64, actions: &mut Vec<Action>) {
+    fn handle_refusal(&mut self, error: Error, now_ms: u64, actions: &mut Vec<Action>) {
         if error.code == ErrorCode::Denied {
             let deployments: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
             for deployment in deployments {
-                self.cancel_by(AgentCommand::Cancel, &deployment, now_ms, actions);
+                self.cancel_deployment(AgentCommand::Cancel, &deployment, now_ms, actions);
             }
         }
         actions.push(Action::Hangup(error.message));
     }
 
-    #[deprecated(note = "RENAME obey execute_message")]
-    fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, actions: &mut Vec<Action>) {
+    fn execute_message(&mut self, body: CoordinatorMessageBody, now_ms: u64, actions: &mut Vec<Action>) {
         match body {
             CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms,
@@ -303,7 +288,7 @@ impl CoordinatorSession {
                 ..
             } => {
                 self.coordinator_drains = drains;
-                self.stream = HandshakeState::Welcomed;
+                self.handshake = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 actions.push(Action::Welcomed { heartbeat_interval_ms });
 
@@ -320,14 +305,16 @@ impl CoordinatorSession {
                     actions.push(Action::DeleteJobs(ended_jobs));
                 }
             }
-            CoordinatorMessageBody::Refused(error) => self.refused(error, now_ms, actions),
+            CoordinatorMessageBody::Refused(error) => self.handle_refusal(error, now_ms, actions),
             CoordinatorMessageBody::Prefetch(request) => actions.push(Action::Prefetch(request)),
             CoordinatorMessageBody::Command { deployment, command } => match command {
-                AgentCommand::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, actions),
-                AgentCommand::Cancel | AgentCommand::End => self.cancel_by(command, &deployment, now_ms, actions),
+                AgentCommand::Deploy(deploy) => self.handle_deploy_request(deployment, deploy, now_ms, actions),
+                AgentCommand::Cancel | AgentCommand::End => {
+                    self.cancel_deployment(command, &deployment, now_ms, actions)
+                }
                 command => {
                     let Some(tracked) = self.deployments.get_mut(&deployment) else { return };
-                    if let Some(command) = tracked.command(command) {
+                    if let Some(command) = tracked.forward_or_defer_command(command) {
                         actions.push(Action::Command { deployment, command });
                     }
                 }

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::data_directory::{WorkerDataDir, check_id};
+use super::data_directory::{WorkerDataDir, validate_worker_id};
 use super::link::CoordinatorEndpoint;
 use crate::clock::ForwardOnlyClock;
 use crate::error::{Error, ErrorCode, Result};
@@ -44,8 +44,7 @@ pub struct WorkerStartFlags {
 
 /// Everything that a worker needs to run, resolved from its command-line flags and its data directory.
 pub struct ResolvedWorkerSetup {
-    #[deprecated(note = "RENAME home data_dir")]
-    pub home: WorkerDataDir,
+    pub data_dir: WorkerDataDir,
     pub worker: WorkerId,
     pub tier: Tier,
     pub site: String,
@@ -57,8 +56,7 @@ pub struct ResolvedWorkerSetup {
 impl WorkerStartFlags {
     /// Validates and resolves the flags. Invalid flags fail at once; an unavailable network or coordinator is waited
     /// for.
-    #[deprecated(note = "RENAME settle resolve_setup")]
-    pub async fn settle(self, clock: &Arc<ForwardOnlyClock>) -> Result<ResolvedWorkerSetup> {
+    pub async fn resolve_setup(self, clock: &Arc<ForwardOnlyClock>) -> Result<ResolvedWorkerSetup> {
         let directory = match &self.data_dir {
             Some(directory) => directory.clone(),
             None => config::data_dir(rustix::process::geteuid().is_root(), |name| std::env::var_os(name))?,
@@ -89,7 +87,7 @@ impl WorkerStartFlags {
             if let Some(token) = token
                 && (!identity.is_member() || token.id != identity.token || token.is_shared())
             {
-                self.join(&data_dir, &directory, &mut identity, &urls, &token, &clocks).await?;
+                self.join_cluster(&data_dir, &directory, &mut identity, &urls, &token, &clocks).await?;
             } else if identity.coordinator != urls {
                 identity.coordinator.clone_from(&urls);
                 identity.save(&directory)?;
@@ -97,17 +95,17 @@ impl WorkerStartFlags {
             self.start_certificate_renewal(directory, &identity, clocks)?
         };
 
-        let (tier, site) = self.place(&identity)?;
+        let (tier, site) = self.resolve_tier_and_site(&identity)?;
         let listen = match self.data_listen {
             Some(listen) => listen,
-            None => SocketAddr::new(own_address(&coordinators.urls()).await, 0),
+            None => SocketAddr::new(wait_for_local_address(&coordinators.urls()).await, 0),
         };
         let exchange =
             NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
 
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
         let coordinator = CoordinatorEndpoint::Known(coordinators, member);
-        Ok(ResolvedWorkerSetup { home: data_dir, worker, tier, site, coordinator, urls, exchange })
+        Ok(ResolvedWorkerSetup { data_dir, worker, tier, site, coordinator, urls, exchange })
     }
 
     fn coordinator_flags(&self) -> CoordinatorFlags<'_> {
@@ -134,11 +132,11 @@ impl WorkerStartFlags {
         let exchange = NetworkExchange::start(listen)?;
         let worker = match self.id {
             Some(id) => WorkerId(id),
-            None => data_dir.id()?,
+            None => data_dir.load_or_generate_id()?,
         };
 
         Ok(ResolvedWorkerSetup {
-            home: data_dir,
+            data_dir,
             worker,
             tier: self.tier.unwrap_or(Tier::Cloud),
             site: self.site.unwrap_or_default(),
@@ -151,7 +149,7 @@ impl WorkerStartFlags {
     /// Uses the certificate in the user's files, and reloads it in the background when they change.
     fn load_and_watch_certificate(&self, files: TlsFiles) -> Result<MemberHandle> {
         let credentials = ReloadableCredentials::new(files.read()?)?;
-        self.check_name(&member::identity(&credentials, MemberRole::Worker)?.name)?;
+        self.check_id_matches_certificate(&member::identity(&credentials, MemberRole::Worker)?.name)?;
 
         tokio::spawn(files.follow(credentials.clone(), member::is_same, Arc::default()));
         Ok(MemberHandle::new(credentials))
@@ -166,7 +164,7 @@ impl WorkerStartFlags {
     ) -> Result<MemberHandle> {
         let member = MemberHandle::new(ReloadableCredentials::new(identity.credentials.clone())?);
         let name = member::identity(member.current(), MemberRole::Worker)?.name;
-        self.check_name(&name)?;
+        self.check_id_matches_certificate(&name)?;
 
         let role = MemberRole::Worker;
         let renewer =
@@ -175,8 +173,7 @@ impl WorkerStartFlags {
         Ok(member)
     }
 
-    #[deprecated(note = "RENAME join join_cluster")]
-    async fn join(
+    async fn join_cluster(
         &self,
         data_dir: &WorkerDataDir,
         directory: &Path,
@@ -189,13 +186,15 @@ impl WorkerStartFlags {
         let name = match (&self.id, &previous_identity) {
             (Some(id), _) => id.clone(),
             (None, Some(previous_identity)) => previous_identity.name.clone(),
-            (None, None) => data_dir.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
+            (None, None) => {
+                data_dir.load_or_store_id(resources::host_name().filter(|name| validate_worker_id(name).is_ok()))?.0
+            }
         };
 
         // Reset the stored leader election term: terms are per cluster, and the worker may just have joined a different
         // cluster.
         if token.id != identity.token {
-            data_dir.keep_term(0)?;
+            data_dir.persist_term(0)?;
         }
 
         let enrolment = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
@@ -211,8 +210,7 @@ impl WorkerStartFlags {
     }
 
     /// Checks that `--id` matches the worker name in the certificate.
-    #[deprecated(note = "RENAME check_name check_id_matches_certificate")]
-    fn check_name(&self, name: &str) -> Result<()> {
+    fn check_id_matches_certificate(&self, name: &str) -> Result<()> {
         match &self.id {
             Some(id) if id != name => Err(Error::invalid(format!(
                 "--id {id}: the certificate of this worker names it `{name}`; a worker with another name \
@@ -224,8 +222,7 @@ impl WorkerStartFlags {
 
     /// Returns the worker's tier (device, gateway, regional or cloud) and site: from its join token, or else from the
     /// command-line flags.
-    #[deprecated(note = "RENAME place resolve_tier_and_site")]
-    fn place(&self, identity: &StoredIdentity) -> Result<(Tier, String)> {
+    fn resolve_tier_and_site(&self, identity: &StoredIdentity) -> Result<(Tier, String)> {
         let tier = identity.tier(MemberRole::Worker, self.tier)?;
         let site_pattern = identity.site.as_str();
         let default_site = if site_pattern.contains('*') { "" } else { site_pattern };
@@ -250,12 +247,11 @@ fn create_renewal_clocks(clock: &Arc<ForwardOnlyClock>) -> RenewalClocks {
 }
 
 /// Returns this machine's local address on the route to the coordinator. No packet is sent.
-#[deprecated(note = "RENAME own_address wait_for_local_address")]
-async fn own_address(urls: &[String]) -> IpAddr {
+async fn wait_for_local_address(urls: &[String]) -> IpAddr {
     let mut has_warned = false;
     loop {
         for url in urls {
-            match route(url).await {
+            match find_local_address_towards(url).await {
                 Ok(address) => return address,
                 Err(e) if !has_warned => tracing::warn!("there is no route to {url} yet: {e}; retrying"),
                 Err(_) => {}
@@ -266,8 +262,7 @@ async fn own_address(urls: &[String]) -> IpAddr {
     }
 }
 
-#[deprecated(note = "RENAME route find_local_address_towards")]
-async fn route(url: &str) -> std::io::Result<IpAddr> {
+async fn find_local_address_towards(url: &str) -> std::io::Result<IpAddr> {
     let uri: Uri = url.parse().map_err(std::io::Error::other)?;
     let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']');
     let mut last_error = std::io::Error::other("the host name resolves to no address");

@@ -8,7 +8,7 @@ use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::exchange::{
     self, BatchCompression, GateRegistration, GateSender, InboundGate, InputGate, IpcBatchEncoder, OutputChannel,
-    RemoteChannelTarget, RemoteInputChannel, RemoteSendQueue, gate,
+    RemoteChannelTarget, RemoteInputChannel, RemoteSendQueue, create_input_gate,
 };
 use crate::task::TaskControlMessage;
 use ef_proto::features::CLUSTER;
@@ -42,21 +42,19 @@ pub(super) struct TaskWiring {
 #[derive(Clone)]
 pub(super) struct TaskControlHandle {
     gate: GateSender<TaskControlMessage>,
-    #[deprecated(note = "RENAME outlets send_queues")]
-    outlets: Vec<Arc<RemoteSendQueue>>,
+    send_queues: Vec<Arc<RemoteSendQueue>>,
 }
 
 impl TaskControlHandle {
-    #[deprecated(note = "RENAME control send_control")]
-    pub fn control(&self, message: TaskControlMessage) {
-        self.gate.control(message);
+    pub fn send_control(&self, message: TaskControlMessage) {
+        self.gate.send_control(message);
     }
 
     /// Cancels the task at once. This unblocks its upstream senders, and the task itself if it is waiting for credit
     /// from another worker, which may be unreachable.
     pub fn cancel(&self) {
         self.gate.cancel(TaskControlMessage::Cancel);
-        self.outlets.iter().for_each(|send_queue| send_queue.cancel());
+        self.send_queues.iter().for_each(|send_queue| send_queue.cancel());
     }
 }
 
@@ -77,11 +75,11 @@ impl TaskWiring {
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
 
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
-            let (inputs, channels) = wiring.channels(plan, root)?;
+            let (inputs, channels) = wiring.describe_input_channels(plan, root)?;
             // The tasks of a simulation share a thread, so a send must never block.
             let is_simulated = context.stand_ins.is_some();
-            let gate = gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
-            gate.debloat(if is_simulated { 0 } else { debloat_target_ms });
+            let gate = create_input_gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
+            gate.enable_debloating(if is_simulated { 0 } else { debloat_target_ms });
             if channels.iter().any(Option::is_some) {
                 inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
             }
@@ -90,21 +88,19 @@ impl TaskWiring {
         }
 
         let registration = match &context.exchange {
-            Some(exchange) if CLUSTER => Some(exchange.register(&context.id, inbound)?),
+            Some(exchange) if CLUSTER => Some(exchange.register_gates(&context.id, inbound)?),
             _ => None,
         };
         Ok((wiring, registration))
     }
 
     /// The first (root) operator subtask of each task on this worker.
-    #[deprecated(note = "RENAME roots list_task_roots")]
-    pub fn roots(&self) -> Vec<SubtaskId> {
+    pub fn list_task_roots(&self) -> Vec<SubtaskId> {
         self.gates.keys().copied().collect()
     }
 
     /// Whether this subtask, of any operator in a chain, runs on this worker.
-    #[deprecated(note = "RENAME is_here is_on_this_worker")]
-    pub fn is_here(&self, subtask: SubtaskId) -> bool {
+    pub fn is_on_this_worker(&self, subtask: SubtaskId) -> bool {
         self.tasks
             .of(subtask.operator)
             .is_some_and(|task| self.placement.is_here(SubtaskId { operator: task.root, index: subtask.index }))
@@ -116,34 +112,35 @@ impl TaskWiring {
         self.gates.remove(&root).expect("a gate for every root that runs here")
     }
 
-    #[deprecated(note = "RENAME handle create_control_handle")]
-    pub fn handle(&self, root: SubtaskId, send_queues: Vec<Arc<RemoteSendQueue>>) -> TaskControlHandle {
+    pub fn create_control_handle(&self, root: SubtaskId, send_queues: Vec<Arc<RemoteSendQueue>>) -> TaskControlHandle {
         let gate = self.senders[&root].clone();
         for send_queue in &send_queues {
             let gate = gate.clone();
             send_queue.on_break(Box::new(move |error| gate.fail(error)));
         }
-        TaskControlHandle { gate, outlets: send_queues }
+        TaskControlHandle { gate, send_queues }
     }
 
     /// Describes the input channels of the task that starts at `root`. Returns the operator input that each channel
     /// feeds, and the schema and sender of each remote channel.
-    #[deprecated(note = "RENAME channels describe_input_channels")]
-    fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
+    fn describe_input_channels(
+        &self,
+        plan: &Plan,
+        root: SubtaskId,
+    ) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
         let mut inputs = Vec::new();
         let mut channels = Vec::new();
         for edge in plan.inputs_of(root.operator) {
-            let from = operator(plan, edge.from)?;
-            for index in senders_of(edge, from, root.index) {
+            let from = find_operator(plan, edge.from)?;
+            for index in sending_subtask_range(edge, from, root.index) {
                 inputs.push(edge.input);
-                channels.push(self.incoming(plan, edge, from, index)?);
+                channels.push(self.describe_input_if_remote(plan, edge, from, index)?);
             }
         }
         Ok((inputs, channels))
     }
 
-    #[deprecated(note = "RENAME incoming describe_input_if_remote")]
-    fn incoming(
+    fn describe_input_if_remote(
         &self,
         plan: &Plan,
         edge: &PlanEdge,
@@ -151,7 +148,7 @@ impl TaskWiring {
         index: u32,
     ) -> Result<Option<RemoteInputChannel>> {
         let root = self.tasks.of(from.id).map_or(from.id, |task| task.root);
-        let worker = self.worker_of(SubtaskId { operator: root, index })?;
+        let worker = self.find_assigned_worker(SubtaskId { operator: root, index })?;
         if *worker == self.placement.here {
             return Ok(None);
         }
@@ -161,8 +158,7 @@ impl TaskWiring {
         Ok(Some(RemoteInputChannel { schema, worker: worker.clone(), from }))
     }
 
-    #[deprecated(note = "RENAME worker_of find_assigned_worker")]
-    fn worker_of(&self, task: SubtaskId) -> Result<&WorkerId> {
+    fn find_assigned_worker(&self, task: SubtaskId) -> Result<&WorkerId> {
         self.placement
             .tasks
             .get(&task)
@@ -171,8 +167,7 @@ impl TaskWiring {
 
     /// Returns the channels on which subtask `sender_index` sends along an edge of the plan, one for each
     /// receiving subtask in `targets`.
-    #[deprecated(note = "RENAME senders open_output_channels")]
-    pub fn senders(
+    pub fn open_output_channels(
         &self,
         context: &DeploymentContext,
         plan: &Plan,
@@ -182,18 +177,18 @@ impl TaskWiring {
         send_queues: &mut Vec<Arc<RemoteSendQueue>>,
     ) -> Result<Vec<OutputChannel<TaskControlMessage>>> {
         let edge = &plan.edges[edge_index];
-        let from = operator(plan, edge.from)?;
-        let to = operator(plan, edge.to)?;
+        let from = find_operator(plan, edge.from)?;
+        let to = find_operator(plan, edge.to)?;
 
         // All channels of this edge share one batch encoder, so that scratch space is needed for only one batch.
         let mut encoders: HashMap<BatchCompression, Arc<Mutex<IpcBatchEncoder>>> = HashMap::new();
         let mut channels = Vec::new();
         for target in targets {
             let task = SubtaskId { operator: to.id, index: target };
-            let channel = channel(plan, edge_index, sender_index, target)?;
-            let worker = self.worker_of(task)?;
+            let channel = find_gate_channel_index(plan, edge_index, sender_index, target)?;
+            let worker = self.find_assigned_worker(task)?;
             if *worker == self.placement.here {
-                channels.push(OutputChannel::Local(self.senders[&task].on_channel(channel)));
+                channels.push(OutputChannel::Local(self.senders[&task].for_channel(channel)));
                 continue;
             }
 
@@ -206,7 +201,8 @@ impl TaskWiring {
             };
 
             let local_address = self.placement.peers.get(&self.placement.here).map_or("", String::as_str);
-            let compression = exchange::compression(&plan.config, local_address, self.address(worker)?)?;
+            let compression =
+                exchange::choose_compression(&plan.config, local_address, self.find_worker_address(worker)?)?;
             let encoder = match encoders.get(&compression) {
                 Some(encoder) => encoder.clone(),
                 None => {
@@ -221,20 +217,19 @@ impl TaskWiring {
                 deployment: context.id.clone(),
                 to: task,
                 channel,
-                address: self.address(worker)?.to_string(),
+                address: self.find_worker_address(worker)?.to_string(),
                 name: format!("{}/{target} on worker {worker}", to.name),
             };
 
-            let remote = exchange.dial(remote_target, encoder);
-            remote.outlet().debloat(self.debloat_target_ms);
-            send_queues.push(remote.outlet());
+            let remote = exchange.open_channel(remote_target, encoder);
+            remote.send_queue().enable_debloating(self.debloat_target_ms);
+            send_queues.push(remote.send_queue());
             channels.push(OutputChannel::Remote(remote));
         }
         Ok(channels)
     }
 
-    #[deprecated(note = "RENAME address find_worker_address")]
-    fn address(&self, worker: &WorkerId) -> Result<&str> {
+    fn find_worker_address(&self, worker: &WorkerId) -> Result<&str> {
         match self.placement.peers.get(worker) {
             Some(address) => Ok(address),
             None => Err(Error::invalid(format!("worker {worker} has tasks but no address"))),
@@ -243,8 +238,7 @@ impl TaskWiring {
 }
 
 /// The subtasks of `from` that send to subtask `receiver_index`, in the order of their channels.
-#[deprecated(note = "RENAME senders_of sending_subtask_range")]
-pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, receiver_index: u32) -> Range<u32> {
+pub(super) fn sending_subtask_range(edge: &PlanEdge, from: &PlanOperator, receiver_index: u32) -> Range<u32> {
     match edge.exchange {
         plan::ExchangeStrategy::Forward => receiver_index..receiver_index + 1,
         // A `Gather` edge sends all rows to subtask 0. The other subtasks get no input channels, because they would
@@ -259,21 +253,20 @@ pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, receiver_index: u
 
 /// Returns the channel number that a sending subtask has in the input gate of a receiving subtask, on an edge
 /// of the plan. Channels of earlier edges come first.
-#[deprecated(note = "RENAME channel find_gate_channel_index")]
-fn channel(plan: &Plan, edge_index: usize, sender_index: u32, receiver_index: u32) -> Result<usize> {
+fn find_gate_channel_index(plan: &Plan, edge_index: usize, sender_index: u32, receiver_index: u32) -> Result<usize> {
     let edge = &plan.edges[edge_index];
     let mut first_channel = 0;
     for earlier_edge in plan.edges[..edge_index].iter().filter(|earlier_edge| earlier_edge.to == edge.to) {
-        first_channel += senders_of(earlier_edge, operator(plan, earlier_edge.from)?, receiver_index).len();
+        first_channel +=
+            sending_subtask_range(earlier_edge, find_operator(plan, earlier_edge.from)?, receiver_index).len();
     }
 
-    let offset_in_edge =
-        senders_of(edge, operator(plan, edge.from)?, receiver_index).position(|sender| sender == sender_index);
+    let offset_in_edge = sending_subtask_range(edge, find_operator(plan, edge.from)?, receiver_index)
+        .position(|sender| sender == sender_index);
     Ok(first_channel + offset_in_edge.unwrap_or_default())
 }
 
-#[deprecated(note = "RENAME operator find_operator")]
-pub(super) fn operator(plan: &Plan, id: OperatorId) -> Result<&PlanOperator> {
+pub(super) fn find_operator(plan: &Plan, id: OperatorId) -> Result<&PlanOperator> {
     plan.operator(id).ok_or_else(|| Error::new(ErrorCode::Internal, format!("operator {id} is not in the plan")))
 }
 
@@ -281,7 +274,7 @@ pub(super) fn operator(plan: &Plan, id: OperatorId) -> Result<&PlanOperator> {
 pub(super) fn input_schemas(plan: &Plan, op: &PlanOperator) -> Result<Vec<Schema>> {
     let mut schemas = Vec::new();
     for edge in plan.inputs_of(op.id) {
-        let from = operator(plan, edge.from)?;
+        let from = find_operator(plan, edge.from)?;
         if schemas.len() <= edge.input {
             schemas.resize(edge.input + 1, Schema::default());
         }

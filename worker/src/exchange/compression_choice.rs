@@ -10,8 +10,7 @@ pub const KEY: &str = "exchange.compression";
 
 /// The compression for a channel from the worker at the data address `own` to the worker at `peer`. `auto` chooses lz4
 /// for all channels between machines: compressing costs less time than sending the bytes that it saves.
-#[deprecated(note = "RENAME compression choose_compression")]
-pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> Result<BatchCompression> {
+pub fn choose_compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> Result<BatchCompression> {
     match config.get(KEY).map(String::as_str) {
         None | Some("auto") if is_same_host(own, peer) => Ok(BatchCompression::None),
         None | Some("auto" | "lz4") => Ok(BatchCompression::Lz4),
@@ -24,14 +23,13 @@ pub fn compression(config: &BTreeMap<String, String>, own: &str, peer: &str) -> 
 }
 
 fn is_same_host(own: &str, peer: &str) -> bool {
-    let own = host(own);
-    let peer = host(peer);
+    let own = host_of_address(own);
+    let peer = host_of_address(peer);
     let loopback = peer == "localhost" || peer.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     loopback || own == peer
 }
 
-#[deprecated(note = "RENAME host host_of_address")]
-fn host(address: &str) -> &str {
+fn host_of_address(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
@@ -42,13 +40,13 @@ mod tests {
 
     #[test]
     fn rows_are_compressed_between_machines_or_as_configured() {
-        let auto = |own, peer| compression(&BTreeMap::new(), own, peer).expect("auto");
+        let auto = |own, peer| choose_compression(&BTreeMap::new(), own, peer).expect("auto");
         assert_eq!(auto("10.0.0.1:7080", "10.0.0.2:7080"), BatchCompression::Lz4);
         assert_eq!(auto("10.0.0.1:7080", "10.0.0.1:7081"), BatchCompression::None);
         assert_eq!(auto("", "127.0.0.1:7081"), BatchCompression::None);
         assert_eq!(auto("a.example:1", "localhost:7081"), BatchCompression::None);
         assert_eq!(auto("[::1]:1", "[::1]:2"), BatchCompression::None);
-        let set = |value: &str| compression(&BTreeMap::from([(KEY.into(), value.into())]), "a:1", "a:2");
+        let set = |value: &str| choose_compression(&BTreeMap::from([(KEY.into(), value.into())]), "a:1", "a:2");
         assert_eq!(set("zstd"), Ok(BatchCompression::Zstd));
         assert_eq!(set("lz4"), Ok(BatchCompression::Lz4));
         assert_eq!(set("none"), Ok(BatchCompression::None));

@@ -32,23 +32,22 @@ impl Stream for OutgoingFrames {
 }
 
 /// Runs one channel to another worker until both sides are done with it. `what` names the channel in error messages.
-#[deprecated(note = "RENAME run run_channel")]
-pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
+pub(super) async fn run_channel(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
     let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
-        connection = peer.connection() => connection,
+        connection = peer.get_or_connect() => connection,
         // Before the gRPC call is open, the other worker does not know this channel, so on cancellation it is enough to
         // return. Afterwards that worker may wait for the channel and must be notified.
-        () = outlet.cancelled() => return guard.disarm(),
+        () = outlet.wait_for_cancellation() => return guard.disarm(),
     };
 
     let ended = match connection {
-        Ok(connection) => talk(&outlet, connection, open).await,
+        Ok(connection) => stream_frames(&outlet, connection, open).await,
         Err(error) => Err(ChannelCallError::Unconnected(error)),
     };
 
     match ended {
-        Ok(()) if outlet.is_over() => guard.disarm(),
+        Ok(()) if outlet.is_finished() => guard.disarm(),
         Ok(()) => guard.fail("the receiving worker ended the gRPC call early"),
         Err(ChannelCallError::Refused(status)) if status.code() == TASK_LEFT => {
             outlet.close();
@@ -56,10 +55,10 @@ pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection
         }
         // A gRPC status with a source error comes from the local connection; one without was sent by the other worker.
         Err(ChannelCallError::Refused(status)) => match std::error::Error::source(&status) {
-            Some(source) => guard.give_up(&causes(source)),
+            Some(source) => guard.discard_connection_and_fail(&causes(source)),
             None => guard.fail(status.message()),
         },
-        Err(ChannelCallError::Unconnected(error)) => guard.give_up(&error.message),
+        Err(ChannelCallError::Unconnected(error)) => guard.discard_connection_and_fail(&error.message),
     }
 }
 
@@ -68,18 +67,17 @@ enum ChannelCallError {
     Refused(Status),
 }
 
-#[deprecated(note = "RENAME talk stream_frames")]
-async fn talk(
+async fn stream_frames(
     outlet: &Arc<RemoteSendQueue>,
     connection: tonic::transport::Channel,
     open: Open,
 ) -> Result<(), ChannelCallError> {
     let frames = OutgoingFrames { open: Some(open), outlet: outlet.clone() };
     let answer = ExchangeClient::new(connection).channel(frames).await.map_err(ChannelCallError::Refused)?;
-    outlet.accept();
+    outlet.mark_accepted();
     let mut credits = answer.into_inner();
     while let Some(credit) = credits.message().await.map_err(ChannelCallError::Refused)? {
-        outlet.taken(credit.taken_bytes);
+        outlet.record_consumed_bytes(credit.taken_bytes);
     }
     Ok(())
 }
@@ -106,9 +104,8 @@ impl OutletGuard {
     }
 
     /// Discards the unusable connection, then reports the error. The order matters: a task that gets the error may reconnect.
-    #[deprecated(note = "RENAME give_up discard_connection_and_fail")]
-    fn give_up(&mut self, reason: &str) {
-        self.peer.give_up();
+    fn discard_connection_and_fail(&mut self, reason: &str) {
+        self.peer.mark_broken();
         self.fail(reason);
     }
 }
@@ -116,7 +113,7 @@ impl OutletGuard {
 impl Drop for OutletGuard {
     fn drop(&mut self) {
         if self.what.is_some() {
-            self.give_up("the connection to the receiving worker was aborted");
+            self.discard_connection_and_fail("the connection to the receiving worker was aborted");
         }
     }
 }

@@ -31,21 +31,17 @@ pub enum CreditFeedback {
 /// The interface through which the network code delivers frames from other workers to a task's input gate.
 pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
-    #[deprecated(note = "RENAME open open_channel")]
-    fn open(&self, channel: usize);
+    fn open_channel(&self, channel: usize);
 
     /// Queues a frame on a channel without blocking. A watermark replaces a watermark at the end of the queue, so
     /// watermarks cannot fill a queue that the task does not read.
-    #[deprecated(note = "RENAME push push_frame")]
-    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
+    fn push_frame(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
 
     /// Records that the channel's sending task was cancelled. No more frames follow, and the receiving task does not fail.
-    #[deprecated(note = "RENAME left record_sender_cancelled")]
-    fn left(&self, channel: usize);
+    fn record_sender_cancelled(&self, channel: usize);
 
     /// Records that the channel broke, which makes the receiving task fail with this error.
-    #[deprecated(note = "RENAME fail fail_channel")]
-    fn fail(&self, channel: usize, error: Error);
+    fn fail_channel(&self, channel: usize, error: Error);
 
     fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;
 }
@@ -69,11 +65,11 @@ impl<C: Send> SharedGate<C> {
 }
 
 impl<C: Send> GateInlet for SharedGate<C> {
-    fn open(&self, channel: usize) {
+    fn open_channel(&self, channel: usize) {
         self.notify_sender(channel, |_| ());
     }
 
-    fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError> {
+    fn push_frame(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError> {
         let mut state = self.lock();
         if state.closed {
             return Err(GatePushError::Closed);
@@ -105,11 +101,11 @@ impl<C: Send> GateInlet for SharedGate<C> {
         Ok(())
     }
 
-    fn left(&self, channel: usize) {
+    fn record_sender_cancelled(&self, channel: usize) {
         self.notify_sender(channel, |line| line.done = true);
     }
 
-    fn fail(&self, channel: usize, error: Error) {
+    fn fail_channel(&self, channel: usize, error: Error) {
         let message = error.message.clone();
         let mut state = self.lock();
         // Keep the first error, which is the root cause.
@@ -146,7 +142,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::local::{GateInput, gate};
+    use super::super::local::{GateInput, create_input_gate};
     use super::*;
     use crate::error::ErrorCode;
     use std::time::Duration;
@@ -166,11 +162,11 @@ mod tests {
 
     #[test]
     fn credit_is_returned_per_quarter_and_when_the_queue_is_empty() {
-        let gate = gate::<()>(1, 1000);
+        let gate = create_input_gate::<()>(1, 1000);
         let inlet = gate.inlet();
-        inlet.open(0);
+        inlet.open_channel(0);
         for bytes in [200, 200, 100] {
-            inlet.push(0, data(), bytes).expect("within the credit");
+            inlet.push_frame(0, data(), bytes).expect("within the credit");
         }
         assert!(word(inlet.as_ref()).is_pending());
         take(&gate);
@@ -184,23 +180,23 @@ mod tests {
 
     #[test]
     fn sender_over_twice_its_credit_is_refused_and_a_large_frame_into_an_empty_queue_is_not() {
-        let gate = gate::<()>(1, 1000);
+        let gate = create_input_gate::<()>(1, 1000);
         let inlet = gate.inlet();
-        inlet.open(0);
-        assert_eq!(inlet.push(0, data(), 1 << 20), Ok(()));
-        assert_eq!(inlet.push(0, data(), 1), Err(GatePushError::Overrun));
-        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Ok(()), "control costs nothing");
+        inlet.open_channel(0);
+        assert_eq!(inlet.push_frame(0, data(), 1 << 20), Ok(()));
+        assert_eq!(inlet.push_frame(0, data(), 1), Err(GatePushError::Overrun));
+        assert_eq!(inlet.push_frame(0, StreamElement::Idle(None), 0), Ok(()), "control costs nothing");
         take(&gate);
-        assert_eq!(inlet.push(0, data(), 1), Ok(()));
+        assert_eq!(inlet.push_frame(0, data(), 1), Ok(()));
     }
 
     #[test]
     fn watermarks_at_the_end_of_the_queue_become_one() {
-        let gate = gate::<()>(1, 1000);
+        let gate = create_input_gate::<()>(1, 1000);
         let inlet = gate.inlet();
         let marks = [StreamElement::Watermark(3), StreamElement::Watermark(4), StreamElement::Settled(4)];
         for frame in [StreamElement::Settled(1), StreamElement::Watermark(2), data()].into_iter().chain(marks) {
-            inlet.push(0, frame, 0).expect("open");
+            inlet.push_frame(0, frame, 0).expect("open");
         }
         let taken: Vec<String> = std::iter::from_fn(|| match take(&gate) {
             GateInput::Frame(_, StreamElement::Watermark(at)) => Some(at.to_string()),
@@ -214,12 +210,12 @@ mod tests {
 
     #[test]
     fn first_broken_channel_fails_the_task_once_and_control_comes_before_it() {
-        let gate = gate::<u8>(2, 1000);
+        let gate = create_input_gate::<u8>(2, 1000);
         let inlet = gate.inlet();
-        inlet.open(0);
-        inlet.fail(1, Error::new(ErrorCode::Unavailable, "first"));
-        inlet.fail(0, Error::new(ErrorCode::Unavailable, "second"));
-        gate.sender(0).control(7);
+        inlet.open_channel(0);
+        inlet.fail_channel(1, Error::new(ErrorCode::Unavailable, "first"));
+        inlet.fail_channel(0, Error::new(ErrorCode::Unavailable, "second"));
+        gate.sender(0).send_control(7);
         let next = || gate.receive(&|_| true, Duration::ZERO);
         assert!(matches!(next(), GateInput::Control(7)));
         assert!(matches!(next(), GateInput::Failed(error) if error.message == "first"));
@@ -229,23 +225,23 @@ mod tests {
 
     #[test]
     fn end_and_cancel_finish_the_channel_and_a_dropped_gate_closes_it() {
-        let ended = gate::<()>(2, 1000);
+        let ended = create_input_gate::<()>(2, 1000);
         let inlet = ended.inlet();
-        (0..2).for_each(|channel| inlet.open(channel));
+        (0..2).for_each(|channel| inlet.open_channel(channel));
         assert!(word(inlet.as_ref()).is_pending());
-        inlet.push(0, StreamElement::End, 0).expect("open");
-        inlet.left(1);
+        inlet.push_frame(0, StreamElement::End, 0).expect("open");
+        inlet.record_sender_cancelled(1);
         let context = &mut Context::from_waker(Waker::noop());
         assert_eq!(inlet.poll_feedback(0, context), Poll::Ready(CreditFeedback::Done));
         assert_eq!(inlet.poll_feedback(1, context), Poll::Ready(CreditFeedback::Done));
         assert!(matches!(take(&ended), GateInput::Frame(0, StreamElement::End)));
         assert!(matches!(take(&ended), GateInput::Timeout), "a sender that left in order is no failure");
 
-        let dropped = gate::<()>(1, 1000);
+        let dropped = create_input_gate::<()>(1, 1000);
         let inlet = dropped.inlet();
-        inlet.open(0);
+        inlet.open_channel(0);
         drop(dropped);
         assert_eq!(word(inlet.as_ref()), Poll::Ready(CreditFeedback::Closed));
-        assert_eq!(inlet.push(0, StreamElement::Idle(None), 0), Err(GatePushError::Closed));
+        assert_eq!(inlet.push_frame(0, StreamElement::Idle(None), 0), Err(GatePushError::Closed));
     }
 }

@@ -147,8 +147,7 @@ impl ChannelQueue {
     }
 
     /// Records that `bytes` were consumed from the queue. Returns the waker of the remote sender's connection if credit is due.
-    #[deprecated(note = "RENAME taken record_consumed_bytes")]
-    fn taken(&mut self, bytes: usize, credit_bytes: usize) -> Option<Waker> {
+    fn record_consumed_bytes(&mut self, bytes: usize, credit_bytes: usize) -> Option<Waker> {
         self.bytes -= bytes;
         self.line.as_mut()?.taken += bytes as u64;
         if self.is_credit_due(credit_bytes) { self.line.as_mut()?.waker.take() } else { None }
@@ -173,8 +172,7 @@ impl<C> Clone for GateSender<C> {
 }
 
 /// Creates an input gate with `channels` queues of `credit_bytes` each. [`InputGate::sender`] returns the sender for a channel.
-#[deprecated(note = "RENAME gate create_input_gate")]
-pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
+pub fn create_input_gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
     let debloater = BufferDebloater::default();
     let queue =
         || ChannelQueue { frames: VecDeque::new(), bytes: 0, rows: 0, debloater, sender_waits: false, line: None };
@@ -215,8 +213,7 @@ fn frame_rows(frame: &StreamElement) -> usize {
 
 impl<C> GateSender<C> {
     /// Returns a sender for another channel of the same input gate.
-    #[deprecated(note = "RENAME on_channel for_channel")]
-    pub fn on_channel(&self, channel: usize) -> GateSender<C> {
+    pub fn for_channel(&self, channel: usize) -> GateSender<C> {
         GateSender { shared: self.shared.clone(), channel }
     }
 
@@ -248,8 +245,7 @@ impl<C> GateSender<C> {
 
     /// Sends a control message to the task without blocking. Their queue needs no limit, because there are only a few
     /// for each checkpoint.
-    #[deprecated(note = "RENAME control send_control")]
-    pub fn control(&self, message: C) {
+    pub fn send_control(&self, message: C) {
         let mut state = self.shared.lock();
         state.control.push_back(message);
         state.receiver_waits = false;
@@ -282,14 +278,12 @@ impl<C> GateSender<C> {
 
 impl<C> InputGate<C> {
     /// Turns on buffer debloating for the senders in this process.
-    #[deprecated(note = "RENAME debloat enable_debloating")]
-    pub fn debloat(&self, target_ms: u64) {
+    pub fn enable_debloating(&self, target_ms: u64) {
         self.shared.lock().queues.iter_mut().for_each(|queue| queue.debloater = BufferDebloater::new(target_ms));
     }
 
     /// The flag that is set when the task is cancelled, for code that cannot poll the input gate for control messages.
-    #[deprecated(note = "RENAME cancelled cancellation_flag")]
-    pub fn cancelled(&self) -> Arc<AtomicBool> {
+    pub fn cancellation_flag(&self) -> Arc<AtomicBool> {
         self.shared.cancelled.clone()
     }
 
@@ -316,8 +310,7 @@ impl<C> InputGate<C> {
     }
 
     /// The next control message; does not wait.
-    #[deprecated(note = "RENAME try_control try_receive_control")]
-    pub fn try_control(&self) -> Option<C> {
+    pub fn try_receive_control(&self) -> Option<C> {
         self.shared.lock().control.pop_front()
     }
 
@@ -343,7 +336,7 @@ impl<C> InputGate<C> {
 
                 let queue = &mut state.queues[channel];
                 if let Some((frame, bytes)) = queue.pop_frame() {
-                    let waker = queue.taken(bytes, self.shared.credit_bytes);
+                    let waker = queue.record_consumed_bytes(bytes, self.shared.credit_bytes);
                     if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
                         queue.rows = queue.rows.saturating_sub(rows);
                         queue.debloater.record(rows, steady_ms());
@@ -405,7 +398,7 @@ mod tests {
 
     #[test]
     fn frames_of_a_channel_keep_their_order_and_blocked_channels_are_left_alone() {
-        let gate = gate::<()>(2, 1 << 20);
+        let gate = create_input_gate::<()>(2, 1 << 20);
         gate.sender(0).send(StreamElement::Watermark(1)).expect("open");
         gate.sender(0).send(StreamElement::Watermark(2)).expect("open");
         gate.sender(1).send(StreamElement::Watermark(9)).expect("open");
@@ -423,7 +416,7 @@ mod tests {
     fn idle_status_is_skipped_if_the_channel_has_resumed_since() {
         use StreamElement::{Idle, Watermark};
 
-        let gate = gate::<()>(1, 1 << 20);
+        let gate = create_input_gate::<()>(1, 1 << 20);
         for frame in [Idle(Some(1)), Watermark(2), Idle(Some(3)), data(1)] {
             gate.sender(0).send(frame).expect("open");
         }
@@ -434,12 +427,12 @@ mod tests {
 
     #[test]
     fn sender_over_its_credit_waits_and_the_other_channel_does_not() {
-        let gate = gate::<u8>(2, 1024);
+        let gate = create_input_gate::<u8>(2, 1024);
         gate.sender(0).send(data(1000)).expect("an empty queue takes any frame");
         let slow = gate.sender(0);
         let waiting = std::thread::spawn(move || slow.send(data(1000)));
         gate.sender(1).send(data(10)).expect("its own credit");
-        gate.sender(0).control(7);
+        gate.sender(0).send_control(7);
         assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Control(7)));
         let mut frames = 0;
         while frames < 3 {
@@ -452,7 +445,7 @@ mod tests {
 
     #[test]
     fn dropped_gate_frees_a_waiting_sender() {
-        let gate = gate::<()>(1, 16);
+        let gate = create_input_gate::<()>(1, 16);
         let sender = gate.sender(0);
         sender.send(data(100)).expect("empty");
         let waiting = std::thread::spawn(move || sender.send(data(100)));
@@ -462,14 +455,14 @@ mod tests {
 
     #[test]
     fn cancelling_a_task_unblocks_its_senders() {
-        let gate = gate::<u8>(1, 16);
+        let gate = create_input_gate::<u8>(1, 16);
         let sender = gate.sender(0);
         sender.send(data(100)).expect("empty");
         let (called, calls) = std::sync::mpsc::sync_channel(1);
         gate.on_cancel(Box::new(move || called.send(()).expect("the test waits")));
         let waiting = std::thread::spawn(move || sender.send(data(100)));
         let control = gate.sender(0);
-        control.control(1);
+        control.send_control(1);
         control.cancel(2);
         assert_eq!(
             waiting.join().expect("no panic"),
@@ -477,7 +470,7 @@ mod tests {
             "the gate is still there, and nobody reads from it"
         );
         calls.recv().expect("the interrupt was called");
-        assert!(gate.cancelled().load(Ordering::Relaxed));
+        assert!(gate.cancellation_flag().load(Ordering::Relaxed));
         let next = || gate.receive(&|_| false, NOW);
         assert!(matches!(next(), GateInput::Control(1)));
         assert!(matches!(next(), GateInput::Control(2)));

@@ -18,9 +18,9 @@ mod service;
 
 pub use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 pub use channel::{OutputChannel, SendError};
-pub use compression_choice::compression;
+pub use compression_choice::choose_compression;
 pub use inlet::GateInlet;
-pub use local::{GateClosed, GateInput, GateSender, InputGate, gate};
+pub use local::{GateClosed, GateInput, GateSender, InputGate, create_input_gate};
 pub use outlet::{RemoteSendQueue, RemoteSender};
 pub use partition::KeyGroupPartitioner;
 pub use registry::{GateRegistration, InboundGate, RemoteInputChannel};

@@ -86,8 +86,7 @@ impl RemoteSender {
         RemoteSender { outlet, encoder }
     }
 
-    #[deprecated(note = "RENAME outlet send_queue")]
-    pub fn outlet(&self) -> Arc<RemoteSendQueue> {
+    pub fn send_queue(&self) -> Arc<RemoteSendQueue> {
         self.outlet.clone()
     }
 
@@ -95,15 +94,15 @@ impl RemoteSender {
         let bytes = frame_bytes(&frame);
         match frame {
             StreamElement::Data(batch) => self.send_batch(batch, bytes),
-            StreamElement::Watermark(at) => self.outlet.put(Body::WatermarkMs(at)),
+            StreamElement::Watermark(at) => self.outlet.enqueue_body(Body::WatermarkMs(at)),
             StreamElement::Settled(at) => {
-                self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0, 0)
+                self.outlet.enqueue_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0, 0)
             }
-            StreamElement::Barrier(CheckpointBarrier { epoch, completed, generation }) => {
-                self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation }))
-            }
-            StreamElement::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms })),
-            StreamElement::End => self.outlet.put(Body::End(Nothing {})),
+            StreamElement::Barrier(CheckpointBarrier { epoch, completed, generation }) => self
+                .outlet
+                .enqueue_body(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation })),
+            StreamElement::Idle(silent_ms) => self.outlet.enqueue_body(Body::Idle(wire::Idle { silent_ms })),
+            StreamElement::End => self.outlet.enqueue_body(Body::End(Nothing {})),
         }
     }
 
@@ -129,7 +128,11 @@ impl RemoteSender {
 
         // The in-memory size of a split batch is only an estimate, so count at least its size on the wire against the credit.
         let credit_bytes = bytes.max(body.len()) as u64;
-        self.outlet.put_frame(plain(Body::Data(Data { metadata, body, credit_bytes })), credit_bytes, rows)
+        self.outlet.enqueue_frame(
+            frame_from_body(Body::Data(Data { metadata, body, credit_bytes })),
+            credit_bytes,
+            rows,
+        )
     }
 }
 
@@ -156,18 +159,15 @@ impl RemoteSendQueue {
     }
 
     /// Turns on buffer debloating. Must be called before the task runs.
-    #[deprecated(note = "RENAME debloat enable_debloating")]
-    pub fn debloat(&self, target_ms: u64) {
+    pub fn enable_debloating(&self, target_ms: u64) {
         self.lock().debloater = BufferDebloater::new(target_ms);
     }
 
-    #[deprecated(note = "RENAME put enqueue_body")]
-    fn put(&self, body: Body) -> Result<(), SendError> {
-        self.put_frame(plain(body), 0, 0)
+    fn enqueue_body(&self, body: Body) -> Result<(), SendError> {
+        self.enqueue_frame(frame_from_body(body), 0, 0)
     }
 
-    #[deprecated(note = "RENAME put_frame enqueue_frame")]
-    fn put_frame(&self, frame: wire::Frame, bytes: u64, rows: usize) -> Result<(), SendError> {
+    fn enqueue_frame(&self, frame: wire::Frame, bytes: u64, rows: usize) -> Result<(), SendError> {
         let mut state = self.lock();
         loop {
             match &state.phase {
@@ -176,7 +176,7 @@ impl RemoteSendQueue {
                 Phase::Broken(error) => return Err(SendError::Failed(error.clone())),
                 Phase::Ended => unreachable!("a task must not send to another worker after it has ended the channel"),
             }
-            if state.admits(bytes, rows, self.credit_bytes) {
+            if state.has_credit_for(bytes, rows, self.credit_bytes) {
                 break;
             }
             state.sender_waits = true;
@@ -194,8 +194,8 @@ impl RemoteSendQueue {
             state.phase = Phase::Ended;
         }
 
-        state.queue(frame);
-        wake(state);
+        state.push_coalescing(frame);
+        unlock_and_wake_connection(state);
         Ok(())
     }
 
@@ -206,31 +206,28 @@ impl RemoteSendQueue {
         if state.phase == Phase::Open {
             state.phase = Phase::Left;
             state.frames.clear();
-            state.frames.push_back(plain(Body::Left(Nothing {})));
+            state.frames.push_back(frame_from_body(Body::Left(Nothing {})));
         }
         self.writable.notify_all();
         self.cancelled.notify_one();
-        wake(state);
+        unlock_and_wake_connection(state);
     }
 
     /// Waits until the sending task has ended without sending an `End` frame.
-    #[deprecated(note = "RENAME cancelled wait_for_cancellation")]
-    pub(super) async fn cancelled(&self) {
+    pub(super) async fn wait_for_cancellation(&self) {
         while self.lock().phase != Phase::Left {
             self.cancelled.notified().await;
         }
     }
 
-    #[deprecated(note = "RENAME accept mark_accepted")]
-    pub(super) fn accept(&self) {
+    pub(super) fn mark_accepted(&self) {
         let mut state = self.lock();
         state.accepted = true;
-        wake(state);
+        unlock_and_wake_connection(state);
     }
 
     /// Records the total bytes that the receiving task has consumed.
-    #[deprecated(note = "RENAME taken record_consumed_bytes")]
-    pub(super) fn taken(&self, bytes: u64) {
+    pub(super) fn record_consumed_bytes(&self, bytes: u64) {
         let mut state = self.lock();
         let taken = bytes.clamp(state.taken, state.sent);
         state.taken = taken;
@@ -239,7 +236,7 @@ impl RemoteSendQueue {
             state.debloater.record(rows, steady_ms());
         }
         // Wake a blocked sender only once half its credit is free, as an in-process input gate does.
-        if state.sender_waits && state.in_flight() <= self.credit_bytes / 2 {
+        if state.sender_waits && state.bytes_in_flight() <= self.credit_bytes / 2 {
             state.sender_waits = false;
             self.writable.notify_all();
         }
@@ -247,13 +244,13 @@ impl RemoteSendQueue {
 
     /// Closes the channel because the receiving task was cancelled or has ended.
     pub(super) fn close(&self) {
-        self.conclude(Phase::Closed);
+        self.close_with_phase(Phase::Closed);
     }
 
     /// Marks the channel as broken. If the sending task has already sent `End`, no later `send` can return the error
     /// although frames may be lost, so the task is notified through [`OnBreak`].
     pub(super) fn fail(&self, error: Error) {
-        let before = self.conclude(Phase::Broken(error.clone()));
+        let before = self.close_with_phase(Phase::Broken(error.clone()));
         if let (Phase::Ended, Some(on_break)) = (before, self.on_break.get()) {
             on_break(error);
         }
@@ -266,8 +263,7 @@ impl RemoteSendQueue {
     }
 
     /// Moves an open channel to `phase` and drops the queued frames. Returns the previous phase.
-    #[deprecated(note = "RENAME conclude close_with_phase")]
-    fn conclude(&self, phase: Phase) -> Phase {
+    fn close_with_phase(&self, phase: Phase) -> Phase {
         let mut state = self.lock();
         state.frames.clear();
         let before = state.phase.clone();
@@ -275,13 +271,12 @@ impl RemoteSendQueue {
             state.phase = phase;
         }
         self.writable.notify_all();
-        wake(state);
+        unlock_and_wake_connection(state);
         before
     }
 
     /// Whether the task has no further use for the channel.
-    #[deprecated(note = "RENAME is_over is_finished")]
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         self.lock().phase != Phase::Open
     }
 
@@ -303,20 +298,17 @@ impl RemoteSendQueue {
     }
 
     #[cfg(test)]
-    #[deprecated(note = "RENAME in_flight bytes_in_flight")]
-    pub(super) fn in_flight(&self) -> u64 {
-        self.lock().in_flight()
+    pub(super) fn bytes_in_flight(&self) -> u64 {
+        self.lock().bytes_in_flight()
     }
 }
 
-#[deprecated(note = "RENAME plain frame_from_body")]
-fn plain(body: Body) -> wire::Frame {
+fn frame_from_body(body: Body) -> wire::Frame {
     wire::Frame { body: Some(body), settled: false }
 }
 
 /// Releases the lock, then wakes the connection that sends the queued frames.
-#[deprecated(note = "RENAME wake unlock_and_wake_connection")]
-fn wake(mut state: MutexGuard<'_, State>) {
+fn unlock_and_wake_connection(mut state: MutexGuard<'_, State>) {
     let waker = state.waker.take();
     drop(state);
     if let Some(waker) = waker {
@@ -325,21 +317,18 @@ fn wake(mut state: MutexGuard<'_, State>) {
 }
 
 impl State {
-    #[deprecated(note = "RENAME in_flight bytes_in_flight")]
-    fn in_flight(&self) -> u64 {
+    fn bytes_in_flight(&self) -> u64 {
         self.sent - self.taken
     }
 
-    #[deprecated(note = "RENAME admits has_credit_for")]
-    fn admits(&self, bytes: u64, rows: usize, credit_bytes: u64) -> bool {
+    fn has_credit_for(&self, bytes: u64, rows: usize, credit_bytes: u64) -> bool {
         let is_short = || self.rows + rows <= self.debloater.queue_rows(steady_ms());
-        bytes == 0 || self.in_flight() == 0 || self.in_flight() + bytes <= credit_bytes && is_short()
+        bytes == 0 || self.bytes_in_flight() == 0 || self.bytes_in_flight() + bytes <= credit_bytes && is_short()
     }
 
     /// Enqueues a frame. Watermarks and idle-status messages at the end of the queue are coalesced: only the last
     /// watermark and one idle-status message after it are kept.
-    #[deprecated(note = "RENAME queue push_coalescing")]
-    fn queue(&mut self, frame: wire::Frame) {
+    fn push_coalescing(&mut self, frame: wire::Frame) {
         let is_idle = |frame: &wire::Frame| matches!(frame.body, Some(Body::Idle(_)));
         let is_mark = |frame: &wire::Frame| is_idle(frame) || matches!(frame.body, Some(Body::WatermarkMs(_)));
         if is_idle(&frame) && self.frames.back().is_some_and(is_idle) {

@@ -23,8 +23,11 @@ impl KeyGroupPartitioner {
     }
 
     /// Calls `each(subtask, rows)` for every subtask that gets rows, in order of subtasks; row order is kept.
-    #[deprecated(note = "RENAME split partition_batch")]
-    pub fn split(&mut self, batch: &RecordBatch, each: &mut dyn FnMut(usize, RecordBatch) -> Result<()>) -> Result<()> {
+    pub fn partition_batch(
+        &mut self,
+        batch: &RecordBatch,
+        each: &mut dyn FnMut(usize, RecordBatch) -> Result<()>,
+    ) -> Result<()> {
         let columns: Vec<_> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
         hash_rows(&columns, &mut self.hashes)?;
         self.rows.iter_mut().for_each(Vec::clear);

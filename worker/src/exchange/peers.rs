@@ -67,14 +67,12 @@ impl WorkerConnection {
     }
 
     /// Marks the connection as broken, so that new channels open a new one.
-    #[deprecated(note = "RENAME give_up mark_broken")]
-    pub fn give_up(&self) {
+    pub fn mark_broken(&self) {
         self.broken.store(true, Ordering::Relaxed);
     }
 
     /// Returns the connection, opening it if needed. Concurrent callers wait for the same attempt.
-    #[deprecated(note = "RENAME connection get_or_connect")]
-    pub async fn connection(&self) -> Result<Channel> {
+    pub async fn get_or_connect(&self) -> Result<Channel> {
         self.connection.get_or_try_init(|| self.connect()).await.cloned()
     }
 

@@ -75,7 +75,7 @@ impl GateRegistry {
         gates: HashMap<SubtaskId, InboundGate>,
     ) -> Result<GateRegistration> {
         let mut deployments = self.lock();
-        if let Some(newest) = newest(&deployments, id)
+        if let Some(newest) = newest_incarnation(&deployments, id)
             && newest >= id.incarnation
         {
             let message = format!(
@@ -97,8 +97,7 @@ impl GateRegistry {
 
     /// Assigns an input channel to the worker that connects to it, waiting at most `patience` for the receiving task's
     /// input gate to be registered. `caller` is known only on TLS connections.
-    #[deprecated(note = "RENAME claim claim_channel")]
-    pub async fn claim(
+    pub async fn claim_channel(
         &self,
         open: &Open,
         caller: Option<&WorkerId>,
@@ -116,7 +115,7 @@ impl GateRegistry {
                 let mut changed = std::pin::pin!(self.changed.notified());
                 // Subscribe to registry changes before looking for the gate, so that a gate registered in between is not missed.
                 changed.as_mut().enable();
-                if let Some(found) = self.find(&id, task, open.channel as usize, caller) {
+                if let Some(found) = self.try_claim_channel(&id, task, open.channel as usize, caller) {
                     return found;
                 }
                 changed.await;
@@ -125,13 +124,12 @@ impl GateRegistry {
 
         found.await.unwrap_or_else(|_| {
             let waited = patience.as_secs_f32();
-            Err(refused(format!("deployment {id} has not started on this worker within {waited} s")))
+            Err(refusal_status(format!("deployment {id} has not started on this worker within {waited} s")))
         })
     }
 
     /// Looks up an input channel and marks it as connected. None if the receiving task's input gate is not registered yet.
-    #[deprecated(note = "RENAME find try_claim_channel")]
-    fn find(
+    fn try_claim_channel(
         &self,
         id: &DeploymentId,
         task: SubtaskId,
@@ -139,10 +137,10 @@ impl GateRegistry {
         caller: Option<&WorkerId>,
     ) -> Option<std::result::Result<ClaimedChannel, Status>> {
         let mut deployments = self.lock();
-        if let Some(newest) = newest(&deployments, id)
+        if let Some(newest) = newest_incarnation(&deployments, id)
             && newest > id.incarnation
         {
-            return Some(Err(refused(format!(
+            return Some(Err(refusal_status(format!(
                 "deployment {id} is over: the job was restarted, and this worker already has the job's newer \
                  deployment, incarnation {newest}"
             ))));
@@ -154,14 +152,14 @@ impl GateRegistry {
             Some((gate.inbound.inlet.clone(), incoming, gate.claimed.get_mut(channel)?))
         });
         let Some((inlet, incoming, claimed)) = found else {
-            return Some(Err(refused(format!(
+            return Some(Err(refusal_status(format!(
                 "task {task} of deployment {id} on this worker has no input channel {channel} that comes \
                  from another worker"
             ))));
         };
 
         if let Some(caller) = caller.filter(|caller| **caller != incoming.worker) {
-            return Some(Err(refused(format!(
+            return Some(Err(refusal_status(format!(
                 "channel {channel} of task {task} of deployment {id} expects rows from worker {}, not from \
                  {caller}",
                 incoming.worker
@@ -169,23 +167,23 @@ impl GateRegistry {
         }
 
         if std::mem::replace(claimed, true) {
-            return Some(Err(refused(format!("channel {channel} of task {task} of deployment {id} is open already"))));
+            return Some(Err(refusal_status(format!(
+                "channel {channel} of task {task} of deployment {id} is open already"
+            ))));
         }
 
-        inlet.open(channel);
+        inlet.open_channel(channel);
         Some(Ok(ClaimedChannel { inlet, channel, incoming }))
     }
 }
 
 /// The highest restart count (incarnation) among the registered runs of the same part (region) of the same job as `id`.
-#[deprecated(note = "RENAME newest newest_incarnation")]
-fn newest<V>(deployments: &HashMap<DeploymentId, V>, id: &DeploymentId) -> Option<Incarnation> {
+fn newest_incarnation<V>(deployments: &HashMap<DeploymentId, V>, id: &DeploymentId) -> Option<Incarnation> {
     let same = deployments.keys().filter(|other| other.job == id.job && other.region == id.region);
     same.map(|other| other.incarnation).max()
 }
 
 /// Builds the gRPC status for a permanent refusal, after which the caller does not try again.
-#[deprecated(note = "RENAME refused refusal_status")]
-fn refused(message: String) -> Status {
+fn refusal_status(message: String) -> Status {
     Status::failed_precondition(message)
 }

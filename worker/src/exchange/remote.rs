@@ -8,7 +8,7 @@ use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, RemoteSendQueue, RemoteSender};
 use super::peers::WorkerConnectionPool;
 use super::registry::{GateRegistration, GateRegistry, InboundGate};
-use super::service::{ExchangeService, ExchangeTimeouts, caller};
+use super::service::{ExchangeService, ExchangeTimeouts, authenticate_caller};
 use crate::codec::IpcBatchEncoder;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::connector::BridgeRegistry;
@@ -81,7 +81,7 @@ impl NetworkExchange {
         let bridges = BridgeRegistry::default();
         let member = own.clone();
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
-            caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
+            authenticate_caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
         });
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
@@ -128,14 +128,16 @@ impl NetworkExchange {
     }
 
     /// Lets other workers connect to these input gates. Frames may arrive before the tasks run.
-    #[deprecated(note = "RENAME register register_gates")]
-    pub fn register(&self, id: &DeploymentId, gates: HashMap<SubtaskId, InboundGate>) -> Result<GateRegistration> {
+    pub fn register_gates(
+        &self,
+        id: &DeploymentId,
+        gates: HashMap<SubtaskId, InboundGate>,
+    ) -> Result<GateRegistration> {
         self.registry.register(id, gates)
     }
 
     /// Opens a channel to a task on another worker, in the background. An error is returned by the first `send`.
-    #[deprecated(note = "RENAME dial open_channel")]
-    pub fn dial(&self, dial: RemoteChannelTarget, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
+    pub fn open_channel(&self, dial: RemoteChannelTarget, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
         let RemoteChannelTarget { deployment, to, channel, address, name } = dial;
         let open = Open {
             job: deployment.job.0,
@@ -148,7 +150,7 @@ impl NetworkExchange {
 
         let outlet = RemoteSendQueue::new(CHANNEL_CREDIT_BYTES);
         let peer = self.peers.get(&address);
-        self.runtime.spawn(dial::run(outlet.clone(), peer, open, format!("the channel to {name}")));
+        self.runtime.spawn(dial::run_channel(outlet.clone(), peer, open, format!("the channel to {name}")));
         RemoteSender::new(outlet, encoder)
     }
 }

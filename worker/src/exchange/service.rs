@@ -57,8 +57,7 @@ pub(super) struct ExchangeService {
 }
 
 /// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
-#[deprecated(note = "RENAME caller authenticate_caller")]
-pub(super) fn caller(
+pub(super) fn authenticate_caller(
     own: Option<&ReloadableCredentials>,
     role: MemberRole,
     peer: Option<&PeerInfo>,
@@ -83,7 +82,8 @@ impl exchange_server::Exchange for ExchangeService {
     type ChannelStream = CreditStream;
 
     async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<CreditStream>, Status> {
-        let caller = caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
+        let caller =
+            authenticate_caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(self.timing.deploy, frames.message());
         let first = first.await.map_err(|_| {
@@ -95,9 +95,9 @@ impl exchange_server::Exchange for ExchangeService {
             ));
         };
 
-        let claimed = self.registry.claim(&open, caller.as_ref(), self.timing.deploy).await?;
+        let claimed = self.registry.claim_channel(&open, caller.as_ref(), self.timing.deploy).await?;
         let words = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
-        tokio::spawn(receive(frames, RemoteChannelReader { claimed, over: false }));
+        tokio::spawn(receive_frames(frames, RemoteChannelReader { claimed, over: false }));
         Ok(Response::new(words))
     }
 }
@@ -141,11 +141,10 @@ enum FrameOutcome {
     Closed,
 }
 
-#[deprecated(note = "RENAME receive receive_frames")]
-async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelReader) {
+async fn receive_frames(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelReader) {
     loop {
         let next = match frames.message().await {
-            Ok(Some(frame)) => channel.take(frame),
+            Ok(Some(frame)) => channel.handle_frame(frame),
             // The gRPC call ended before the channel's last frame, which can happen when the connection was aborted.
             Ok(None) => Err("its connection ended".into()),
             Err(status) => Err(status.message().to_string()),
@@ -165,10 +164,9 @@ async fn receive(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelR
 
 impl RemoteChannelReader {
     /// Processes one frame. The error describes the sender's protocol violation.
-    #[deprecated(note = "RENAME take handle_frame")]
-    fn take(&mut self, frame: wire::Frame) -> Result<FrameOutcome, String> {
+    fn handle_frame(&mut self, frame: wire::Frame) -> Result<FrameOutcome, String> {
         let frame = match frame.body {
-            Some(Body::Data(data)) => return self.data(data),
+            Some(Body::Data(data)) => return self.handle_data(data),
             Some(Body::WatermarkMs(at)) if frame.settled => StreamElement::Settled(at),
             Some(Body::WatermarkMs(at)) => StreamElement::Watermark(at),
             Some(Body::Barrier(wire::Barrier { epoch, completed, generation })) => {
@@ -185,7 +183,7 @@ impl RemoteChannelReader {
             }
             Some(Body::Left(_)) => {
                 self.over = true;
-                self.claimed.inlet.left(self.claimed.channel);
+                self.claimed.inlet.record_sender_cancelled(self.claimed.channel);
                 return Ok(FrameOutcome::Over);
             }
             Some(Body::Open(_)) => {
@@ -193,11 +191,10 @@ impl RemoteChannelReader {
             }
             None => return Err("received a frame of an unknown kind from another worker".into()),
         };
-        self.push(frame, 0)
+        self.push_to_gate(frame, 0)
     }
 
-    #[deprecated(note = "RENAME data handle_data")]
-    fn data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
+    fn handle_data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
             return Err(format!(
@@ -209,12 +206,11 @@ impl RemoteChannelReader {
         let bytes = usize::try_from(credit_bytes)
             .map_err(|_| format!("a batch of {credit_bytes} bytes is too large for this machine"))?;
         let batch = decode(&self.claimed.incoming.schema, EncodedBatch { metadata, body })?;
-        self.push(StreamElement::Data(batch), bytes)
+        self.push_to_gate(StreamElement::Data(batch), bytes)
     }
 
-    #[deprecated(note = "RENAME push push_to_gate")]
-    fn push(&mut self, frame: StreamElement, bytes: usize) -> Result<FrameOutcome, String> {
-        match self.claimed.inlet.push(self.claimed.channel, frame, bytes) {
+    fn push_to_gate(&mut self, frame: StreamElement, bytes: usize) -> Result<FrameOutcome, String> {
+        match self.claimed.inlet.push_frame(self.claimed.channel, frame, bytes) {
             Ok(()) if self.over => Ok(FrameOutcome::Over),
             Ok(()) => Ok(FrameOutcome::Go),
             Err(GatePushError::Closed) => {
@@ -230,7 +226,9 @@ impl RemoteChannelReader {
     fn fail(&mut self, code: ErrorCode, reason: &str) {
         self.over = true;
         let message = format!("the channel from {} broke: {reason}", self.claimed.incoming.from);
-        self.claimed.inlet.fail(self.claimed.channel, Error::new(code, message).or_kind(ErrorKind::BrokenChannel));
+        self.claimed
+            .inlet
+            .fail_channel(self.claimed.channel, Error::new(code, message).or_kind(ErrorKind::BrokenChannel));
     }
 }
 

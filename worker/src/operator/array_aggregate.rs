@@ -1,7 +1,7 @@
 //! Aggregates the items of each row's array or map. Stateless.
 
 use super::accumulate::GroupAccumulators;
-use super::batches::{OUTPUT_BYTES, pick, row_bytes};
+use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
 use super::unnest::UnnestElements;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
@@ -53,8 +53,8 @@ impl ArrayAggregateOperator {
     ) -> Result<RecordBatch> {
         let row_indexes: Vec<u32> = items.iter().map(|item| item.row).collect();
         let element_indexes: Vec<u32> = items.iter().map(|item| item.element).collect();
-        let mut columns = pick(outer, &UInt32Array::from(row_indexes), FAILED)?;
-        columns.extend(pick(&elements.columns, &UInt32Array::from(element_indexes), FAILED)?);
+        let mut columns = gather_rows(outer, &UInt32Array::from(row_indexes), FAILED)?;
+        columns.extend(gather_rows(&elements.columns, &UInt32Array::from(element_indexes), FAILED)?);
 
         if self.plan.numbered {
             let numbers = items.iter().map(|item| item.element as i32 - elements.offsets[item.row as usize] + 1);
@@ -71,7 +71,7 @@ impl StreamOperator for ArrayAggregateOperator {
         let array_column = self.plan.array_column(batch.num_columns());
         let array = batch.column(array_column);
         let outer = &batch.columns()[self.plan.passed..array_column];
-        let elements = UnnestElements::of(array)?;
+        let elements = UnnestElements::from_list_or_map(array)?;
 
         let mut items = Vec::new();
         for row in (0..batch.num_rows()).filter(|row| array.is_valid(*row)) {
@@ -83,7 +83,7 @@ impl StreamOperator for ArrayAggregateOperator {
         accumulators.resize(batch.num_rows());
 
         // Each item gets a copy of its row's values, so only some items are built at a time.
-        let widest_bytes = row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
+        let widest_bytes = estimate_row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
         for chunk in items.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
             let item_rows = self.build_item_rows(outer, &elements, chunk)?;
             let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(context.now_ms))? else { continue };
@@ -95,7 +95,7 @@ impl StreamOperator for ArrayAggregateOperator {
         }
 
         let mut columns = batch.columns()[..self.plan.passed].to_vec();
-        columns.extend(accumulators.finish(&Vec::from_iter(0..batch.num_rows() as u32))?);
+        columns.extend(accumulators.build_results(&Vec::from_iter(0..batch.num_rows() as u32))?);
         columns.extend_from_slice(&batch.columns()[array_column + 1..]);
         context.emit(&self.output, columns, FAILED)
     }

@@ -9,8 +9,7 @@ use ef_columns::select::take;
 use ef_proto::schema::RowKind;
 
 /// Takes rows by index; a NULL index yields NULL.
-#[deprecated(note = "RENAME pick gather_rows")]
-pub fn pick(columns: &[ArrayRef], row_indexes: &UInt32Array, error_prefix: &str) -> Result<Vec<ArrayRef>> {
+pub fn gather_rows(columns: &[ArrayRef], row_indexes: &UInt32Array, error_prefix: &str) -> Result<Vec<ArrayRef>> {
     columns.iter().map(|column| take(column, row_indexes).internal(|| error_prefix.into())).collect()
 }
 
@@ -23,8 +22,7 @@ pub fn select_columns(batch: &RecordBatch, column_indexes: &[usize]) -> Vec<Arra
 pub const OUTPUT_BYTES: usize = 4 << 20;
 
 /// Estimates the size of each row's strings, bytes and arrays, which an operator copies when it repeats the row.
-#[deprecated(note = "RENAME row_bytes estimate_row_bytes")]
-pub fn row_bytes(columns: &[ArrayRef], row_count: usize) -> Vec<usize> {
+pub fn estimate_row_bytes(columns: &[ArrayRef], row_count: usize) -> Vec<usize> {
     const LIST_ELEMENT_BYTES: usize = 32;
 
     let mut sizes = vec![0; row_count];
@@ -48,21 +46,18 @@ pub fn row_bytes(columns: &[ArrayRef], row_count: usize) -> Vec<usize> {
 
 /// Returns indexes for Arrow's `take` that insert NULLs into a column: each row that has a value gets the next index,
 /// the others NULL.
-#[deprecated(note = "RENAME spread null_padding_indexes")]
-pub fn spread(has_value: impl Iterator<Item = bool>) -> UInt32Array {
+pub fn null_padding_indexes(has_value: impl Iterator<Item = bool>) -> UInt32Array {
     let mut positions = 0..;
     has_value.map(|has_value| if has_value { positions.next() } else { None }).collect()
 }
 
 /// Returns the validity mask of the rows in which no key column is NULL.
-#[deprecated(note = "RENAME null_keys combine_null_masks")]
-pub fn null_keys<'a>(keys: impl IntoIterator<Item = &'a ArrayRef>) -> Option<NullBuffer> {
+pub fn combine_null_masks<'a>(keys: impl IntoIterator<Item = &'a ArrayRef>) -> Option<NullBuffer> {
     keys.into_iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref()))
 }
 
 /// Returns for each row whether it is a retraction, and removes the `_op` column from a changelog batch.
-#[deprecated(note = "RENAME take_retractions take_retraction_flags")]
-pub fn take_retractions(batch: &mut RecordBatch, is_changelog: bool) -> Result<Vec<bool>> {
+pub fn take_retraction_flags(batch: &mut RecordBatch, is_changelog: bool) -> Result<Vec<bool>> {
     if !is_changelog {
         return Ok(vec![false; batch.num_rows()]);
     }

@@ -60,7 +60,7 @@ impl StreamOperator for DriftBinsOperator {
         Ok(())
     }
 
-    fn on_generation(&mut self, generation: u32) -> Result<()> {
+    fn on_model_generation(&mut self, generation: u32) -> Result<()> {
         self.versions.switch(generation)
     }
 }

@@ -10,11 +10,11 @@ mod pairs;
 #[cfg(feature = "geo")]
 mod spatial;
 
-use super::batches::{null_keys, row_bytes, select_columns};
+use super::batches::{combine_null_masks, estimate_row_bytes, select_columns};
 use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
-use super::unavailable_values::fill_unavailable;
+use super::unavailable_values::fill_unavailable_values;
 use super::{FailedRows, OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::CompiledExpr;
@@ -172,8 +172,9 @@ impl BroadcastJoinOperator {
             };
             self.next_row_number += 1;
 
-            let filled =
-                fill_unavailable(&self.row_format, &batch.columns()[..width], row, &|| self.find_latest_row(&key))?;
+            let filled = fill_unavailable_values(&self.row_format, &batch.columns()[..width], row, &|| {
+                self.find_latest_row(&key)
+            })?;
             self.pending_changes.push((key, value.map(|value| filled.unwrap_or(value))));
         }
 
@@ -260,7 +261,7 @@ impl BroadcastJoinOperator {
         } else {
             Some(self.join_key_format.encode(&key_columns, "encoding keys")?)
         };
-        let key_nulls = null_keys(&key_columns);
+        let key_nulls = combine_null_masks(&key_columns);
         // Without a join key, every table row is a candidate.
         let all_table_rows: Vec<u32> = if keys.is_none() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
 
@@ -280,7 +281,7 @@ impl BroadcastJoinOperator {
         };
         let mut pairs = CandidatePairs::default();
 
-        for (row, row_size) in row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
+        for (row, row_size) in estimate_row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
             let candidates = match &keys {
                 None => all_table_rows.as_slice(),
                 Some(_) if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => &[],
@@ -342,13 +343,13 @@ impl StreamOperator for BroadcastJoinOperator {
         self.failed_rows = Some(rows);
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         if let Some(failed_rows) = &self.failed_rows {
-            failed_rows.count(metrics);
+            failed_rows.report_metrics(metrics);
         }
     }
 
-    fn clocked(&self) -> bool {
+    fn needs_clock_ticks(&self) -> bool {
         true
     }
 
@@ -388,7 +389,7 @@ impl StreamOperator for BroadcastJoinOperator {
         self.apply_pending_changes()
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         // Every subtask has the whole table, so only one reports its rows.
         let rows = if self.checkpoints_table { self.rows.len() as u64 } else { 0 };
         Some(StateSummary { rows, ..StateSummary::default() })

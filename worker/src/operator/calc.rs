@@ -44,16 +44,16 @@ impl StreamOperator for CalcOperator {
         for result in results {
             context.out.emit(result)?;
         }
-        failed_rows.emit(context)
+        failed_rows.emit_to_error_output(context)
     }
 
     fn divert_failed_rows(&mut self, rows: FailedRows) {
         self.failed_rows = Some(rows);
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         if let Some(failed_rows) = &self.failed_rows {
-            failed_rows.count(metrics);
+            failed_rows.report_metrics(metrics);
         }
     }
 

@@ -28,11 +28,11 @@ struct ChangeDetectorState {
 impl KeyedStateEntry for ChangeDetectorState {
     const OWNER: &'static str = "an ML_CHANGE";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<ChangeDetectorState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<ChangeDetectorState> {
         ChangeDetectorState::decode(bytes).corrupt(|| "cannot decode the state of an ML_CHANGE detector".into())
     }
 
@@ -44,7 +44,7 @@ impl KeyedStateEntry for ChangeDetectorState {
         self.adwin.as_ref().map_or(0, AdwinDetector::heap_bytes)
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -75,7 +75,7 @@ impl ChangeDetectionOperator {
         }
 
         let plan::Change { detector, delta, threshold, .. } = self.plan;
-        Some(self.detectors.change(slot, |state| match detector {
+        Some(self.detectors.update_entry(slot, |state| match detector {
             ChangeDetectorKind::Adwin => state.adwin.get_or_insert_default().update(value, delta),
             ChangeDetectorKind::PageHinkley => {
                 state.page_hinkley.get_or_insert_default().update(value, delta, threshold)
@@ -86,24 +86,24 @@ impl ChangeDetectionOperator {
 
 impl StreamOperator for ChangeDetectionOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.detectors.tick(context.now_ms);
+        self.detectors.advance_ttl_clock(context.now_ms);
         let keys = select_columns(&batch, &self.plan.keys);
-        let slots = self.detectors.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.detectors.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let values = batch.column(self.plan.value).as_primitive::<Float64Type>();
         let has_changed: BooleanArray =
             values.iter().zip(slots).map(|(value, slot)| self.detect_change(slot, value?)).collect();
-        self.detectors.settle();
+        self.detectors.remove_empty_keys();
 
         let columns = [batch.columns(), &[Arc::new(has_changed)]].concat();
         context.emit(&self.schema, columns, "cannot build the output of ML_CHANGE")
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.detectors)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.detectors)
     }
 }

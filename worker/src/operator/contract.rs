@@ -30,8 +30,7 @@ pub trait OutputCollector {
 
     /// The limit for one batch of this operator's output. An operator whose results can be far larger than its state
     /// checks it while building them.
-    #[deprecated(note = "RENAME budget batch_budget")]
-    fn budget(&self) -> BatchBudget {
+    fn batch_budget(&self) -> BatchBudget {
         BatchBudget::UNLIMITED
     }
 }
@@ -45,14 +44,12 @@ impl BatchBudget {
     pub const UNLIMITED: BatchBudget = BatchBudget(usize::MAX);
 
     /// The budget in a job that has this much of the worker's memory. A small share still allows an ordinary batch.
-    #[deprecated(note = "RENAME of_job from_job_memory")]
-    pub fn of_job(memory_bytes: u64) -> BatchBudget {
+    pub fn from_job_memory(memory_bytes: u64) -> BatchBudget {
         BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(64 << 20))
     }
 
     /// Raises the budget for an operator that receives a batch of this size: passing rows on is not its fault.
-    #[deprecated(note = "RENAME admit_input raise_for_input")]
-    pub fn admit_input(&mut self, bytes: usize) {
+    pub fn raise_for_input(&mut self, bytes: usize) {
         self.0 = self.0.max(bytes.saturating_mul(2));
     }
 
@@ -60,8 +57,7 @@ impl BatchBudget {
         self.0
     }
 
-    #[deprecated(note = "RENAME check check_fits")]
-    pub fn check(self, bytes: usize) -> Result<()> {
+    pub fn check_fits(self, bytes: usize) -> Result<()> {
         if bytes <= self.0 {
             return Ok(());
         }
@@ -74,10 +70,9 @@ impl BatchBudget {
     }
 
     /// Takes the memory of these columns out of the budget, which `used_bytes` has already drawn on.
-    #[deprecated(note = "RENAME spend charge_columns")]
-    pub fn spend(self, used_bytes: &mut usize, columns: &[ArrayRef]) -> Result<()> {
+    pub fn charge_columns(self, used_bytes: &mut usize, columns: &[ArrayRef]) -> Result<()> {
         *used_bytes += columns.iter().map(|column| column.get_buffer_memory_size()).sum::<usize>();
-        self.check(*used_bytes)
+        self.check_fits(*used_bytes)
     }
 }
 
@@ -136,15 +131,13 @@ pub struct DownstreamState {
 pub trait CheckpointPublisher {
     /// Stages what is to be published and returns the operator's checkpoint blob. Called at each snapshot, also after
     /// the end of the input.
-    #[deprecated(note = "RENAME stage stage_for_checkpoint")]
-    fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Vec<u8>;
 
     /// Called when the checkpoint has completed: publishes everything staged up to it, now or in the background.
     fn commit(&mut self, epoch: Epoch);
 
     /// Returns how far the publishing of committed checkpoints has come.
-    #[deprecated(note = "RENAME published poll_publish_progress")]
-    fn published(&mut self) -> Result<PublishProgress>;
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress>;
 }
 
 /// One parallel instance (subtask) of a stream operator, which its task calls with batches, watermarks and checkpoints.
@@ -160,14 +153,12 @@ pub trait StreamOperator: Send {
 
     /// The operator's keyed state. If it is returned, the trait's default methods handle its expiry, snapshots,
     /// restoring, spilling and statistics.
-    #[deprecated(note = "RENAME keyed keyed_state")]
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         None
     }
 
     /// Mutable access to the operator's keyed state; see [`StreamOperator::keyed_state`].
-    #[deprecated(note = "RENAME keyed_mut keyed_state_mut")]
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         None
     }
 
@@ -179,21 +170,18 @@ pub trait StreamOperator: Send {
 
     /// Announces the input's next watermark, before the task approaches it in the steps of
     /// [`StreamOperator::next_watermark_step`].
-    #[deprecated(note = "RENAME approach announce_next_watermark")]
-    fn approach(&mut self, _watermark: i64) {}
+    fn announce_next_watermark(&mut self, _watermark: i64) {}
 
     /// For an operator that generates rows to fill gaps in time: the next watermark at which it does so. The task
     /// advances a large watermark jump in such steps, so that downstream operators need not buffer all generated rows
     /// at once.
-    #[deprecated(note = "RENAME next_stop next_watermark_step")]
-    fn next_stop(&self) -> Option<i64> {
+    fn next_watermark_step(&self) -> Option<i64> {
         None
     }
 
     /// The sources have no more rows for now, so the operator may emit rows with event time `time`. More rows with the
     /// same time may follow and are not late; older rows are.
-    #[deprecated(note = "RENAME on_settled on_input_caught_up")]
-    fn on_settled(&mut self, _time: i64, _context: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_input_caught_up(&mut self, _time: i64, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -209,8 +197,7 @@ pub trait StreamOperator: Send {
     }
 
     /// The end of the last window that can have no further result. In a pause, it may be after the watermark.
-    #[deprecated(note = "RENAME closed_until_ms windows_closed_until_ms")]
-    fn closed_until_ms(&self) -> Option<i64> {
+    fn windows_closed_until_ms(&self) -> Option<i64> {
         None
     }
 
@@ -220,8 +207,7 @@ pub trait StreamOperator: Send {
     }
 
     /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.
-    #[deprecated(note = "RENAME delay_ms watermark_delay_ms")]
-    fn delay_ms(&self) -> u64 {
+    fn watermark_delay_ms(&self) -> u64 {
         0
     }
 
@@ -232,19 +218,18 @@ pub trait StreamOperator: Send {
 
     /// Called once, before any input. By default it removes the restored state that has expired while the job was down.
     fn on_start(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if self.clocked() { self.on_clock(context) } else { Ok(()) }
+        if self.needs_clock_ticks() { self.on_clock(context) } else { Ok(()) }
     }
 
     /// The processing clock has advanced (`context.now_ms`). Called about every 10 ms between batches, if
     /// [`StreamOperator::needs_clock_ticks`].
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
+        self.keyed_state_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
     }
 
     /// Whether the task must call [`StreamOperator::on_clock`].
-    #[deprecated(note = "RENAME clocked needs_clock_ticks")]
-    fn clocked(&self) -> bool {
-        self.keyed().is_some_and(|state| state.clocked())
+    fn needs_clock_ticks(&self) -> bool {
+        self.keyed_state().is_some_and(|state| state.needs_clock_ticks())
     }
 
     /// Passes the size above which the operator is asked to spill. Called once, before the first row.
@@ -267,16 +252,14 @@ pub trait StreamOperator: Send {
 
     /// Called once at the start with the operator's position among the job's stateful operators. That position
     /// determines how its event time advances while its input is idle.
-    #[deprecated(note = "RENAME set_position set_idle_event_time")]
-    fn set_position(&mut self, _idle_time: IdleEventTime) {}
+    fn set_idle_event_time(&mut self, _idle_time: IdleEventTime) {}
 
     /// Called once, before the first row.
     fn set_downstream(&mut self, _downstream: DownstreamState) {}
 
     /// Notifies the operator that all its inputs have been idle since this processing time (None if unknown). They
     /// count as idle until the next watermark.
-    #[deprecated(note = "RENAME on_pause on_input_idle")]
-    fn on_pause(&mut self, _since_ms: Option<i64>) {}
+    fn on_input_idle(&mut self, _since_ms: Option<i64>) {}
 
     /// Called before a barrier, and before the input's idle status is forwarded: sends rows that must not come after
     /// it, such as the partial results of a local aggregate.
@@ -287,34 +270,31 @@ pub trait StreamOperator: Send {
     /// Puts the keyed state into the store (see the state rule on [`StreamOperator`]), and returns the encoded
     /// non-keyed state, such as the watermark and counters.
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        let Some(state) = self.keyed_mut() else { return Ok(Vec::new()) };
-        state.write(store)?;
+        let Some(state) = self.keyed_state_mut() else { return Ok(Vec::new()) };
+        state.write_to_store(store)?;
         Ok(VERSION_BLOB.to_vec())
     }
 
     /// Called after the snapshot at each barrier. The argument identifies the set of ML model versions that subsequent
     /// rows must use.
-    #[deprecated(note = "RENAME on_generation on_model_generation")]
-    fn on_generation(&mut self, _generation: u32) -> Result<()> {
+    fn on_model_generation(&mut self, _generation: u32) -> Result<()> {
         Ok(())
     }
 
     /// The operator's two-phase commit, if it publishes anything when a checkpoint completes.
-    #[deprecated(note = "RENAME publisher checkpoint_publisher")]
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         None
     }
 
     /// Updates the metrics that are specific to this kind of operator.
-    #[deprecated(note = "RENAME count report_metrics")]
-    fn count(&self, _metrics: &OperatorMetrics) {}
+    fn report_metrics(&self, _metrics: &OperatorMetrics) {}
 
     /// Called once at the start with the restored store (empty at a fresh start), and the non-keyed state (blobs) of
     /// all of this operator's subtasks in the checkpoint, even after a rescale.
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        let Some(state) = self.keyed_mut() else { return Ok(()) };
+        let Some(state) = self.keyed_state_mut() else { return Ok(()) };
         if blobs.iter().any(|blob| *blob != VERSION_BLOB) {
-            return Err(state.unknown_form());
+            return Err(state.unknown_format_error());
         }
         state.restore(store, blobs.is_empty())
     }
@@ -328,12 +308,12 @@ pub trait StreamOperator: Send {
     /// Moves in-memory state to `store` to free memory. The task calls this between batches if
     /// [`StreamOperator::memory_bytes`] exceeds the operator's share of `worker.memory` and the store is on disk.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.keyed_mut().map_or(Ok(()), |state| state.spill(store))
+        self.keyed_state_mut().map_or(Ok(()), |state| state.spill(store))
     }
 
     /// Bytes of state in memory: an estimate, and at least half of the true number.
     fn memory_bytes(&self) -> usize {
-        self.keyed().map_or(0, |state| state.memory_bytes())
+        self.keyed_state().map_or(0, |state| state.memory_bytes())
     }
 
     /// A watermark for the checkpoint to store beside the operator's state.
@@ -358,19 +338,16 @@ pub trait StreamOperator: Send {
 
     /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no
     /// state.
-    #[deprecated(note = "RENAME contents state_summary")]
-    fn contents(&self) -> Option<StateSummary> {
-        self.keyed().map(|state| state.contents())
+    fn state_summary(&self) -> Option<StateSummary> {
+        self.keyed_state().map(|state| state.state_summary())
     }
 
     /// Called once before the first batch with the flag that is set when the task is cancelled. A blocking call must
     /// fail soon after that.
-    #[deprecated(note = "RENAME set_cancelled set_cancellation_flag")]
-    fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
+    fn set_cancellation_flag(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// The counts of rows in this run that were late or had a NULL time.
-    #[deprecated(note = "RENAME untimely untimely_row_counts")]
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         UntimelyRowCounts::default()
     }
 }

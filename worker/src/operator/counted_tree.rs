@@ -39,9 +39,8 @@ impl<T> Default for CountedTree<T> {
 
 impl<T: Clone> CountedTree<T> {
     /// The sum of the positive counts.
-    #[deprecated(note = "RENAME rows count_rows")]
-    pub fn rows(&self) -> i64 {
-        self.root.rows()
+    pub fn count_rows(&self) -> i64 {
+        self.root.count_rows()
     }
 
     /// Adds `count_change` to the value's count, and returns its previous count. A value whose count becomes 0 is
@@ -52,7 +51,7 @@ impl<T: Clone> CountedTree<T> {
         // The tree grows by a level when its root is split, and shrinks when the root has at most one child.
         if let Some(right) = self.root.split_if_full() {
             let node = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
-            let left = Child { lower_bound: right.lower_bound.clone(), rows: node.rows(), node };
+            let left = Child { lower_bound: right.lower_bound.clone(), rows: node.count_rows(), node };
             self.root = Node::Inner(vec![left, right]);
         }
         while let Node::Inner(children) = &mut self.root
@@ -65,8 +64,7 @@ impl<T: Clone> CountedTree<T> {
     }
 
     /// The value of the row with this rank, counted from 0, and the number of rows up to and including that value.
-    #[deprecated(note = "RENAME at_rank find_value_at_rank")]
-    pub fn at_rank(&self, rank: i64) -> Option<(&T, i64)> {
+    pub fn find_value_at_rank(&self, rank: i64) -> Option<(&T, i64)> {
         let mut node = &self.root;
         let mut rows_seen = 0;
 
@@ -94,8 +92,7 @@ impl<T: Clone> CountedTree<T> {
     }
 
     /// The greatest value that has rows.
-    #[deprecated(note = "RENAME last max_value")]
-    pub fn last(&self) -> Option<&T> {
+    pub fn max_value(&self) -> Option<&T> {
         let mut node = &self.root;
         loop {
             match node {
@@ -121,8 +118,7 @@ impl<T: Clone> Node<T> {
         }
     }
 
-    #[deprecated(note = "RENAME rows count_rows")]
-    fn rows(&self) -> i64 {
+    fn count_rows(&self) -> i64 {
         match self {
             Node::Leaf(entries) => entries.iter().map(|(_, count)| (*count).max(0)).sum(),
             Node::Inner(children) => children.iter().map(|child| child.rows).sum(),
@@ -198,7 +194,7 @@ impl<T: Clone> Node<T> {
                 (children[NODE_MAX / 2].lower_bound.clone(), Node::Inner(children.split_off(NODE_MAX / 2)))
             }
         };
-        Some(Child { lower_bound, rows: node.rows(), node })
+        Some(Child { lower_bound, rows: node.count_rows(), node })
     }
 }
 
@@ -264,11 +260,11 @@ mod tests {
                     .iter()
                     .flat_map(|(value, count)| std::iter::repeat_n(value, (*count).max(0) as usize))
                     .collect();
-                assert_eq!((tree.rows(), tree.last()), (rows.len() as i64, rows.last().copied()));
+                assert_eq!((tree.count_rows(), tree.max_value()), (rows.len() as i64, rows.last().copied()));
                 for rank in [0, rng.random_range(0..=rows.len()), rows.len()] {
                     let expected =
                         rows.get(rank).map(|value| (*value, rows.partition_point(|row| row <= value) as i64));
-                    assert_eq!(tree.at_rank(rank as i64), expected);
+                    assert_eq!(tree.find_value_at_rank(rank as i64), expected);
                 }
             }
             assert!(matches!(&tree.root, Node::Leaf(entries) if entries.is_empty()));

@@ -3,10 +3,10 @@
 //!
 //! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LastPosition`].
 
-use super::batches::pick;
+use super::batches::gather_rows;
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
@@ -40,11 +40,11 @@ struct LastPosition {
 impl KeyedStateEntry for LastPosition {
     const OWNER: &'static str = "a CROSSINGS";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<LastPosition> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<LastPosition> {
         LastPosition::decode(bytes).corrupt(|| "cannot decode the state of a CROSSINGS".into())
     }
 
@@ -56,7 +56,7 @@ impl KeyedStateEntry for LastPosition {
         0
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         self.expires_ms
     }
 }
@@ -138,7 +138,7 @@ impl CrossingsOperator {
             return None;
         }
 
-        self.positions.change(slot, |last| last.move_and_detect_crossing(line, point, time_ms, &self.plan))
+        self.positions.update_entry(slot, |last| last.move_and_detect_crossing(line, point, time_ms, &self.plan))
     }
 }
 
@@ -148,10 +148,10 @@ impl StreamOperator for CrossingsOperator {
         let xs = batch.column(self.plan.x).as_primitive::<Float64Type>();
         let ys = batch.column(self.plan.y).as_primitive::<Float64Type>();
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.time), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
 
-        self.positions.tick(context.now_ms);
-        let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        self.positions.advance_ttl_clock(context.now_ms);
+        let slots = self.positions.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         // The last key column defines each row's line. It is parsed again only when it changes.
         let definitions = keys[keys.len() - 1].as_string::<i32>();
@@ -184,31 +184,31 @@ impl StreamOperator for CrossingsOperator {
                 directions.push(direction);
             }
         }
-        self.positions.settle();
+        self.positions.remove_empty_keys();
 
         let mut columns =
-            pick(batch.columns(), &UInt32Array::from(crossing_rows), "cannot select the rows of a CROSSINGS")?;
+            gather_rows(batch.columns(), &UInt32Array::from(crossing_rows), "cannot select the rows of a CROSSINGS")?;
         columns.push(Arc::new(Int32Array::from(directions)));
         context.emit(&self.schema, columns, "cannot build the output of a CROSSINGS")
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.positions.remove_due(watermark, context.store)
+        self.positions.remove_due_entries(watermark, context.store)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.positions)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.positions)
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::BadRows, self.bad_rows);
         if let Some(error) = &self.first_error {
             metrics.first_error.get_or_init(|| error.clone());

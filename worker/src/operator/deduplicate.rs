@@ -5,12 +5,12 @@
 //! followed for a buffered row by its time and the row. A job that started when deduplication was planned as a Top-N
 //! has Top-N state ([`super::top_n`]), whose rows all count as emitted.
 
-use super::batches::{pick, select_columns};
+use super::batches::{gather_rows, select_columns};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan};
 use super::timed_batch::TimedBatch;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
@@ -48,7 +48,7 @@ enum FirstRowState {
 impl KeyedStateEntry for FirstRowState {
     const OWNER: &'static str = "a deduplication";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         match self {
             FirstRowState::None => {}
             FirstRowState::Buffered(time_ms, row) => {
@@ -60,7 +60,7 @@ impl KeyedStateEntry for FirstRowState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<FirstRowState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<FirstRowState> {
         let Some((tag, rest)) = bytes.split_first() else { return Ok(FirstRowState::None) };
         *bytes = rest;
         Ok(match *tag {
@@ -77,11 +77,11 @@ impl KeyedStateEntry for FirstRowState {
         if let FirstRowState::Buffered(_, row) = self { row.len() + ROW_OVERHEAD_BYTES } else { 0 }
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         usize::from(matches!(self, FirstRowState::Buffered(..)))
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         if let FirstRowState::Buffered(time_ms, _) = self { Some(*time_ms) } else { None }
     }
 }
@@ -141,12 +141,12 @@ impl DeduplicateOperator {
     /// Deduplicates by processing time: emits each new key's first row immediately.
     fn deduplicate_by_processing_time(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys = select_columns(batch, &self.key_columns);
-        let slots = self.first_rows.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.first_rows.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let mut new_rows: Vec<u32> = Vec::new();
         for (row, slot) in (0..).zip(slots) {
             if self.first_rows.entry(slot).is_empty() {
-                self.first_rows.change(slot, |first| *first = FirstRowState::Emitted);
+                self.first_rows.update_entry(slot, |first| *first = FirstRowState::Emitted);
                 new_rows.push(row);
             }
         }
@@ -155,10 +155,10 @@ impl DeduplicateOperator {
         let columns = if row_count == batch.num_rows() {
             batch.columns().to_vec()
         } else {
-            pick(batch.columns(), &UInt32Array::from(new_rows), CANNOT_SELECT)?
+            gather_rows(batch.columns(), &UInt32Array::from(new_rows), CANNOT_SELECT)?
         };
         self.emit_inserts(columns, row_count, context)?;
-        self.first_rows.settle();
+        self.first_rows.remove_empty_keys();
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl DeduplicateOperator {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(time_column), &mut times)?;
+        read_timestamps_as_ms(batch.column(time_column), &mut times)?;
         let rows: Vec<(i64, u32)> = times.iter().zip(0..).filter_map(|(time, row)| Some(((*time)?, row))).collect();
         self.untimely.null_time_rows += (times.len() - rows.len()) as u64;
 
@@ -194,10 +194,10 @@ impl DeduplicateOperator {
         let keys = select_columns(&batch, &self.key_columns);
         let row_indexes: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
         let mut candidates = Vec::with_capacity(rows.len());
-        let slots = self.first_rows.find(&keys, RowSelection::Some(&row_indexes), store)?;
+        let slots = self.first_rows.find_or_load_slots(&keys, RowSelection::Some(&row_indexes), store)?;
 
         for (index, (&(time_ms, row), &slot)) in rows.iter().zip(&slots).enumerate() {
-            self.first_rows.prefetch_after(&slots, index);
+            self.first_rows.prefetch_upcoming_entry(&slots, index);
             match self.first_rows.entry(slot) {
                 FirstRowState::Emitted => {}
                 // The row is late: rows with later times may already have been emitted.
@@ -223,16 +223,16 @@ impl DeduplicateOperator {
                     FirstRowState::Buffered(time_ms, Box::default())
                 }
             };
-            self.first_rows.change(slot, |first| *first = state);
+            self.first_rows.update_entry(slot, |first| *first = state);
         }
 
         let rows = UInt32Array::from_iter_values(waiting.iter().map(|(_, row, _)| *row));
-        let encoded = self.row_format.encode(&pick(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
+        let encoded = self.row_format.encode(&gather_rows(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
         for (row, (time_ms, _, slot)) in encoded.iter().zip(waiting) {
-            self.first_rows.change(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
+            self.first_rows.update_entry(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
         }
 
-        self.first_rows.settle();
+        self.first_rows.remove_empty_keys();
         Ok(Some(TimedBatch { batch, rows: released }))
     }
 
@@ -247,7 +247,7 @@ impl DeduplicateOperator {
         match released.filter(|released| !released.rows.is_empty()) {
             None => self.emit_inserts(decoded, stored.len(), context),
             Some(released) => {
-                let columns = released.merged_with(&decoded, stored.iter().map(|(time_ms, _)| *time_ms))?;
+                let columns = released.merge_in_time_order(&decoded, stored.iter().map(|(time_ms, _)| *time_ms))?;
                 self.emit_inserts(columns, stored.len() + released.rows.len(), context)
             }
         }
@@ -266,31 +266,32 @@ impl StreamOperator for DeduplicateOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.on_settled(self.watermark.max(watermark), context)?;
+        self.on_input_caught_up(self.watermark.max(watermark), context)?;
         self.watermark = self.watermark.max(watermark);
         Ok(())
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.first_rows.first_due_ms()
+        self.first_rows.earliest_timer_ms()
     }
 
-    fn on_settled(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_input_caught_up(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut released = self.deduplicate_pending_batch(Some(time_ms), context.store)?;
 
-        while let Some(due_slots) = self.first_rows.due(time_ms, context.store)? {
+        while let Some(due_slots) = self.first_rows.next_due_slots(time_ms, context.store)? {
             let mut due_rows = Vec::with_capacity(due_slots.len());
             for (index, &slot) in due_slots.iter().enumerate() {
-                self.first_rows.prefetch_after(&due_slots, index);
-                let previous = self.first_rows.change(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
+                self.first_rows.prefetch_upcoming_entry(&due_slots, index);
+                let previous =
+                    self.first_rows.update_entry(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
                 if let FirstRowState::Buffered(row_ms, row) = previous {
                     due_rows.push((row_ms, row));
                 }
             }
-            self.first_rows.settle();
+            self.first_rows.remove_empty_keys();
 
             // The pending batch's rows are merged into the last chunk of stored ones.
-            let is_last_chunk = self.first_rows.first_due_ms().is_none_or(|due_ms| due_ms > time_ms);
+            let is_last_chunk = self.first_rows.earliest_timer_ms().is_none_or(|due_ms| due_ms > time_ms);
             let batch_rows = if is_last_chunk { released.take() } else { None };
             self.emit_in_time_order(&due_rows, batch_rows, context)?;
         }
@@ -311,17 +312,17 @@ impl StreamOperator for DeduplicateOperator {
         self.first_rows.spill(store)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.first_rows)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.first_rows)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.deduplicate_pending_batch(None, store)?;
-        self.first_rows.write(store)?;
+        self.first_rows.write_to_store(store)?;
         Ok([&[VERSION][..], &self.watermark.to_le_bytes()].concat())
     }
 
@@ -334,7 +335,7 @@ impl StreamOperator for DeduplicateOperator {
                     return self.migrate_top_n_state(store);
                 }
                 Some((&TOP_N_VERSION, _)) => {}
-                _ => return Err(self.first_rows.unknown_form()),
+                _ => return Err(self.first_rows.unknown_format_error()),
             }
         }
         // All checkpointed subtasks were at the same barrier, so any of their watermarks will do; take the lowest.
@@ -348,7 +349,7 @@ impl StreamOperator for DeduplicateOperator {
         }
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
@@ -358,8 +359,8 @@ impl DeduplicateOperator {
     /// that marks its key as already emitted ([`EMITTED_TAG`]). The entry keeps the time of the last change and has no
     /// timer.
     fn migrate_top_n_state(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let mut scan = ChunkedStoreScan::all();
-        while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
+        let mut scan = ChunkedStoreScan::over_all_keys();
+        while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
             for (key, value) in &entries {
                 let last_change = value
                     .get(..8)

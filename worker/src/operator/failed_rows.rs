@@ -70,16 +70,14 @@ impl FailedRows {
         self.total_rows += 1;
     }
 
-    #[deprecated(note = "RENAME emit emit_to_error_output")]
-    pub(super) fn emit(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn emit_to_error_output(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.pending.take()? {
             Some(rows) => context.out.emit_to(EdgeOutput::Errors, rows),
             None => Ok(()),
         }
     }
 
-    #[deprecated(note = "RENAME count report_metrics")]
-    pub(super) fn count(&self, metrics: &OperatorMetrics) {
+    pub(super) fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::DroppedRows, self.total_rows);
     }
 }

@@ -7,7 +7,7 @@ mod tests;
 mod values;
 
 use super::DownstreamState;
-use super::accumulate::{GroupAccumulators, sums_floats};
+use super::accumulate::{GroupAccumulators, has_float_sum_state};
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::state::{AnyKeyedState, KeyedState};
 use super::{OperatorContext, StreamOperator, key_types};
@@ -75,14 +75,14 @@ impl GroupAggregateOperator {
             aggregates: plan.aggregates.clone(),
             retracting: plan.retracting,
             accumulators: GroupAccumulators::new(&plan.aggregates, plan.retracting)?,
-            rows: Vec::new(),
+            row_counts: Vec::new(),
             next_sequence: 0,
         };
 
         Ok(GroupAggregateOperator {
             plan: plan.clone(),
             schema: output.to_arrow(),
-            state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            state: KeyedState::with_values(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             fractions: PercentileFractions::default(),
             last_batch_by_group: Vec::new(),
             batch_number: 0,
@@ -96,8 +96,8 @@ impl GroupAggregateOperator {
 
     /// Sets `touched_groups` to the batch's groups, each listed once.
     fn collect_touched_groups(&mut self) {
-        if self.last_batch_by_group.len() < self.state.keys().slots() {
-            self.last_batch_by_group.resize(self.state.keys().slots(), 0);
+        if self.last_batch_by_group.len() < self.state.keys().slot_bound() {
+            self.last_batch_by_group.resize(self.state.keys().slot_bound(), 0);
         }
 
         // 0 stands for no batch. When the numbers wrap around, the old ones must be forgotten.
@@ -150,7 +150,7 @@ impl GroupAggregateOperator {
 
     fn update_row_counts(&mut self) {
         for (group, sign) in self.groups.iter().zip(&self.signs) {
-            let row_count = &mut self.state.values.rows[*group as usize];
+            let row_count = &mut self.state.values.row_counts[*group as usize];
             *row_count += i64::from(*sign);
             self.unmatched_retractions += u64::from(*row_count < 0 && *sign < 0);
         }
@@ -164,7 +164,7 @@ impl GroupAggregateOperator {
         new_results: &[ArrayRef],
     ) -> Vec<bool> {
         let mut new_indexes = Vec::with_capacity(existing_count);
-        new_indexes.extend((0..self.touched_groups.len()).filter(|i| self.state.is_live(self.touched_groups[*i])));
+        new_indexes.extend((0..self.touched_groups.len()).filter(|i| self.state.has_value(self.touched_groups[*i])));
 
         let mut has_changed = vec![self.repeats_results; existing_count];
         for (old, new) in old_results.iter().zip(new_results) {
@@ -181,8 +181,8 @@ impl GroupAggregateOperator {
 
         for (group, key_index) in self.touched_groups.iter().zip(0u32..) {
             // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
-            let was_emitted = self.state.is_live(*group);
-            let has_rows = !self.plan.retracting || self.state.values.rows[*group as usize] > 0;
+            let was_emitted = self.state.has_value(*group);
+            let has_rows = !self.plan.retracting || self.state.values.row_counts[*group as usize] > 0;
             let new_index = has_changed.len() as u32 + key_index;
 
             match (was_emitted, has_rows) {
@@ -199,7 +199,7 @@ impl GroupAggregateOperator {
 
             old_index += u32::from(was_emitted);
             if has_rows {
-                self.state.changed(*group);
+                self.state.mark_changed(*group);
             } else {
                 empty_groups.push(*group);
             }
@@ -215,7 +215,7 @@ impl GroupAggregateOperator {
         new_results: Vec<ArrayRef>,
         inserts_every_group: bool,
     ) -> Result<Vec<ArrayRef>> {
-        let mut columns = self.state.keys().export(&self.touched_groups)?;
+        let mut columns = self.state.keys().export_key_columns(&self.touched_groups)?;
         if inserts_every_group {
             columns.extend(new_results);
         } else {
@@ -244,16 +244,23 @@ impl StreamOperator for GroupAggregateOperator {
 
         // Advance the TTL clock first: looking up the keys checks whether they have expired, and rows can arrive before
         // the first clock tick.
-        self.state.tick(context.now_ms);
+        self.state.advance_ttl_clock(context.now_ms);
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.state.find_into(&keys, RowSelection::All(batch.num_rows()), &mut self.groups, context.store)?;
+        self.state.find_or_load_slots_into(
+            &keys,
+            RowSelection::All(batch.num_rows()),
+            &mut self.groups,
+            context.store,
+        )?;
         self.collect_touched_groups();
 
         let existing_groups: Vec<u32> =
-            self.touched_groups.iter().copied().filter(|group| self.state.is_live(*group)).collect();
-        let old_results = self.state.values.accumulators.finish_for(&existing_groups, &self.fractions)?;
+            self.touched_groups.iter().copied().filter(|group| self.state.has_value(*group)).collect();
+        let old_results =
+            self.state.values.accumulators.build_results_for_percentiles(&existing_groups, &self.fractions)?;
         self.accumulate_batch(&batch)?;
-        let new_results = self.state.values.accumulators.finish_for(&self.touched_groups, &self.fractions)?;
+        let new_results =
+            self.state.values.accumulators.build_results_for_percentiles(&self.touched_groups, &self.fractions)?;
 
         let has_changed = self.detect_changed_results(existing_groups.len(), &old_results, &new_results);
         let mut empty_groups = Vec::new();
@@ -265,7 +272,7 @@ impl StreamOperator for GroupAggregateOperator {
         }
 
         empty_groups.into_iter().for_each(|group| self.state.remove(group));
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -278,21 +285,21 @@ impl StreamOperator for GroupAggregateOperator {
         self.repeats_results = downstream.expires;
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(sums_floats);
+        self.state.write_to_store(store)?;
+        let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(has_float_sum_state);
         let version = if has_exact_sums { VERSION_EXACT_SUMS } else { VERSION };
         Ok([&[version][..], &self.state.values.next_sequence.to_le_bytes()].concat())
     }
@@ -304,7 +311,7 @@ impl StreamOperator for GroupAggregateOperator {
                     let next_sequence = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.next_sequence = self.state.values.next_sequence.max(next_sequence);
                 }
-                _ => return Err(self.state.unknown_form()),
+                _ => return Err(self.state.unknown_format_error()),
             }
         }
         self.state.restore(store, blobs.is_empty())

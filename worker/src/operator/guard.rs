@@ -5,7 +5,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::batches::take_retractions;
+use super::batches::take_retraction_flags;
 use super::guard_counts::ModelGuardCounts;
 use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
@@ -63,7 +63,7 @@ fn value_or_zero(column: &Int64Array, row: usize) -> i64 {
 
 impl StreamOperator for ModelGuardOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        let retractions = take_retractions(&mut batch, self.plan.changelog)?;
+        let retractions = take_retraction_flags(&mut batch, self.plan.changelog)?;
         let rollout = self.versions.loaded().served.rollout;
 
         // The join with late labels releases rows just before the watermark that passes them, so they were scored just
@@ -74,7 +74,7 @@ impl StreamOperator for ModelGuardOperator {
         for (version, sums) in sum_by_version(&batch, &retractions) {
             let scored_rows = sums[0];
             for (guard, bad_rows) in self.plan.guards.iter().zip(&sums[1..]) {
-                self.guard_counts.count_at(scored_ms, version, guard, rollout, (scored_rows, *bad_rows));
+                self.guard_counts.add_counts_at_time(scored_ms, version, guard, rollout, (scored_rows, *bad_rows));
             }
         }
         Ok(())
@@ -87,12 +87,12 @@ impl StreamOperator for ModelGuardOperator {
         Ok(())
     }
 
-    fn on_generation(&mut self, generation: u32) -> Result<()> {
+    fn on_model_generation(&mut self, generation: u32) -> Result<()> {
         self.versions.switch(generation)
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        Ok(self.guard_counts.blob())
+        Ok(self.guard_counts.encode_snapshot())
     }
 
     fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {

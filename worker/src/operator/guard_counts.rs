@@ -35,8 +35,7 @@ impl ModelGuardCounts {
     }
 
     /// Adds `rows` scored rows to the counts of a version and a guard. `bad_rows` of them violate the guard.
-    #[deprecated(note = "RENAME count add_counts")]
-    pub fn count(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad_rows): (i64, i64)) {
+    pub fn add_counts(&mut self, version: u32, guard: &str, rollout: u32, (rows, bad_rows): (i64, i64)) {
         let index = self.tallies.iter().rposition(|tally| tally.version == version && tally.guard == guard);
         let mut tally = match index {
             Some(index) => self.tallies.remove(index),
@@ -59,9 +58,15 @@ impl ModelGuardCounts {
     }
 
     /// Like [`ModelGuardCounts::add_counts`], and during a rollout also records that the rows were scored at `time_ms`.
-    #[deprecated(note = "RENAME count_at add_counts_at_time")]
-    pub fn count_at(&mut self, time_ms: i64, version: u32, guard: &str, rollout: u32, (rows, bad_rows): (i64, i64)) {
-        self.count(version, guard, rollout, (rows, bad_rows));
+    pub fn add_counts_at_time(
+        &mut self,
+        time_ms: i64,
+        version: u32,
+        guard: &str,
+        rollout: u32,
+        (rows, bad_rows): (i64, i64),
+    ) {
+        self.add_counts(version, guard, rollout, (rows, bad_rows));
 
         // The periods of a rollout that has ended would only make checkpoints and a site's reports larger.
         self.tallies.iter_mut().filter(|tally| tally.rollout != rollout).for_each(periods::clear);
@@ -73,8 +78,7 @@ impl ModelGuardCounts {
         }
     }
 
-    #[deprecated(note = "RENAME blob encode_snapshot")]
-    pub fn blob(&self) -> Vec<u8> {
+    pub fn encode_snapshot(&self) -> Vec<u8> {
         let (tallies, shadow_tallies) = guard::split_off_shadow(&self.tallies);
         let stored = control::Tallies { tallies, shadow_tallies, watermark_ms: self.watermark_ms };
         [TALLIES, &stored.encode_to_vec()].concat()
@@ -113,13 +117,13 @@ mod tests {
     #[test]
     fn shadow_counts_are_restored_but_hidden_from_older_releases() {
         let mut counts = ModelGuardCounts::new("m", 0);
-        counts.count(2, Score::ERRORS, 7, (100, 1));
-        counts.count(2, Score::DISAGREES, 7, (100, 60));
-        let older = OlderTallies::decode(&counts.blob()[TALLIES.len()..]).unwrap();
+        counts.add_counts(2, Score::ERRORS, 7, (100, 1));
+        counts.add_counts(2, Score::DISAGREES, 7, (100, 60));
+        let older = OlderTallies::decode(&counts.encode_snapshot()[TALLIES.len()..]).unwrap();
         assert_eq!(older.tallies, counts.tallies[..1]);
 
         let mut restored = ModelGuardCounts::new("m", 0);
-        restored.restore(&[counts.blob()]).unwrap();
+        restored.restore(&[counts.encode_snapshot()]).unwrap();
         assert_eq!(restored.tallies, counts.tallies);
         restored.restore(&[[TALLIES, &older.encode_to_vec()].concat()]).unwrap();
         assert_eq!(restored.tallies, older.tallies);

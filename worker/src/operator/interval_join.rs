@@ -16,7 +16,7 @@ use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::time_order;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::CompiledExpr;
@@ -150,7 +150,7 @@ impl IntervalJoinOperator {
             }
 
             let buffered = BufferedJoinRow { until_ms, has_matched, row: encoded.row(row as usize).as_ref().into() };
-            if let Some(buffered) = self.state.change(slot, |rows| rows.insert_near_end(side, buffered)) {
+            if let Some(buffered) = self.state.update_entry(slot, |rows| rows.insert_near_end(side, buffered)) {
                 out_of_order.push((slot, buffered));
             }
         }
@@ -174,7 +174,7 @@ impl IntervalJoinOperator {
         side: usize,
         select_end: fn(&VecDeque<BufferedJoinRow>) -> Option<&BufferedJoinRow>,
     ) {
-        self.state.prefetch_after(slots, index);
+        self.state.prefetch_upcoming_entry(slots, index);
         if let Some(row) = slots.get(index + 8).and_then(|slot| select_end(&self.state.entry(*slot).sides[side])) {
             let time = std::ptr::from_ref(&row.until_ms);
             prefetch(time);
@@ -184,8 +184,9 @@ impl IntervalJoinOperator {
 
     /// Stores the rows that were far out of order.
     fn merge_out_of_order_rows(&mut self, side: usize, rows_with_slots: Vec<(u32, BufferedJoinRow)>) {
-        for (slot, rows) in time_order::by_key_and_time(rows_with_slots, BufferedJoinRow::retained_until_ms) {
-            self.state.change(slot, |key_rows| key_rows.merge_out_of_order(side, rows));
+        for (slot, rows) in time_order::group_by_key_in_time_order(rows_with_slots, BufferedJoinRow::retained_until_ms)
+        {
+            self.state.update_entry(slot, |key_rows| key_rows.merge_out_of_order(side, rows));
         }
     }
 
@@ -233,8 +234,8 @@ impl IntervalJoinOperator {
     /// The next keys with rows whose interval has passed, and the time up to which to release their rows.
     fn next_due_slots(&mut self, context: &mut OperatorContext<'_>) -> Result<Option<(Vec<u32>, i64)>> {
         match self.horizon_side {
-            Some(_) => self.state.due_in_order(self.watermark, context.store),
-            None => Ok(self.state.due(self.watermark, context.store)?.map(|due| (due, self.watermark))),
+            Some(_) => self.state.next_due_slots_in_order(self.watermark, context.store),
+            None => Ok(self.state.next_due_slots(self.watermark, context.store)?.map(|due| (due, self.watermark))),
         }
     }
 
@@ -251,7 +252,7 @@ fn create_row_format(schema: &Schema) -> Result<RowFormat> {
 impl StreamOperator for IntervalJoinOperator {
     fn on_batch(&mut self, side: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(self.time_columns[side]), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.time_columns[side]), &mut times)?;
         self.count_untimely_rows(&times);
 
         let keys = select_columns(&batch, &self.key_columns[side]);
@@ -261,7 +262,7 @@ impl StreamOperator for IntervalJoinOperator {
             times[row as usize].is_some() && (keeps_null_keys || keys.iter().all(|key| key.is_valid(row as usize)))
         };
         let joinable_rows: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_joinable(*row)).collect();
-        let slots = self.state.find(&keys, RowSelection::Some(&joinable_rows), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
         self.newest_ms[side] = times.iter().flatten().copied().fold(self.newest_ms[side], i64::max);
 
         let input =
@@ -274,7 +275,7 @@ impl StreamOperator for IntervalJoinOperator {
             unmatched.extend((0..batch.num_rows() as u32).filter(|row| !is_joinable(*row)));
         }
         self.buffer_input_rows(&input, &encoded, &has_matched, &mut unmatched);
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         if unmatched.is_empty() {
             return Ok(());
@@ -292,7 +293,7 @@ impl StreamOperator for IntervalJoinOperator {
         while let Some((due_slots, until_ms)) = self.next_due_slots(context)? {
             let mut expired = Vec::new();
             for slot in due_slots {
-                self.state.change(slot, |rows| {
+                self.state.update_entry(slot, |rows| {
                     for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
                         rows.evict_expired_rows(side, until_ms, |row| {
                             if is_emitted && !row.has_matched {
@@ -301,9 +302,9 @@ impl StreamOperator for IntervalJoinOperator {
                         });
                     }
                 });
-                self.state.touch(slot);
+                self.state.mark_maybe_empty(slot);
             }
-            self.state.settle();
+            self.state.remove_empty_keys();
 
             // With a horizon, all rows are emitted in time order. Otherwise one side follows the other.
             expired.sort_by_key(|(side, row)| (if self.horizon_side.is_some() { 0 } else { *side }, row.until_ms));
@@ -316,7 +317,7 @@ impl StreamOperator for IntervalJoinOperator {
 
     /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
     /// match can arrive any more. A held match can be older by the whole width of the interval.
-    fn delay_ms(&self) -> u64 {
+    fn watermark_delay_ms(&self) -> u64 {
         let [left_ms, right_ms] = self.retention_ms;
         let mut delay_ms = left_ms.max(right_ms);
         if self.horizon_side.is_some() {
@@ -333,15 +334,15 @@ impl StreamOperator for IntervalJoinOperator {
         self.watermark = watermark;
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

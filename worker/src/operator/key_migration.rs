@@ -59,7 +59,7 @@ impl KeyMigration {
         let grouping_key = match self.layout {
             KeyLayout::Groups => key.get(KEY_GROUP_BYTES..).ok_or_else(|| Error::corrupt("a key is cut short"))?,
             KeyLayout::Slices => window_aggregate::parse_store_key(key)?.1,
-            KeyLayout::Sessions => match session::sessions_key(key)? {
+            KeyLayout::Sessions => match session::extract_grouping_key(key)? {
                 Some(grouping_key) => grouping_key,
                 None => return Ok(()),
             },
@@ -71,18 +71,18 @@ impl KeyMigration {
             self.new_keys.clear()?;
         }
 
-        let mut slots = self.old_keys.find_encoded(&[grouping_key])?;
-        let old_columns = self.old_keys.export(&slots)?;
+        let mut slots = self.old_keys.assign_slots_to_encoded(&[grouping_key])?;
+        let old_columns = self.old_keys.export_key_columns(&slots)?;
         let new_columns: Vec<ArrayRef> =
             self.old_positions.iter().map(|position| old_columns[*position].clone()).collect();
         slots.clear();
-        self.new_keys.find(&new_columns, RowSelection::All(1), &mut slots)?;
+        self.new_keys.assign_slots(&new_columns, RowSelection::All(1), &mut slots)?;
 
         // Write the new key group, the unchanged bytes that follow it, and the reordered grouping key.
-        self.new_keys.store_key(slots[0], out);
+        self.new_keys.encode_store_key(slots[0], out);
         out.truncate(KEY_GROUP_BYTES);
         out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);
-        self.new_keys.encode(slots[0], out);
+        self.new_keys.encode_key(slots[0], out);
         Ok(())
     }
 }

@@ -19,20 +19,16 @@ pub trait KeyedStateEntry: Default {
     /// See [`KeyedValues::PREFIX`].
     const PREFIX: &'static [u8] = &[];
 
-    #[deprecated(note = "RENAME put encode_entry")]
-    fn put(&self, out: &mut Vec<u8>);
-    #[deprecated(note = "RENAME get decode_entry")]
-    fn get(bytes: &mut &[u8]) -> Result<Self>;
+    fn encode_entry(&self, out: &mut Vec<u8>);
+    fn decode_entry(bytes: &mut &[u8]) -> Result<Self>;
     /// Whether the entry holds no state and can be removed.
     fn is_empty(&self) -> bool;
     fn heap_bytes(&self) -> usize;
     /// The event time of the entry's timer, if it has one.
-    #[deprecated(note = "RENAME due_ms next_timer_ms")]
-    fn due_ms(&self) -> Option<i64>;
+    fn next_timer_ms(&self) -> Option<i64>;
 
     /// The number of rows in the entry, for state statistics.
-    #[deprecated(note = "RENAME rows buffered_row_count")]
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         0
     }
 }
@@ -62,27 +58,27 @@ pub struct KeyedEntries<E> {
 impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     const OWNER: &'static str = E::OWNER;
     const PREFIX: &'static [u8] = E::PREFIX;
-    const NEEDED: bool = true;
+    const SCANS_ON_RESTORE: bool = true;
 
     fn resize(&mut self, slots: usize) {
         self.slots.resize_with(slots, EntrySlot::default);
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         let EntrySlot { entry, due_ms, .. } = &self.slots[slot as usize];
         out.extend_from_slice(&changed_ms.to_le_bytes());
         out.extend_from_slice(&due_ms.unwrap_or(NEVER).to_le_bytes());
-        entry.put(out);
+        entry.encode_entry(out);
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         self.slots[slot as usize].entry = decode_entry(value)?;
         self.refresh_size_and_timer(slot);
         Ok(())
     }
 
-    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
-        Ok(decode_due_ms(value)? == NEVER && ttl.is_over(Self::changed_ms(value)?))
+    fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        Ok(decode_due_ms(value)? == NEVER && ttl.is_expired(Self::decode_last_change_ms(value)?))
     }
 
     fn may_expire(&self, slot: u32) -> bool {
@@ -91,7 +87,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
 
     /// Called on restore for each stored entry. Records when its timer is due and returns false, because no entry needs
     /// to be loaded into memory yet.
-    fn is_needed(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+    fn must_load_on_restore(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
         let due_ms = decode_due_ms(value)?;
         if due_ms != NEVER {
             self.spilled_timers.entry(due_ms).or_default().push(key.into());
@@ -103,7 +99,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
         self.slots[slot as usize].entry.is_empty()
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.slots[slot as usize].entry = E::default();
         self.refresh_size_and_timer(slot);
     }
@@ -111,7 +107,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     fn clear(&mut self, keys: &KeySlots) -> Result<()> {
         for (due_ms, slot) in std::mem::take(&mut self.timers) {
             let mut key = Vec::new();
-            keys.encode(slot, &mut key);
+            keys.encode_key(slot, &mut key);
             self.spilled_timers.entry(due_ms).or_default().push(key.into());
         }
         self.slots = Vec::new();
@@ -119,8 +115,8 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
         Ok(())
     }
 
-    fn rows(&self) -> usize {
-        self.slots.iter().map(|slot| slot.entry.rows()).sum()
+    fn buffered_row_count(&self) -> usize {
+        self.slots.iter().map(|slot| slot.entry.buffered_row_count()).sum()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -133,7 +129,7 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
     fn refresh_size_and_timer(&mut self, slot: u32) {
         let entry_slot = &mut self.slots[slot as usize];
         let heap_bytes = entry_slot.entry.heap_bytes();
-        let due_ms = entry_slot.entry.due_ms();
+        let due_ms = entry_slot.entry.next_timer_ms();
         self.heap_bytes = self.heap_bytes + heap_bytes - std::mem::replace(&mut entry_slot.heap_bytes, heap_bytes);
 
         let previous_ms = std::mem::replace(&mut entry_slot.due_ms, due_ms);
@@ -180,25 +176,22 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// Prefetches the entry that a loop over `slots` will need soon after the one at `index`.
     #[inline]
-    #[deprecated(note = "RENAME prefetch_after prefetch_upcoming_entry")]
-    pub fn prefetch_after(&self, slots: &[u32], index: usize) {
+    pub fn prefetch_upcoming_entry(&self, slots: &[u32], index: usize) {
         if let Some(slot) = slots.get(index + PREFETCH_DISTANCE) {
             prefetch(&self.values.slots[*slot as usize]);
         }
     }
 
     #[inline]
-    #[deprecated(note = "RENAME change update_entry")]
-    pub fn change<R>(&mut self, slot: u32, update: impl FnOnce(&mut E) -> R) -> R {
+    pub fn update_entry<R>(&mut self, slot: u32, update: impl FnOnce(&mut E) -> R) -> R {
         let result = update(&mut self.values.slots[slot as usize].entry);
-        self.changed(slot);
+        self.mark_changed(slot);
         self.values.refresh_size_and_timer(slot);
         result
     }
 
     /// The event time of the earliest timer of any key.
-    #[deprecated(note = "RENAME first_due_ms earliest_timer_ms")]
-    pub fn first_due_ms(&self) -> Option<i64> {
+    pub fn earliest_timer_ms(&self) -> Option<i64> {
         let in_memory_ms = self.values.timers.first().map(|(due_ms, _)| due_ms);
         let spilled_ms = self.values.spilled_timers.keys().next();
         in_memory_ms.into_iter().chain(spilled_ms).copied().min()
@@ -207,8 +200,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
     /// in chunks. Before calling again, the operator must postpone each of these timers and call `remove_empty_keys`.
     /// When no more are due, this removes the empty keys itself and returns None.
-    #[deprecated(note = "RENAME due next_due_slots")]
-    pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
+    pub fn next_due_slots(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
             let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let slots: Vec<u32> = due.map(|(_, slot)| *slot).take(BATCH_ROWS).collect();
@@ -217,7 +209,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
             }
 
             if !self.load_spilled_due_keys(until_ms, store)? {
-                self.settle();
+                self.remove_empty_keys();
                 return Ok(None);
             }
         }
@@ -225,21 +217,23 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// Removes the entries that are due by `until_ms`.
     #[cfg(feature = "vision")]
-    #[deprecated(note = "RENAME remove_due remove_due_entries")]
-    pub fn remove_due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
-        while let Some(slots) = self.due(until_ms, store)? {
+    pub fn remove_due_entries(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        while let Some(slots) = self.next_due_slots(until_ms, store)? {
             for slot in slots {
-                self.change(slot, |entry| *entry = E::default());
+                self.update_entry(slot, |entry| *entry = E::default());
             }
-            self.settle();
+            self.remove_empty_keys();
         }
         Ok(())
     }
 
     /// Like [`Self::next_due_slots`], but returns the earliest keys first, with a time before which no other key is
     /// due. An operator that handles these keys only up to that time handles all timers in order.
-    #[deprecated(note = "RENAME due_in_order next_due_slots_in_order")]
-    pub fn due_in_order(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<(Vec<u32>, i64)>> {
+    pub fn next_due_slots_in_order(
+        &mut self,
+        until_ms: i64,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Option<(Vec<u32>, i64)>> {
         loop {
             let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
@@ -251,7 +245,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
             }
 
             if !self.load_spilled_due_keys(until_ms, store)? {
-                self.settle();
+                self.remove_empty_keys();
                 return Ok(None);
             }
         }
@@ -265,7 +259,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         }
 
         let keys: Vec<&[u8]> = due_keys.iter().map(|key| &**key).collect();
-        self.find_stored(&keys, store)?;
+        self.find_or_load_encoded_keys(&keys, store)?;
         Ok(true)
     }
 }
@@ -280,7 +274,7 @@ const NEVER: i64 = i64::MAX;
 
 /// Decodes the entry in a stored value.
 pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
-    E::get(&mut value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?)
+    E::decode_entry(&mut value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?)
 }
 
 /// Reads the time of the key's timer from its stored value.

@@ -47,7 +47,7 @@ use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, LearningAlgorithm};
 use ef_proto::schema::Schema;
-use rows::{LearnerBatch, parts};
+use rows::{LearnerBatch, split_batch};
 use state::LearnedModelState;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -96,29 +96,28 @@ impl LearnOperator {
     }
 
     /// Predicts and learns the rows of a learner without PARTITION BY.
-    #[deprecated(note = "RENAME train_model train_unkeyed_model")]
-    fn train_model(
+    fn train_unkeyed_model(
         &mut self,
         slot: u32,
         rows: &mut LearnerBatch,
         row_count: usize,
         batch: &BatchContext,
     ) -> Result<()> {
-        self.models.change(slot, |model| {
+        self.models.update_entry(slot, |model| {
             model.parameters.resize(self.row_trainer.online.parameters(), 0.0);
             if let Some(window_trainer) = &mut self.window_trainer {
                 window_trainer.predict(&model.fitted, rows)?;
             }
 
             for row_index in 0..row_count {
-                self.row_trainer.process_row(model, rows, row_index, batch);
+                self.row_trainer.predict_and_learn_row(model, rows, row_index, batch);
             }
 
             if batch.sites.is_none() {
                 model.sites = None;
             }
             if let Some(sites) = &model.sites {
-                self.row_trainer.outlying_sites.update(&self.plan, &sites.outlying);
+                self.row_trainer.outlying_sites.update_warning(&self.plan, &sites.outlying);
             }
             Ok(())
         })
@@ -130,32 +129,31 @@ impl LearnOperator {
 
         for (row_index, slot) in slots.iter().copied().enumerate() {
             if row_index % PRELOADED_ROWS == 0 {
-                self.preload(&slots[row_index..slots.len().min(row_index + PRELOADED_ROWS)]);
+                self.prefetch_models(&slots[row_index..slots.len().min(row_index + PRELOADED_ROWS)]);
             }
 
             // A final baseline is written again only for an alarm, or to keep it from expiring.
             let model = self.models.entry(slot);
             if self.row_trainer.online.is_final(&model.parameters)
-                && !rows.resets(row_index)
+                && !rows.is_reset_row(row_index)
                 && self.plan.ttl_ms.is_none()
             {
-                let unusual_rows = self.row_trainer.score_row(model, rows, row_index, batch);
+                let unusual_rows = self.row_trainer.score_without_learning(model, rows, row_index, batch);
                 if unusual_rows != model.unusual_rows {
-                    self.models.change(slot, |model| model.unusual_rows = unusual_rows);
+                    self.models.update_entry(slot, |model| model.unusual_rows = unusual_rows);
                 }
                 continue;
             }
 
-            self.models.change(slot, |model| {
+            self.models.update_entry(slot, |model| {
                 model.parameters.resize(parameter_count, 0.0);
-                self.row_trainer.process_row(model, rows, row_index, batch);
+                self.row_trainer.predict_and_learn_row(model, rows, row_index, batch);
             });
         }
     }
 
     /// Reads the start of these models and the end of their guards, so that their cache misses overlap.
-    #[deprecated(note = "RENAME preload prefetch_models")]
-    fn preload(&self, slots: &[u32]) {
+    fn prefetch_models(&self, slots: &[u32]) {
         // A cache line holds eight values. They are combined only so that the reads are not optimized out.
         let mut bits = 0;
         for model in slots.iter().map(|slot| self.models.entry(*slot)) {
@@ -166,27 +164,27 @@ impl LearnOperator {
     }
 
     /// Predicts and learns all rows of a batch, and emits them.
-    #[deprecated(note = "RENAME process predict_and_learn_batch")]
-    fn process(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn predict_and_learn_batch(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.row_trainer.alarms.expire_keys(context.now_ms);
 
-        for batch in parts(&self.plan, batch) {
+        for batch in split_batch(&self.plan, batch) {
             let mut rows = LearnerBatch::new(&self.plan, &batch)?;
-            self.row_trainer.unlearned_rows += rows.unusable();
+            self.row_trainer.unlearned_rows += rows.count_unusable_rows();
 
             let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
             let sites = self.plan.site.map(|site| batch.column(site).as_string());
             let batch_context = BatchContext { keys: &keys, sites, now_ms: context.now_ms };
             if keys.is_empty() {
-                let slot = self.slot(context)?;
-                self.train_model(slot, &mut rows, batch.num_rows(), &batch_context)?;
+                let slot = self.find_unkeyed_model_slot(context)?;
+                self.train_unkeyed_model(slot, &mut rows, batch.num_rows(), &batch_context)?;
             } else {
-                let slots = self.models.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+                let slots =
+                    self.models.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
                 self.train_keyed_models(&slots, &mut rows, &batch_context);
             }
-            self.models.settle();
+            self.models.remove_empty_keys();
 
-            let columns = [batch.columns(), &rows.outputs(&self.plan)?].concat();
+            let columns = [batch.columns(), &rows.into_output_columns(&self.plan)?].concat();
             context.emit(&self.schema, columns, "cannot append a model's outputs to the rows")?;
         }
         Ok(())
@@ -195,8 +193,8 @@ impl LearnOperator {
 
 impl StreamOperator for LearnOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.models.tick(context.now_ms);
-        match self.every_ms() {
+        self.models.advance_ttl_clock(context.now_ms);
+        match self.publish_period_ms() {
             Some(every_ms) => self.process_by_period(&batch, every_ms, context),
             None => self.process_with_first_fit(batch, context),
         }
@@ -204,27 +202,27 @@ impl StreamOperator for LearnOperator {
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let has_input_ended = watermark == END_OF_TIME;
-        match self.every_ms() {
+        match self.publish_period_ms() {
             Some(_) if has_input_ended => {
-                self.end_period(watermark, context)?;
-                self.finish_period(true, context)
+                self.end_period_if_due(watermark, context)?;
+                self.publish_period_fit_when_done(true, context)
             }
-            Some(_) => self.end_period(watermark + 1, context),
+            Some(_) => self.end_period_if_due(watermark + 1, context),
             None if has_input_ended => self.create_version_if_due(VersionOccasion::End, context),
             None => Ok(()),
         }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        match self.every_ms() {
-            Some(_) => self.finish_period(false, context),
+        match self.publish_period_ms() {
+            Some(_) => self.publish_period_fit_when_done(false, context),
             None => self.create_version_if_due(VersionOccasion::Barrier, context),
         }
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.models.write(store)?;
-        Ok(ModelVersionPublisher::NOTHING.to_vec())
+        self.models.write_to_store(store)?;
+        Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -234,25 +232,25 @@ impl StreamOperator for LearnOperator {
         self.models.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.models)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.models)
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn super::CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn super::CheckpointPublisher> {
         self.publisher.as_mut().map(|publisher| publisher as _)
     }
 
-    fn set_cancelled(&mut self, flag: Arc<AtomicBool>) {
+    fn set_cancellation_flag(&mut self, flag: Arc<AtomicBool>) {
         if let Some(publisher) = &mut self.publisher {
             publisher.cancelled = flag;
         }
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);
         self.row_trainer.update_metrics(metrics, held_version);
     }

@@ -10,7 +10,7 @@ mod pairs;
 #[cfg(test)]
 mod tests;
 
-use super::batches::{null_keys, pick};
+use super::batches::{combine_null_masks, gather_rows};
 use super::state::AnyKeyedState;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -168,7 +168,7 @@ impl LookupJoinOperator {
     /// Adds the batch, and requests those of its keys that the cache does not have.
     fn enqueue_batch_and_request_keys(&mut self, batch: RecordBatch, now_ms: i64) -> Result<()> {
         let keys = self.evaluate_key_columns(&batch, now_ms)?;
-        let key_nulls = null_keys(&keys);
+        let key_nulls = combine_null_masks(&keys);
         let encoded_keys =
             self.key_converter.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
 
@@ -205,7 +205,7 @@ impl LookupJoinOperator {
         }
 
         if !rows_to_request.is_empty() {
-            let columns = pick(&pending.keys, &UInt32Array::from(rows_to_request), "picking keys")?;
+            let columns = gather_rows(&pending.keys, &UInt32Array::from(rows_to_request), "picking keys")?;
             let request = RecordBatch::try_new(self.key_schema.clone(), columns)
                 .internal(|| "cannot prepare the keys of a lookup".into())?;
             self.lookup.request(pending.id, request)?;
@@ -308,7 +308,7 @@ impl LookupJoinOperator {
 
             let mut results: Vec<LookupResultRows> = results.into_iter().map(|rows| rows.expect("answered")).collect();
             if let Some(history) = &mut self.history {
-                history.apply_changes(&batch, &mut key_index_of_row, &mut results, context)?;
+                history.record_inserts_and_resolve_retractions(&batch, &mut key_index_of_row, &mut results, context)?;
             }
             self.output_builder.join_and_emit(&batch, &keys, &key_index_of_row, &results, context)?;
         }
@@ -354,24 +354,24 @@ impl StreamOperator for LookupJoinOperator {
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         while self.is_awaiting_responses() && self.poll_response(Duration::ZERO, context.now_ms)? {}
         self.emit_completed_batches(context)?;
-        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
+        self.keyed_state_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.history.as_ref()?.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.history.as_mut()?.state)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         if let Some(history) = &self.history {
             metrics.set(Counter::UnmatchedRetractions, history.unmatched_retractions);
         }
     }
 
-    fn clocked(&self) -> bool {
+    fn needs_clock_ticks(&self) -> bool {
         true
     }
 
@@ -385,13 +385,13 @@ impl StreamOperator for LookupJoinOperator {
 
     fn memory_bytes(&self) -> usize {
         // Spilling frees only keyed state. Pending rows and the cache have limits of their own.
-        match self.keyed() {
+        match self.keyed_state() {
             Some(state) => state.memory_bytes(),
-            None => self.pending_bytes + self.cache.as_ref().map_or(0, LookupResultCache::bytes),
+            None => self.pending_bytes + self.cache.as_ref().map_or(0, LookupResultCache::memory_bytes),
         }
     }
 
-    fn set_cancelled(&mut self, flag: Arc<AtomicBool>) {
+    fn set_cancellation_flag(&mut self, flag: Arc<AtomicBool>) {
         self.cancelled = flag;
     }
 }

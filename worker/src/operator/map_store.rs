@@ -20,8 +20,7 @@ impl SortedMapStore {
     }
 
     /// Returns the entries that a checkpoint would contain.
-    #[deprecated(note = "RENAME checkpoint take_checkpoint_entries")]
-    pub fn checkpoint(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    pub fn take_checkpoint_entries(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match self.kind {
             StateStoreKind::Memory => std::mem::take(&mut self.entries),
             StateStoreKind::Disk => self.entries.clone(),
@@ -74,5 +73,5 @@ impl KeyedStateStore for SortedMapStore {
         unreachable!("the task's business")
     }
 
-    fn confirm(&mut self, _sequence: u64) {}
+    fn confirm_snapshot(&mut self, _sequence: u64) {}
 }

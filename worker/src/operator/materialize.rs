@@ -7,7 +7,7 @@
 //! State: see `KeyedEntryState`; an entry has for each row its length (u32), and the row in Arrow's row format with the
 //! volatile columns last.
 
-use super::batches::{select_columns, take_retractions};
+use super::batches::{select_columns, take_retraction_flags};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
@@ -55,11 +55,11 @@ impl LiveRows {
 impl KeyedStateEntry for LiveRows {
     const OWNER: &'static str = "an upsert materializer";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.rows.iter().for_each(|row| put_bytes(row, out));
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<LiveRows> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<LiveRows> {
         let mut live = LiveRows::default();
         while !bytes.is_empty() {
             live.add_row(take_bytes(bytes)?);
@@ -75,7 +75,7 @@ impl KeyedStateEntry for LiveRows {
         self.bytes
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -122,10 +122,10 @@ fn create_row_format(schema: &Schema, columns: &[usize]) -> Result<RowFormat> {
 
 impl StreamOperator for MaterializeOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let is_retraction = take_retractions(&mut batch, true)?;
+        self.state.advance_ttl_clock(context.now_ms);
+        let is_retraction = take_retraction_flags(&mut batch, true)?;
         let keys = select_columns(&batch, &self.key_columns);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let stored_columns = select_columns(&batch, &self.stored_columns);
         let rows = self.stored_format.encode(&stored_columns, CANNOT_MATERIALIZE)?;
@@ -139,7 +139,7 @@ impl StreamOperator for MaterializeOperator {
         // For each changed key, the first row that changed it.
         let mut changed = Vec::new();
         for (row, slot) in slots.iter().enumerate() {
-            self.state.change(*slot, |live| {
+            self.state.update_entry(*slot, |live| {
                 let changes_newest = if is_retraction[row] {
                     live.retract_row(compared_prefixes.row(row).data())
                 } else {
@@ -167,18 +167,18 @@ impl StreamOperator for MaterializeOperator {
         columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
 
         for row in changed {
-            self.state.change(slots[row], |live| live.is_changed = false);
-            self.state.touch(slots[row]);
+            self.state.update_entry(slots[row], |live| live.is_changed = false);
+            self.state.mark_maybe_empty(slots[row]);
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
         context.emit(&self.schema, columns, CANNOT_MATERIALIZE)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

@@ -179,7 +179,7 @@ pub fn build(
         {
             Box::new(DeduplicateOperator::new(spec, time, input(0)?, output, max_parallelism)?)
         }
-        OperatorKind::TopN(spec) if BestRowOperator::runs(spec) => {
+        OperatorKind::TopN(spec) if BestRowOperator::supports_plan(spec) => {
             Box::new(BestRowOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) => Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?),

@@ -9,7 +9,7 @@ use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
-use super::unavailable_values::fill_unavailable;
+use super::unavailable_values::fill_unavailable_values;
 use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
@@ -34,13 +34,13 @@ struct LastRow {
 impl KeyedStateEntry for LastRow {
     const OWNER: &'static str = "a changelog table";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         if let Some(row) = &self.row {
             put_bytes(row, out);
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<LastRow> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<LastRow> {
         Ok(LastRow { row: Some(take_bytes(bytes)?) })
     }
 
@@ -52,7 +52,7 @@ impl KeyedStateEntry for LastRow {
         self.row.as_ref().map_or(0, |row| row.len() + 16)
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -87,24 +87,24 @@ impl NormalizeOperator {
 
 impl StreamOperator for NormalizeOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
+        self.state.advance_ttl_clock(context.now_ms);
         let op_column = batch.remove_column(batch.num_columns() - 1);
         let kinds = op_column.as_primitive::<Int8Type>().values();
         let keys = select_columns(&batch, &self.plan.keys);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), CANNOT_NORMALIZE)?;
 
         let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
         for (index, slot) in slots.iter().copied().enumerate() {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
             let row: Box<[u8]> = rows.row(index).data().into();
-            let mut previous = self.state.change(slot, |last| last.row.take());
+            let mut previous = self.state.update_entry(slot, |last| last.row.take());
             let was_deleted = previous.take_if(|row| row.is_empty()).is_some();
 
             // Before a temporal join, whose time column is volatile, a delete passes unchanged with its own time.
             if kind == RowKind::Delete && !self.plan.volatile.is_empty() {
                 changes.push((kind, row));
-                self.state.touch(slot);
+                self.state.mark_maybe_empty(slot);
                 continue;
             }
 
@@ -120,20 +120,21 @@ impl StreamOperator for NormalizeOperator {
 
                 // The old row of an update is emitted with the new one.
                 if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
-                    self.state.change(slot, |last| last.row = previous);
+                    self.state.update_entry(slot, |last| last.row = previous);
                 } else {
                     changes.extend(previous.map(|row| (kind, row)));
                     if self.plan.ttl_ms.is_some() && !self.plan.replaces {
                         // Remember the delete, so that a repeated one is recognized.
-                        self.state.change(slot, |last| last.row = Some(Box::default()));
+                        self.state.update_entry(slot, |last| last.row = Some(Box::default()));
                     }
-                    self.state.touch(slot);
+                    self.state.mark_maybe_empty(slot);
                 }
                 continue;
             }
 
-            let row = fill_unavailable(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
-            self.state.change(slot, |last| last.row = Some(row.clone()));
+            let row =
+                fill_unavailable_values(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
+            self.state.update_entry(slot, |last| last.row = Some(row.clone()));
             match previous {
                 // A repeated row is dropped, unless it must refresh the TTL of downstream state.
                 Some(previous) if previous == row && self.plan.replaces && !self.downstream.expires => {}
@@ -141,7 +142,7 @@ impl StreamOperator for NormalizeOperator {
                 None => changes.push((RowKind::Insert, row)),
             }
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         let mut columns = self.format.decode(changes.iter().map(|(_, row)| &**row), CANNOT_NORMALIZE)?;
         columns.push(Arc::new(Int8Array::from_iter_values(changes.iter().map(|(kind, _)| *kind as i8))));
@@ -152,15 +153,15 @@ impl StreamOperator for NormalizeOperator {
         self.downstream = downstream;
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

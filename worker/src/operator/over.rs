@@ -14,12 +14,12 @@ mod tests;
 
 pub use by_value::NonTimeOverOperator;
 
-use super::batches::pick;
+use super::batches::gather_rows;
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeyedState};
 use super::timed_batch::TimedBatch;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -46,8 +46,7 @@ pub struct OverWindowOperator {
     output: SchemaRef,
     state: KeyedState<OverWindowValues>,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
-    #[deprecated(note = "RENAME ties tie_breaker")]
-    ties: Option<RowFormat>,
+    tie_breaker: Option<RowFormat>,
     /// The last batch of an operator that only sorts by time, until the next watermark, batch or checkpoint.
     pending: Option<TimedBatch>,
     /// The current watermark: rows at or before it are late.
@@ -55,8 +54,7 @@ pub struct OverWindowOperator {
     /// The time of the newest emitted row, used if the operator only sorts rows by time ([`plan::Over::sorts`]).
     newest_emitted_ms: i64,
     /// The largest LAG offset: how many preceding rows must be retained.
-    #[deprecated(note = "RENAME lag max_lag_offset")]
-    lag: usize,
+    max_lag_offset: usize,
     /// Whether all OVER frames are bounded, by rows or by time. If so, a row is late once newer rows of its key have
     /// been emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times
     /// are never late.
@@ -69,7 +67,7 @@ impl OverWindowOperator {
         let row_format = RowFormat::of(&input.fields)
             .invalid(|| "rows with these columns cannot be buffered for an OVER window".into())?;
         let values = OverWindowValues::new(plan, row_format)?;
-        let state = KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
+        let state = KeyedState::with_values(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
 
         let tie_format = if plan.ties.is_empty() {
             None
@@ -82,8 +80,8 @@ impl OverWindowOperator {
         Ok(OverWindowOperator {
             output: output.to_arrow(),
             state,
-            ties: tie_format,
-            lag: plan.calls.iter().map(lag_offset).max().unwrap_or_default(),
+            tie_breaker: tie_format,
+            max_lag_offset: plan.calls.iter().map(lag_offset).max().unwrap_or_default(),
             has_only_bounded_frames: !plan.calls.is_empty() && plan.calls.iter().all(has_bounded_frame),
             plan: plan.clone(),
             pending: None,
@@ -94,8 +92,7 @@ impl OverWindowOperator {
     }
 
     /// Whether a row with this time is late regardless of its key.
-    #[deprecated(note = "RENAME has_passed is_late_for_all_keys")]
-    fn has_passed(&self, time_ms: i64) -> bool {
+    fn is_late_for_all_keys(&self, time_ms: i64) -> bool {
         match self.plan.time {
             TimeDomain::Processing => false,
             TimeDomain::Event { .. } if self.plan.sorts => time_ms < self.newest_emitted_ms,
@@ -104,19 +101,18 @@ impl OverWindowOperator {
     }
 
     /// Stores the pending rows by key.
-    #[deprecated(note = "RENAME buffer_pending move_pending_rows_to_state")]
-    fn buffer_pending(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+    fn move_pending_rows_to_state(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(()) };
         let row_indexes = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
         let columns = if row_indexes.len() == batch.num_rows() {
             batch.columns().to_vec()
         } else {
-            pick(batch.columns(), &row_indexes, "cannot select the rows of an OVER window")?
+            gather_rows(batch.columns(), &row_indexes, "cannot select the rows of an OVER window")?
         };
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(row_indexes.len()), store)?;
-        let encoded = self.state.values.encode(&columns)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(row_indexes.len()), store)?;
+        let encoded = self.state.values.encode_rows(&columns)?;
 
         for (((mut time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
             let emitted_ms = self.state.values.keys[slot as usize].last_emitted_ms();
@@ -129,24 +125,22 @@ impl OverWindowOperator {
                 time_ms = emitted_ms;
             }
             self.state.values.buffer_row(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
-            self.state.changed(slot);
+            self.state.mark_changed(slot);
         }
 
         self.state.values.merge_deferred_rows();
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
-    #[deprecated(note = "RENAME tick advance_processing_time")]
-    fn tick(&mut self, now_ms: i64) {
-        self.state.tick(now_ms);
+    fn advance_processing_time(&mut self, now_ms: i64) {
+        self.state.advance_ttl_clock(now_ms);
         if self.plan.time == TimeDomain::Processing {
             self.state.values.reached_ms = self.state.now_ms().saturating_sub(1);
         }
     }
 
-    #[deprecated(note = "RENAME reach advance_watermark")]
-    fn reach(&mut self, watermark: i64) {
+    fn advance_watermark(&mut self, watermark: i64) {
         self.watermark = self.watermark.max(watermark);
         if self.plan.time != TimeDomain::Processing {
             self.state.values.reached_ms = self.watermark;
@@ -160,10 +154,10 @@ impl StreamOperator for OverWindowOperator {
             return Ok(());
         }
 
-        self.tick(context.now_ms);
+        self.advance_processing_time(context.now_ms);
         let mut times = Vec::new();
         match self.plan.time {
-            TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
+            TimeDomain::Event { column } => read_timestamps_as_ms(batch.column(column), &mut times)?,
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
         }
 
@@ -171,30 +165,30 @@ impl StreamOperator for OverWindowOperator {
         for (row, time) in times.iter().enumerate() {
             match time {
                 None => self.untimely.null_time_rows += 1,
-                Some(time) if self.has_passed(*time) => self.untimely.count_late(1, *time, self.watermark),
+                Some(time) if self.is_late_for_all_keys(*time) => self.untimely.count_late(1, *time, self.watermark),
                 Some(time) => timely_rows.push((*time, row as u32)),
             }
         }
 
-        self.buffer_pending(context.store)?;
+        self.move_pending_rows_to_state(context.store)?;
         self.pending = Some(TimedBatch { batch, rows: timely_rows });
-        let only_sorts = self.plan.calls.is_empty() && self.ties.is_none();
+        let only_sorts = self.plan.calls.is_empty() && self.tie_breaker.is_none();
         if !only_sorts || self.plan.time == TimeDomain::Processing {
-            self.buffer_pending(context.store)?;
+            self.move_pending_rows_to_state(context.store)?;
         }
         if self.plan.time == TimeDomain::Processing {
-            return self.fire(i64::MAX, context);
+            return self.emit_due_rows(i64::MAX, context);
         }
         Ok(())
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.reach(watermark);
-        self.tick(context.now_ms);
-        self.fire(self.watermark, context)?;
+        self.advance_watermark(watermark);
+        self.advance_processing_time(context.now_ms);
+        self.emit_due_rows(self.watermark, context)?;
         // The final watermark drops all state anyway.
         if self.watermark != END_OF_TIME {
-            self.forget();
+            self.remove_expired_keys();
         }
         Ok(())
     }
@@ -211,34 +205,35 @@ impl StreamOperator for OverWindowOperator {
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.values.due.first().map(|(time_ms, _)| *time_ms)
+        self.state.values.due_keys.first().map(|(time_ms, _)| *time_ms)
     }
 
-    fn on_settled(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(context.now_ms);
-        if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.fire(time, context) }
+    fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.advance_processing_time(context.now_ms);
+        if self.plan.time == TimeDomain::Processing { Ok(()) } else { self.emit_due_rows(time, context) }
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(context.now_ms);
+        self.advance_processing_time(context.now_ms);
         if self.plan.time == TimeDomain::Processing {
-            self.forget();
+            self.remove_expired_keys();
         }
-        if self.plan.ttl_ms.is_none() && self.state.values.forget != OverKeyRetention::Never {
-            self.state.sweep(SWEEP_MS, context.store)?;
+        if self.plan.ttl_ms.is_none() && self.state.values.retention != OverKeyRetention::Never {
+            self.state.sweep_expired_entries(SWEEP_MS, context.store)?;
         }
         self.state.on_clock(context.now_ms, context.store)
     }
 
-    fn clocked(&self) -> bool {
-        let removes_keys = self.state.values.forget != OverKeyRetention::Never;
-        self.state.clocked()
-            || removes_keys && (self.state.keys().is_cold() || self.plan.time == TimeDomain::Processing)
+    fn needs_clock_ticks(&self) -> bool {
+        let removes_keys = self.state.values.retention != OverKeyRetention::Never;
+        self.state.needs_clock_ticks()
+            || removes_keys
+                && (self.state.keys().may_have_keys_only_on_disk() || self.plan.time == TimeDomain::Processing)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.buffer_pending(store)?;
-        self.state.write(store)?;
+        self.move_pending_rows_to_state(store)?;
+        self.state.write_to_store(store)?;
         // The checkpoint stores the earliest event time that is not late.
         let earliest_timely_ms =
             if self.plan.sorts { self.newest_emitted_ms } else { self.watermark.saturating_add(1) };
@@ -248,31 +243,32 @@ impl StreamOperator for OverWindowOperator {
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let mut earliest_timely_ms = i64::MAX;
         for blob in blobs {
-            let time_ms = decode_checkpoint_time(blob).ok_or_else(|| self.state.unknown_form())?;
+            let time_ms = decode_checkpoint_time(blob).ok_or_else(|| self.state.unknown_format_error())?;
             earliest_timely_ms = earliest_timely_ms.min(time_ms);
         }
 
         self.newest_emitted_ms = if blobs.is_empty() { i64::MIN } else { earliest_timely_ms };
-        self.reach(self.newest_emitted_ms.saturating_sub(1));
+        self.advance_watermark(self.newest_emitted_ms.saturating_sub(1));
         self.state.restore(store, blobs.is_empty())
     }
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.buffer_pending(store)?;
-        let slots_with_buffered_rows: BTreeSet<u32> = self.state.values.due.iter().map(|(_, slot)| *slot).collect();
-        self.state.spill_but(slots_with_buffered_rows, store)
+        self.move_pending_rows_to_state(store)?;
+        let slots_with_buffered_rows: BTreeSet<u32> =
+            self.state.values.due_keys.iter().map(|(_, slot)| *slot).collect();
+        self.state.spill_and_retain(slots_with_buffered_rows, store)
     }
 
-    fn contents(&self) -> Option<StateSummary> {
-        Some(self.state.contents())
+    fn state_summary(&self) -> Option<StateSummary> {
+        Some(self.state.state_summary())
     }
 
     fn memory_bytes(&self) -> usize {
         self.state.memory_bytes()
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

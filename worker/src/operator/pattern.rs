@@ -22,7 +22,7 @@ use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, decode_entry};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -91,20 +91,20 @@ impl MatchRecognizeOperator {
         let had_held_match = self.state.entry(slot).has_held_match;
         let automaton = &self.automaton;
         let expressions = &mut self.expressions;
-        self.state.change(slot, |key_state| {
+        self.state.update_entry(slot, |key_state| {
             key_state.prepare_for_matching(automaton, expressions, now_ms)?;
             let matches = update(key_state, automaton, expressions)?;
-            self.pending_matches.add(slot, &key_state.rows, &matches);
+            self.pending_matches.add_completed_matches(slot, &key_state.rows, &matches);
             key_state.drop_unneeded_rows();
             Ok::<_, Error>(())
         })?;
-        self.state.touch(slot);
+        self.state.mark_maybe_empty(slot);
 
         if let Some(held) = &mut self.held_matches
             && (had_held_match || self.state.entry(slot).has_held_match)
         {
             let mut key = Vec::new();
-            self.state.keys().encode(slot, &mut key);
+            self.state.keys().encode_key(slot, &mut key);
             held.record_held_time(&key, self.state.entry(slot).earliest_held_match_ms());
         }
         Ok(())
@@ -113,7 +113,7 @@ impl MatchRecognizeOperator {
     fn restore_held_matches(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let Some(held) = &mut self.held_matches else { return Ok(()) };
         store.scan(&[], &[0xff; 32], &mut |key, value| {
-            if let Some(key) = self.state.keys().of_store_key(key)? {
+            if let Some(key) = self.state.keys().strip_store_key_prefix(key)? {
                 held.record_held_time(key, decode_entry::<PatternKeyState>(value)?.earliest_held_match_ms());
             }
             Ok(true)
@@ -124,8 +124,8 @@ impl MatchRecognizeOperator {
         if self.pending_matches.is_empty() {
             return Ok(());
         }
-        let (slots, measures) = self.pending_matches.take(context.now_ms)?;
-        let columns = [self.state.keys().export(&slots)?, measures].concat();
+        let (slots, measures) = self.pending_matches.drain_and_evaluate_measures(context.now_ms)?;
+        let columns = [self.state.keys().export_key_columns(&slots)?, measures].concat();
         context.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
@@ -142,17 +142,17 @@ impl MatchRecognizeOperator {
 
     /// Advances time without a row: no row will arrive before `next_ms`.
     fn expire_partial_matches(&mut self, next_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(due_slots) = self.state.due(next_ms, context.store)? {
+        while let Some(due_slots) = self.state.next_due_slots(next_ms, context.store)? {
             for slot in due_slots {
                 self.update_key_state(slot, context.now_ms, |key_state, automaton, _| {
-                    key_state.expire(automaton, next_ms)
+                    key_state.expire_partial_matches(automaton, next_ms)
                 })?;
                 if self.pending_matches.is_full() {
                     self.emit_pending_matches(context)?;
                 }
             }
             self.emit_pending_matches(context)?;
-            self.state.settle();
+            self.state.remove_empty_keys();
         }
         Ok(())
     }
@@ -163,15 +163,15 @@ impl StreamOperator for MatchRecognizeOperator {
         self.state.on_clock(context.now_ms, context.store)?;
         let mut times = Vec::new();
         match self.plan.time {
-            TimeDomain::Event { column } => times_ms(batch.column(column), &mut times)?,
+            TimeDomain::Event { column } => read_timestamps_as_ms(batch.column(column), &mut times)?,
             TimeDomain::Processing => times.resize(batch.num_rows(), Some(context.now_ms)),
         }
 
         let keys = select_columns(&batch, &self.plan.keys);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let now_ms = context.now_ms;
         let row_results = self.expressions.evaluate_row_conditions(batch.columns(), batch.num_rows(), now_ms)?;
-        let encoded = self.expressions.encode(&batch)?;
+        let encoded = self.expressions.encode_rows(&batch)?;
 
         for row in self.sort_rows_for_matching(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
@@ -185,7 +185,7 @@ impl StreamOperator for MatchRecognizeOperator {
             self.update_key_state(slots[row], now_ms, |key_state, automaton, expressions| {
                 let mut evaluator =
                     CurrentPatternRow { expressions, batch: &batch, row, row_results: &row_results, now_ms };
-                key_state.step(automaton, buffered_row, &mut evaluator)
+                key_state.process_row(automaton, buffered_row, &mut evaluator)
             })?;
 
             if self.pending_matches.is_full() {
@@ -194,7 +194,7 @@ impl StreamOperator for MatchRecognizeOperator {
         }
 
         self.emit_pending_matches(context)?;
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -232,21 +232,21 @@ impl StreamOperator for MatchRecognizeOperator {
     }
 
     fn has_processing_timers(&self) -> bool {
-        self.clocked()
+        self.needs_clock_ticks()
     }
 
-    fn clocked(&self) -> bool {
+    fn needs_clock_ticks(&self) -> bool {
         self.plan.time == TimeDomain::Processing && self.plan.within_ms.is_some()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
+        self.state.write_to_store(store)?;
         Ok(vec![VERSION])
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
-            return Err(self.state.unknown_form());
+            return Err(self.state.unknown_format_error());
         }
         self.restore_held_matches(store)?;
         self.state.restore(store, blobs.is_empty())
@@ -256,11 +256,11 @@ impl StreamOperator for MatchRecognizeOperator {
         self.state.memory_bytes() + self.held_matches.as_ref().map_or(0, |held| held.memory_bytes)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

@@ -25,15 +25,13 @@ impl PercentileFractions {
         PercentileFractions(columns.map(column_fractions).collect())
     }
 
-    #[deprecated(note = "RENAME of_call fractions_for_call")]
-    pub fn of_call(&self, call: usize) -> Option<&[f64]> {
+    pub fn fractions_for_call(&self, call: usize) -> Option<&[f64]> {
         self.0.get(call)?.as_deref()
     }
 }
 
 /// The constant fractions at which an operator's consumers read this column, if they read it in no other way.
-#[deprecated(note = "RENAME fractions_read find_percentile_fractions_read")]
-pub fn fractions_read(plan: &Plan, operator_id: OperatorId, column: usize) -> Option<Vec<f64>> {
+pub fn find_percentile_fractions_read(plan: &Plan, operator_id: OperatorId, column: usize) -> Option<Vec<f64>> {
     let mut fractions = Vec::new();
     for edge in plan.outputs_of(operator_id).filter(|edge| edge.output == EdgeOutput::Main) {
         let OperatorKind::Calc(calc) = &plan.operator(edge.to)?.kind else { return None };

@@ -64,7 +64,7 @@ impl StreamOperator for PredictOperator {
         context.emit(&self.schema, [batch.columns(), &columns].concat(), "cannot append a model's outputs to the rows")
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored_rows);
         metrics.set_runtime(self.runner.runtime());
     }

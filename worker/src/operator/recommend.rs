@@ -44,11 +44,11 @@ impl KeyedStateEntry for CustomerHistory {
     const OWNER: &'static str = "an ML_RECOMMEND";
     const PREFIX: &'static [u8] = b"c";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend(self.0.iter().flat_map(|handle| handle.to_le_bytes()));
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<CustomerHistory> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<CustomerHistory> {
         (0..bytes.len().div_ceil(8))
             .map(|_| take_i64(bytes).map(i64::cast_unsigned))
             .collect::<Result<_>>()
@@ -63,7 +63,7 @@ impl KeyedStateEntry for CustomerHistory {
         8 * self.0.capacity()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -95,11 +95,10 @@ impl RecommendOperator {
         })
     }
 
-    #[deprecated(note = "RENAME process record_clicks_and_recommend")]
-    fn process(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn record_clicks_and_recommend(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let column = batch.column(self.plan.item);
-        let slots = self.customers.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.customers.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let items = self.format.encode(std::slice::from_ref(column), "the items of ML_RECOMMEND")?;
 
         // The encoded proposals, where each ends, and how many each row has.
@@ -115,7 +114,7 @@ impl RecommendOperator {
                 keys.iter().chain([column]).all(|column| column.is_valid(row)) && item.len() <= ITEM_BYTES_MAX;
 
             if is_click {
-                self.customers.change(slot, |CustomerHistory(history)| {
+                self.customers.update_entry(slot, |CustomerHistory(history)| {
                     self.graph.click(history, item);
                     self.graph.propose(history, |item| {
                         proposal_bytes.extend_from_slice(item);
@@ -129,7 +128,7 @@ impl RecommendOperator {
             validity.push(is_click);
         }
 
-        self.customers.settle();
+        self.customers.remove_empty_keys();
 
         let encoded_proposals = proposal_ends.windows(2).map(|bounds| &proposal_bytes[bounds[0]..bounds[1]]);
         let proposed = self.format.decode(encoded_proposals, "an item of ML_RECOMMEND")?.remove(0);
@@ -144,8 +143,7 @@ impl RecommendOperator {
     }
 }
 
-#[deprecated(note = "RENAME put_item encode_item")]
-fn put_item(item: &ItemCounts, out: &mut Vec<u8>) {
+fn encode_item(item: &ItemCounts, out: &mut Vec<u8>) {
     out.extend_from_slice(&NEVER_EXPIRES);
     out.extend_from_slice(&item.generation.to_le_bytes());
     out.extend_from_slice(&item.clicks.to_le_bytes());
@@ -157,8 +155,7 @@ fn put_item(item: &ItemCounts, out: &mut Vec<u8>) {
     }
 }
 
-#[deprecated(note = "RENAME get_item decode_item")]
-fn get_item(value: &[u8]) -> Result<ItemCounts> {
+fn decode_item(value: &[u8]) -> Result<ItemCounts> {
     let value = &mut value.strip_prefix(&NEVER_EXPIRES).unwrap_or_default();
     let generation = take_u32(value)?;
     let clicks = f32::from_bits(take_u32(value)?);
@@ -172,25 +169,25 @@ fn get_item(value: &[u8]) -> Result<ItemCounts> {
 
 impl StreamOperator for RecommendOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.customers.tick(context.now_ms);
+        self.customers.advance_ttl_clock(context.now_ms);
 
         let row_count = batch.num_rows();
         let part_rows = (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1);
         for offset in (0..row_count).step_by(part_rows) {
-            self.process(&batch.slice(offset, part_rows.min(row_count - offset)), context)?;
+            self.record_clicks_and_recommend(&batch.slice(offset, part_rows.min(row_count - offset)), context)?;
         }
         Ok(())
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.customers.write(store)?;
+        self.customers.write_to_store(store)?;
 
         let writes_all = store.kind() != StateStoreKind::Disk;
         let mut value = Vec::new();
         for (number, item) in (0u32..).zip(&mut self.graph.items) {
             if std::mem::take(&mut item.is_dirty) || writes_all {
                 value.clear();
-                put_item(item, &mut value);
+                encode_item(item, &mut value);
                 store.put(&[&ITEM_PREFIX[..], &number.to_be_bytes()].concat(), &value)?;
             }
         }
@@ -201,13 +198,13 @@ impl StreamOperator for RecommendOperator {
         let clicks = match blobs.first().map(|blob| blob.split_first()) {
             None => 0,
             Some(Some((&FORMAT, mut rest))) => take_u32(&mut rest)?,
-            Some(_) => return Err(self.customers.unknown_form()),
+            Some(_) => return Err(self.customers.unknown_format_error()),
         };
 
         let mut items = Vec::new();
         let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
         store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
-            items.push(get_item(value)?);
+            items.push(decode_item(value)?);
             Ok(true)
         })?;
 
@@ -219,11 +216,11 @@ impl StreamOperator for RecommendOperator {
         self.customers.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.customers)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.customers)
     }
 
@@ -231,12 +228,12 @@ impl StreamOperator for RecommendOperator {
         self.customers.memory_bytes() + self.graph.memory_bytes()
     }
 
-    fn contents(&self) -> Option<StateSummary> {
-        let customers = self.customers.contents();
+    fn state_summary(&self) -> Option<StateSummary> {
+        let customers = self.customers.state_summary();
         Some(StateSummary { keys: customers.keys + self.graph.item_count() as u64, ..customers })
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
     }
 }

@@ -6,9 +6,9 @@
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
-use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, timestamps};
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, build_timestamp_column};
 use super::state::AnyKeyedState;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -64,7 +64,7 @@ impl ResampleKeyState {
             self.row_belongs_to_point(first + 1, point_ms) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
         let redundant = if keeps_first && !is_first_replaced { first + 1 } else { first };
         if self.row_belongs_to_point(redundant + 1, point_ms) {
-            self.remove(redundant);
+            self.remove_row(redundant);
         }
     }
 
@@ -73,15 +73,14 @@ impl ResampleKeyState {
         self.rows.get(index).is_some_and(|row| row.point_ms == point_ms)
     }
 
-    #[deprecated(note = "RENAME remove remove_row")]
-    fn remove(&mut self, index: usize) {
+    fn remove_row(&mut self, index: usize) {
         self.row_bytes -= self.rows.remove(index).map_or(0, |input| input.row.len());
     }
 
     /// Drops the rows that are not needed for `point_ms` or later points.
     fn drop_rows_superseded_at(&mut self, point_ms: i64) {
         while self.rows.get(1).is_some_and(|second| second.time_ms <= point_ms) {
-            self.remove(0);
+            self.remove_row(0);
         }
     }
 
@@ -105,7 +104,7 @@ impl ResampleKeyState {
     /// Drops the row that is no longer carried forward, and skips the output times until the key's next row.
     fn skip_to_next_row(&mut self) {
         self.drop_rows_superseded_at(self.next_point_ms);
-        self.remove(0);
+        self.remove_row(0);
         self.next_point_ms = self.rows.front().map_or(0, |next| next.point_ms);
     }
 
@@ -125,7 +124,7 @@ impl ResampleKeyState {
         let before = self.row_before_next_point();
         let next = self.rows.iter().find(|row| row.time_ms > self.next_point_ms);
         before.point_ms < self.next_point_ms
-            && jumps.is_jump(self.next_point_ms, next.map_or(i64::MAX, |row| row.time_ms))
+            && jumps.is_jump_between(self.next_point_ms, next.map_or(i64::MAX, |row| row.time_ms))
     }
 
     fn value_age_ms(&self) -> i64 {
@@ -136,7 +135,7 @@ impl ResampleKeyState {
 impl KeyedStateEntry for ResampleKeyState {
     const OWNER: &'static str = "a RESAMPLE";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.next_point_ms.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
         for ResampleInputRow { time_ms, point_ms, row } in &self.rows {
@@ -146,7 +145,7 @@ impl KeyedStateEntry for ResampleKeyState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
         let next_point_ms = take_i64(bytes)?;
         let mut rows = VecDeque::new();
         for _ in 0..take_u32(bytes)? {
@@ -167,11 +166,11 @@ impl KeyedStateEntry for ResampleKeyState {
         self.rows.capacity() * size_of::<ResampleInputRow>() + self.row_bytes
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         (!self.is_empty()).then_some(self.next_point_ms)
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.rows.len()
     }
 }
@@ -195,8 +194,10 @@ impl ResampleOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<ResampleOperator> {
-        let points =
-            SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
+        let points = SliceBoundaries::from_window(
+            &WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 },
+            plan.zone.as_deref(),
+        )?;
         // An explicit `forget_after` applies to gaps of any length.
         let has_default_forget_after = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
 
@@ -217,9 +218,9 @@ impl ResampleOperator {
     /// Emits the rows of all sample points up to this time.
     fn emit_until(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.progress.emitted_until_ms = self.progress.emitted_until_ms.max(until_ms);
-        self.jumps.approach(until_ms);
+        self.jumps.record_input_complete_until(until_ms);
 
-        while let Some(due_slots) = self.state.due(until_ms, context.store)? {
+        while let Some(due_slots) = self.state.next_due_slots(until_ms, context.store)? {
             let due_keys = due_slots.iter().map(|slot| self.state.entry(*slot));
             let jump_count = due_keys.clone().filter(|key| key.is_before_time_jump(&self.jumps)).count();
             self.jumps.count += jump_count as u64;
@@ -229,17 +230,17 @@ impl ResampleOperator {
             self.emit_next_samples(&sampled_keys, context)?;
 
             for slot in due_slots {
-                self.state.change(slot, |key| {
+                self.state.update_entry(slot, |key| {
                     if key.has_value_at_next_point(self.plan.forget_ms, &self.jumps) {
-                        key.next_point_ms = self.points.shown_after(key.next_point_ms);
+                        key.next_point_ms = self.points.next_local_slice_end_after(key.next_point_ms);
                         key.drop_rows_superseded_at(key.next_point_ms);
                     } else {
                         key.skip_to_next_row();
                     }
                 });
-                self.state.touch(slot);
+                self.state.mark_maybe_empty(slot);
             }
-            self.state.settle();
+            self.state.remove_empty_keys();
         }
         Ok(())
     }
@@ -253,7 +254,7 @@ impl ResampleOperator {
         self.set_stale_values_to_null(keys, &mut columns)?;
 
         let time_type = self.output.field(self.plan.time).data_type();
-        columns[self.plan.time] = timestamps(keys.iter().map(|key| key.next_point_ms), time_type);
+        columns[self.plan.time] = build_timestamp_column(keys.iter().map(|key| key.next_point_ms), time_type);
         let ages_in_seconds = keys.iter().map(|key| key.value_age_ms() as f64 / 1000.0);
         columns.push(Arc::new(Float64Array::from_iter_values(ages_in_seconds)));
         context.emit(&self.output, columns, "resampled rows")
@@ -297,11 +298,11 @@ impl ResampleOperator {
 impl StreamOperator for ResampleOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.time), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), "rows")?;
-        let first_open_point_ms = self.points.shown_after(self.progress.emitted_until_ms);
+        let first_open_point_ms = self.points.next_local_slice_end_after(self.progress.emitted_until_ms);
 
         for ((time_ms, slot), row) in times.into_iter().zip(slots).zip(rows.iter()) {
             let Some(time_ms) = time_ms else {
@@ -310,19 +311,19 @@ impl StreamOperator for ResampleOperator {
             };
 
             self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
-            let point_ms = self.points.shown_after(time_ms.saturating_sub(1));
+            let point_ms = self.points.next_local_slice_end_after(time_ms.saturating_sub(1));
             if point_ms < first_open_point_ms {
                 self.untimely.count_late(1, time_ms, self.progress.watermark);
             }
 
-            self.state.change(slot, |key| {
+            self.state.update_entry(slot, |key| {
                 let input = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
                 key.add_row(input, point_ms.max(first_open_point_ms), !self.plan.linear.is_empty());
                 key.drop_rows_superseded_at(first_open_point_ms);
             });
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -331,67 +332,67 @@ impl StreamOperator for ResampleOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.progress.advance(watermark);
+        self.progress.advance_watermark(watermark);
         match watermark {
             END_OF_TIME => self.emit_until(self.progress.newest_ms, context),
             _ => self.emit_until(watermark.saturating_sub(self.plan.delay_ms()), context),
         }
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::TimeJumps, self.jumps.count);
     }
 
-    fn approach(&mut self, watermark: i64) {
-        self.jumps.approach(watermark);
+    fn announce_next_watermark(&mut self, watermark: i64) {
+        self.jumps.record_input_complete_until(watermark);
     }
 
-    fn next_stop(&self) -> Option<i64> {
-        self.state.first_due_ms().map(|due_ms| due_ms.saturating_add(self.plan.delay_ms()))
+    fn next_watermark_step(&self) -> Option<i64> {
+        self.state.earliest_timer_ms().map(|due_ms| due_ms.saturating_add(self.plan.delay_ms()))
     }
 
-    fn delay_ms(&self) -> u64 {
+    fn watermark_delay_ms(&self) -> u64 {
         self.plan.delay_ms().unsigned_abs()
     }
 
-    fn set_position(&mut self, pause: IdleEventTime) {
+    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
         self.progress.pause = pause;
     }
 
-    fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.progress.pause.begin(since_ms);
+    fn on_input_idle(&mut self, since_ms: Option<i64>) {
+        self.progress.pause.begin_idle_period(since_ms);
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if let Some(time) = self.progress.pause.reached(self.progress.watermark, context.now_ms) {
+        if let Some(time) = self.progress.pause.extrapolate_event_time(self.progress.watermark, context.now_ms) {
             self.emit_until(time.saturating_sub(self.plan.delay_ms()), context)?;
         }
         Ok(())
     }
 
-    fn clocked(&self) -> bool {
-        self.progress.pause.is_on()
+    fn needs_clock_ticks(&self) -> bool {
+        self.progress.pause.is_idle()
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(self.progress.blob())
+        self.state.write_to_store(store)?;
+        Ok(self.progress.encode())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_form())?;
+        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_format_error())?;
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

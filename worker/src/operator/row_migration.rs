@@ -50,7 +50,7 @@ impl RowMigration {
     }
 
     pub fn migrate_value(&self, key: &[u8], mut value: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        let input = if self.layout == RowLayout::Join { side::of_key(key)? } else { 0 };
+        let input = if self.layout == RowLayout::Join { side::parse_input_number(key)? } else { 0 };
         let InputProjection { old_format, kept_columns, new_format } = &self.inputs[input];
 
         let header_bytes = match self.layout {

@@ -7,7 +7,7 @@
 //! that cannot be scored gets NULL outputs and counts for the rollout's `errors` guard. This depends only on the row
 //! and the assigned model versions, so a replay yields the same rows.
 
-use super::batches::pick;
+use super::batches::gather_rows;
 use super::guard_counts::ModelGuardCounts;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{ErrorContext, Result};
@@ -77,8 +77,7 @@ impl RegistryPredictOperator {
         }
     }
 
-    #[deprecated(note = "RENAME nulls build_null_outputs")]
-    fn nulls(&self, rows: usize) -> Vec<ArrayRef> {
+    fn build_null_outputs(&self, rows: usize) -> Vec<ArrayRef> {
         self.plan.model.outputs.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), rows)).collect()
     }
 
@@ -103,13 +102,13 @@ impl RegistryPredictOperator {
         let fields = &self.plan.model.outputs.fields;
         let first_float = fields.iter().position(|field| matches!(field.ty, DataType::Float32 | DataType::Float64));
         let non_finite_rows = match first_float {
-            Some(index) => counted(&columns[index], |value| !value.is_finite())?,
+            Some(index) => count_matching_values(&columns[index], |value| !value.is_finite())?,
             // A BOOLEAN is NULL where its score is NaN.
             None => columns[0].null_count() - skipped - failed,
         };
         let alert_rows = match &fields[0].ty {
             DataType::Boolean => columns[0].as_boolean().true_count(),
-            ty if ty.is_numeric() => counted(&columns[0], |value| value > 0.5)?,
+            ty if ty.is_numeric() => count_matching_values(&columns[0], |value| value > 0.5)?,
             _ => 0,
         };
         let slow_rows = if is_slow { rows } else { 0 };
@@ -117,7 +116,7 @@ impl RegistryPredictOperator {
         let rollout = self.versions.loaded().served.rollout;
         for (guard, bad_rows) in plan::Score::GUARDS.into_iter().zip([failed + non_finite_rows, slow_rows, alert_rows])
         {
-            self.guard_counts.count(version, guard, rollout, (rows as i64, bad_rows as i64));
+            self.guard_counts.add_counts(version, guard, rollout, (rows as i64, bad_rows as i64));
         }
         Ok(VersionOutputs { columns, unscored_rows: (skipped + failed) as u64 })
     }
@@ -130,7 +129,7 @@ impl RegistryPredictOperator {
 
         let (Some(champion), Some(champion_runner)) = (&served.champion, &loaded.champion) else {
             self.unscored_rows += batch.num_rows() as u64;
-            return Ok(BatchOutputs { columns: self.nulls(batch.num_rows()), uses_candidate: Vec::new() });
+            return Ok(BatchOutputs { columns: self.build_null_outputs(batch.num_rows()), uses_candidate: Vec::new() });
         };
         let candidate = served.candidate.as_ref().zip(loaded.candidate.as_ref());
 
@@ -153,8 +152,8 @@ impl RegistryPredictOperator {
 
         if let Some((shadow, shadow_runner)) = candidate {
             let shadow_outputs = self.score_with_version(shadow.number, shadow_runner, &args)?;
-            let counts = disagreements(&outputs.columns[0], &shadow_outputs.columns[0])?;
-            self.guard_counts.count(shadow.number, plan::Score::DISAGREES, served.rollout, counts);
+            let counts = count_disagreements(&outputs.columns[0], &shadow_outputs.columns[0])?;
+            self.guard_counts.add_counts(shadow.number, plan::Score::DISAGREES, served.rollout, counts);
         }
         Ok(BatchOutputs { columns: outputs.columns, uses_candidate: Vec::new() })
     }
@@ -176,7 +175,8 @@ impl RegistryPredictOperator {
 
         let mut columns_by_version = Vec::new();
         for (rows, (version, runner)) in rows_by_version.into_iter().zip(versions) {
-            let version_args = pick(args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
+            let version_args =
+                gather_rows(args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
             let outputs = self.score_with_version(version, runner, &version_args)?;
             self.unscored_rows += outputs.unscored_rows;
             columns_by_version.push(outputs.columns);
@@ -193,8 +193,7 @@ impl RegistryPredictOperator {
 }
 
 /// Returns the number of rows for which two model versions both predict a class, and for how many the classes differ.
-#[deprecated(note = "RENAME disagreements count_disagreements")]
-fn disagreements(champion: &ArrayRef, shadow: &ArrayRef) -> Result<(i64, i64)> {
+fn count_disagreements(champion: &ArrayRef, shadow: &ArrayRef) -> Result<(i64, i64)> {
     let champion_classes = to_class_ids(champion)?;
     let shadow_classes = to_class_ids(shadow)?;
 
@@ -226,8 +225,7 @@ fn select_columns(batch: &RecordBatch, indices: &[usize]) -> Vec<ArrayRef> {
 }
 
 /// The number of values that are not NULL and meet the condition.
-#[deprecated(note = "RENAME counted count_matching_values")]
-fn counted(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> {
+fn count_matching_values(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> Result<usize> {
     let values = numbers(column)?;
     Ok(match column.nulls() {
         None => values.iter().filter(|value| condition(**value)).count(),
@@ -271,19 +269,19 @@ impl StreamOperator for RegistryPredictOperator {
         context.emit(&self.schema, columns, "cannot append a model's outputs to the rows")
     }
 
-    fn on_generation(&mut self, generation: u32) -> Result<()> {
+    fn on_model_generation(&mut self, generation: u32) -> Result<()> {
         self.versions.switch(generation)
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        Ok(self.guard_counts.blob())
+        Ok(self.guard_counts.encode_snapshot())
     }
 
     fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.guard_counts.restore(blobs)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored_rows);
         let champion = self.versions.loaded().champion.as_ref();
         metrics.set_runtime(champion.map(|runner| runner.runtime()).unwrap_or_default());

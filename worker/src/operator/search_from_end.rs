@@ -2,8 +2,7 @@
 
 /// Returns the first index below `len` for which `is_before` is false, like `slice::partition_point`.
 #[inline]
-#[deprecated(note = "RENAME first_not partition_point_from_end")]
-pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+pub fn partition_point_from_end(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let mut low = 0;
     let mut high = len;
     let mut step = 1;
@@ -32,9 +31,8 @@ pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
 
 /// Like [`partition_point_from_end`], for an index that is probably near the start.
 #[inline]
-#[deprecated(note = "RENAME first_not_from_start partition_point_from_start")]
-pub fn first_not_from_start(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    len - first_not(len, |index| !is_before(len - 1 - index))
+pub fn partition_point_from_start(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    len - partition_point_from_end(len, |index| !is_before(len - 1 - index))
 }
 
 #[cfg(test)]
@@ -45,8 +43,8 @@ mod tests {
     fn finds_every_index_for_every_length() {
         for len in 0..70 {
             for place in 0..=len {
-                assert_eq!(first_not(len, |at| at < place), place, "of {len}");
-                assert_eq!(first_not_from_start(len, |at| at < place), place, "of {len}");
+                assert_eq!(partition_point_from_end(len, |at| at < place), place, "of {len}");
+                assert_eq!(partition_point_from_start(len, |at| at < place), place, "of {len}");
             }
         }
     }

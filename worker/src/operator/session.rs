@@ -9,7 +9,7 @@
 //! describes the state layout.
 
 use super::state::{AnyKeyedState, ChunkedStoreScan, KeyedState};
-use super::window_aggregate::per_milli;
+use super::window_aggregate::timestamp_units_per_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
@@ -29,8 +29,8 @@ use std::sync::Arc;
 mod cold;
 mod open;
 
-pub use cold::sessions_key;
-pub use open::head;
+pub use cold::extract_grouping_key;
+pub use open::measure_header_and_count_sessions;
 
 /// Aggregates the rows of each key in session windows.
 pub struct SessionWindowOperator {
@@ -70,10 +70,10 @@ impl SessionWindowOperator {
         let sessions = SessionWindowValues::new(gap_ms, &plan.aggregates)?;
         Ok(SessionWindowOperator {
             plan: plan.clone(),
-            time_zone: WindowTimeZone::of(plan.zone.as_deref())?,
+            time_zone: WindowTimeZone::from_name(plan.zone.as_deref())?,
             schema: output.to_arrow(),
             key_groups,
-            state: KeyedState::of(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
+            state: KeyedState::with_values(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             now: i64::MIN,
@@ -92,7 +92,7 @@ impl SessionWindowOperator {
     fn add_rows_to_sessions(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
         let mut pending = PendingSessionRows {
             columns: batch.columns(),
-            first: self.state.values.next_sequence,
+            first_sequence: self.state.values.next_sequence,
             watermark: if self.uses_processing_time() { i64::MIN } else { self.watermark },
             rows: Vec::with_capacity(batch.num_rows()),
             sessions: Vec::with_capacity(batch.num_rows()),
@@ -101,7 +101,7 @@ impl SessionWindowOperator {
 
         let (time_column, units_per_ms) = match self.plan.time {
             TimeDomain::Processing => (None, 1),
-            TimeDomain::Event { column } => (Some(batch.column(column)), per_milli(batch.column(column))?),
+            TimeDomain::Event { column } => (Some(batch.column(column)), timestamp_units_per_ms(batch.column(column))?),
         };
         let nulls = time_column.and_then(|column| column.nulls()).filter(|nulls| nulls.null_count() > 0);
         let event_times = time_column.map(|column| as_i64(column, &mut self.time_buffer));
@@ -118,8 +118,8 @@ impl SessionWindowOperator {
                 Some(times) if units_per_ms == 1 => times[row],
                 Some(times) => times[row].div_euclid(units_per_ms),
             };
-            if let Some(session) = self.state.values.place(*key, time, &mut pending)? {
-                self.state.changed(*key);
+            if let Some(session) = self.state.values.assign_row_to_session(*key, time, &mut pending)? {
+                self.state.mark_changed(*key);
                 pending.rows.push(row as u32);
                 pending.sessions.push(session);
             } else {
@@ -128,12 +128,11 @@ impl SessionWindowOperator {
             }
         }
 
-        self.state.values.flush(&mut pending)?;
+        self.state.values.accumulate_pending_rows(&mut pending)?;
         Ok(late_rows)
     }
 
-    #[deprecated(note = "RENAME fire_until fire_and_advance_watermark")]
-    fn fire_until(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn fire_and_advance_watermark(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.fire_ended_sessions(time, context)?;
         self.watermark = self.watermark.max(time);
         Ok(())
@@ -146,13 +145,13 @@ impl SessionWindowOperator {
 
         // Spilled keys with due timers are loaded and fired one batch at a time.
         loop {
-            let keys = self.state.values.cold.take_due(timer_limit, BATCH_ROWS, context.store)?;
+            let keys = self.state.values.spilled_timers.take_due_keys(timer_limit, BATCH_ROWS, context.store)?;
             if !keys.is_empty() {
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
                 self.state.values.due_by = Some(timer_limit);
-                self.state.find_stored(&keys, context.store)?;
+                self.state.find_or_load_encoded_keys(&keys, context.store)?;
                 self.state.values.due_by = None;
-                self.state.settle();
+                self.state.remove_empty_keys();
             }
             self.fire_in_memory_sessions(time, timer_limit, context)?;
             if keys.is_empty() {
@@ -174,8 +173,8 @@ impl SessionWindowOperator {
             let indexes: Vec<u32> = chunk.iter().map(|session| session.index).collect();
             let keys: Vec<u32> = indexes.iter().map(|index| values.sessions[*index as usize].key).collect();
 
-            let mut columns = self.state.keys().export(&keys)?;
-            columns.extend(values.accumulators.finish(&indexes)?);
+            let mut columns = self.state.keys().export_key_columns(&keys)?;
+            columns.extend(values.accumulators.build_results(&indexes)?);
             columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.start)));
             columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.end)));
             columns.push(self.build_timestamp_column(chunk.iter().map(|session| session.end - 1)));
@@ -184,11 +183,11 @@ impl SessionWindowOperator {
 
         for session in ended {
             self.last_fired_end = self.last_fired_end.max(Some(session.end));
-            let key = self.state.values.close(session.index);
+            let key = self.state.values.close_session(session.index);
             if self.state.values.heads[key as usize] == NO_GROUP {
                 self.state.remove(key);
             } else {
-                self.state.changed(key);
+                self.state.mark_changed(key);
             }
         }
         Ok(())
@@ -198,7 +197,7 @@ impl SessionWindowOperator {
         if self.plan.zone.is_none() {
             return self.build_timestamp_column(times);
         }
-        Arc::new(TimestampMillisecondArray::from_iter_values(times.map(|time| self.time_zone.of_row(time))))
+        Arc::new(TimestampMillisecondArray::from_iter_values(times.map(|time| self.time_zone.row_time_to_local(time))))
     }
 
     fn build_timestamp_column(&self, times: impl Iterator<Item = i64>) -> ArrayRef {
@@ -208,17 +207,16 @@ impl SessionWindowOperator {
 
     /// Writes a timer to the store for each restored session window, because with a disk store those sessions are not
     /// loaded into memory.
-    #[deprecated(note = "RENAME set_cold_timers rebuild_stored_timers")]
-    fn set_cold_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+    fn rebuild_stored_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         SpilledSessionTimers::delete_stored_timers(self.key_groups.clone(), store)?;
         for group in self.key_groups.clone() {
             let (from, to) = cold::session_store_key_range(group);
             let mut scan = ChunkedStoreScan::new(from, to);
-            while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
+            while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
                 for (key, value) in entries {
                     let sessions = &mut self.state.values;
                     for (_, last) in parse_stored_sessions(&value)?.times {
-                        sessions.cold.set_timer(&key, sessions.due(last), store)?;
+                        sessions.spilled_timers.set_timer(&key, sessions.compute_timer_time(last), store)?;
                     }
                 }
             }
@@ -235,10 +233,15 @@ impl StreamOperator for SessionWindowOperator {
         }
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.state.find_into(&keys, RowSelection::All(batch.num_rows()), &mut self.groups, context.store)?;
+        self.state.find_or_load_slots_into(
+            &keys,
+            RowSelection::All(batch.num_rows()),
+            &mut self.groups,
+            context.store,
+        )?;
         let late_rows = self.add_rows_to_sessions(&batch)?;
         // Remove the keys that got only late rows and so have no session.
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         if !late_rows.is_empty() && self.plan.late_output {
             let late_batch = ef_columns::select::take_record_batch(&batch, &UInt32Array::from(late_rows))
@@ -253,13 +256,13 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.pause.end();
+        self.pause.end_idle_period();
         if !self.uses_processing_time() {
-            return self.fire_until(watermark, context);
+            return self.fire_and_advance_watermark(watermark, context);
         }
         if watermark == END_OF_TIME {
             self.on_clock(context)?;
-            return self.fire_until(END_OF_TIME, context);
+            return self.fire_and_advance_watermark(END_OF_TIME, context);
         }
         Ok(())
     }
@@ -272,23 +275,23 @@ impl StreamOperator for SessionWindowOperator {
         self.last_fired_end.map(|end| end - 1)
     }
 
-    fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.pause.begin(if self.uses_processing_time() { None } else { since_ms });
+    fn on_input_idle(&mut self, since_ms: Option<i64>) {
+        self.pause.begin_idle_period(if self.uses_processing_time() { None } else { since_ms });
     }
 
-    fn set_position(&mut self, pause: IdleEventTime) {
+    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.uses_processing_time() {
             self.now = self.now.max(context.now_ms);
-            return self.fire_until(self.now.saturating_sub(1), context);
+            return self.fire_and_advance_watermark(self.now.saturating_sub(1), context);
         }
 
         // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new
         // one.
-        if let Some(time) = self.pause.reached(self.watermark, context.now_ms) {
+        if let Some(time) = self.pause.extrapolate_event_time(self.watermark, context.now_ms) {
             self.fire_ended_sessions(time, context)?;
         }
         Ok(())
@@ -298,12 +301,12 @@ impl StreamOperator for SessionWindowOperator {
         self.uses_processing_time()
     }
 
-    fn clocked(&self) -> bool {
-        self.uses_processing_time() || self.pause.is_on()
+    fn needs_clock_ticks(&self) -> bool {
+        self.uses_processing_time() || self.pause.is_idle()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
+        self.state.write_to_store(store)?;
         let mut blob = vec![VERSION];
         blob.extend_from_slice(&self.watermark.to_le_bytes());
         blob.extend_from_slice(&self.state.values.next_sequence.to_le_bytes());
@@ -313,35 +316,35 @@ impl StreamOperator for SessionWindowOperator {
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let mut min_watermark = i64::MAX;
         for blob in blobs {
-            let subtask = SessionBlob::decode(blob).ok_or_else(|| self.state.unknown_form())?;
+            let subtask = SessionBlob::decode(blob).ok_or_else(|| self.state.unknown_format_error())?;
             min_watermark = min_watermark.min(subtask.watermark);
             self.state.values.next_sequence = self.state.values.next_sequence.max(subtask.next_sequence);
         }
         self.watermark = if blobs.is_empty() { i64::MIN } else { min_watermark };
 
         self.state.restore(store, blobs.is_empty())?;
-        if self.state.keys().is_cold() {
-            self.set_cold_timers(store)?;
+        if self.state.keys().may_have_keys_only_on_disk() {
+            self.rebuild_stored_timers(store)?;
         }
         Ok(())
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut key = Vec::new();
-        for slot in 0..self.state.keys().slots() as u32 {
-            if self.state.is_live(slot) {
+        for slot in 0..self.state.keys().slot_bound() as u32 {
+            if self.state.has_value(slot) {
                 key.clear();
-                self.state.keys().store_key(slot, &mut key);
-                self.state.values.set_cold_timers(slot, &key, store)?;
+                self.state.keys().encode_store_key(slot, &mut key);
+                self.state.values.store_timers_of_spilled_key(slot, &key, store)?;
             }
         }
         self.state.spill(store)
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         let values = &self.state.values;
-        let windows = values.sessions.iter().filter(|session| session.open).count() as u64;
-        Some(StateSummary { windows, at_least: !values.cold.is_empty(), ..self.state.contents() })
+        let windows = values.sessions.iter().filter(|session| session.is_open).count() as u64;
+        Some(StateSummary { windows, at_least: !values.spilled_timers.is_empty(), ..self.state.state_summary() })
     }
 
     fn memory_bytes(&self) -> usize {
@@ -354,7 +357,7 @@ impl StreamOperator for SessionWindowOperator {
         }
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

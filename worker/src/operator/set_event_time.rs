@@ -1,6 +1,6 @@
 //! `SET_EVENT_TIME`: passes rows through unchanged, and makes the task delay the watermark.
 
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use arrow_array::RecordBatch;
@@ -25,7 +25,7 @@ impl SetEventTimeOperator {
 
 impl StreamOperator for SetEventTimeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        times_ms(batch.column(self.plan.column), &mut self.times_ms)?;
+        read_timestamps_as_ms(batch.column(self.plan.column), &mut self.times_ms)?;
         let plausible = self.times_ms.iter().copied().filter(|time_ms| *time_ms < Some(context.now_ms + AHEAD_MS_MAX));
         self.newest_ms = plausible.fold(self.newest_ms, Option::max);
 
@@ -44,7 +44,7 @@ impl StreamOperator for SetEventTimeOperator {
         self.newest_ms = Some(watermark);
     }
 
-    fn delay_ms(&self) -> u64 {
+    fn watermark_delay_ms(&self) -> u64 {
         self.plan.delay_ms.unsigned_abs()
     }
 }

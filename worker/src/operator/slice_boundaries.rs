@@ -23,16 +23,14 @@ pub struct SliceBoundaries {
 
 impl SliceBoundaries {
     /// Returns None if the window type has no slices.
-    #[deprecated(note = "RENAME of from_window")]
-    pub fn of(window: &WindowKind, zone: Option<&str>) -> Result<Option<SliceBoundaries>> {
+    pub fn from_window(window: &WindowKind, zone: Option<&str>) -> Result<Option<SliceBoundaries>> {
         let zone = zone.map_or(Ok(ZoneRules::Fixed(0)), ZoneRules::parse).map_err(Error::invalid)?;
-        Ok(WindowSlicer::of(window).map(|slicer| SliceBoundaries { slicer, zone }))
+        Ok(WindowSlicer::from_window(window).map(|slicer| SliceBoundaries { slicer, zone }))
     }
 
     /// The first boundary after this instant. A daylight saving change is also a boundary, because the times before and
     /// after it may belong to different slices.
-    #[deprecated(note = "RENAME after next_boundary_after")]
-    pub fn after(&self, instant: i64) -> i64 {
+    pub fn next_boundary_after(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
         let slice_end = self.slicer.slice_end(instant.saturating_add(offset)).saturating_sub(offset);
         let last_instant = slice_end.saturating_sub(1);
@@ -55,8 +53,7 @@ impl SliceBoundaries {
     }
 
     /// The last boundary at or before this instant.
-    #[deprecated(note = "RENAME until last_boundary_at_or_before")]
-    pub fn until(&self, instant: i64) -> i64 {
+    pub fn last_boundary_at_or_before(&self, instant: i64) -> i64 {
         let offset = self.zone.offset_ms(instant);
         let local_start = self.slicer.slice_start(self.slicer.slice_end(instant.saturating_add(offset)));
 
@@ -64,7 +61,7 @@ impl SliceBoundaries {
         let offset_at_start = self.zone.offset_ms(local_start.saturating_sub(offset));
         let mut boundary = local_start.saturating_sub(offset.max(offset_at_start));
         loop {
-            let next = self.after(boundary);
+            let next = self.next_boundary_after(boundary);
             if !(boundary + 1..=instant).contains(&next) {
                 return boundary;
             }
@@ -73,11 +70,10 @@ impl SliceBoundaries {
     }
 
     /// The first instant after this one at which local time reaches the end of a slice or jumps over it.
-    #[deprecated(note = "RENAME shown_after next_local_slice_end_after")]
-    pub fn shown_after(&self, instant: i64) -> i64 {
+    pub fn next_local_slice_end_after(&self, instant: i64) -> i64 {
         let mut boundary = instant;
         loop {
-            boundary = self.after(boundary);
+            boundary = self.next_boundary_after(boundary);
             let local_time = self.zone.wall_ms(boundary);
             let slice_end = self.slicer.slice_end(local_time);
             if boundary == i64::MAX || self.slicer.slice_start(slice_end) == local_time {
@@ -94,8 +90,7 @@ impl SliceBoundaries {
 }
 
 /// Builds a timestamp column of type `ty` from milliseconds.
-#[deprecated(note = "RENAME timestamps build_timestamp_column")]
-pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
+pub fn build_timestamp_column(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
     let scale_times = |units_per_ms: i64| times_ms.map(move |time| time.saturating_mul(units_per_ms));
     match ty {
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => {

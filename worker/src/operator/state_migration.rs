@@ -44,7 +44,7 @@ impl StateMigration {
         }
 
         match (&mut self.aggregates, &self.rows) {
-            (Some(aggregates), _) => aggregates.value(key, value, new_value)?,
+            (Some(aggregates), _) => aggregates.migrate_value(key, value, new_value)?,
             (None, Some(rows)) => rows.migrate_value(key, value, new_value)?,
             (None, None) => new_value.extend_from_slice(value),
         }
@@ -107,11 +107,10 @@ impl AggregateMigration {
     }
 
     /// Appends the migrated value of a key to `out`.
-    #[deprecated(note = "RENAME value migrate_value")]
-    pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
+    pub fn migrate_value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
         let (header_bytes, group_count) = match self.layout {
             StoredValueLayout::FixedHeader(bytes) => (bytes, 1),
-            StoredValueLayout::Sessions => session::head(key, value)?,
+            StoredValueLayout::Sessions => session::measure_header_and_count_sessions(key, value)?,
         };
         let Some((header, mut group_states)) = value.split_at_checked(header_bytes) else {
             return Err(Error::corrupt("a value in the state from before the job's SQL was changed is cut short"));
@@ -119,7 +118,7 @@ impl AggregateMigration {
 
         out.extend_from_slice(header);
         for _ in 0..group_count {
-            self.accumulators.group(&mut group_states, out)?;
+            self.accumulators.migrate_group_state(&mut group_states, out)?;
         }
         Ok(())
     }

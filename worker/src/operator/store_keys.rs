@@ -24,8 +24,7 @@ pub struct SortedStoreKeys {
 
 impl SortedStoreKeys {
     /// Creates a list for keys that all have the same bytes in the range `common`.
-    #[deprecated(note = "RENAME with_common with_common_byte_range")]
-    pub fn with_common(common: Range<usize>) -> SortedStoreKeys {
+    pub fn with_common_byte_range(common: Range<usize>) -> SortedStoreKeys {
         SortedStoreKeys { common, ..SortedStoreKeys::default() }
     }
 
@@ -75,7 +74,7 @@ mod tests {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let common = if seed % 2 == 0 { 0..0 } else { 2..18 };
-            let mut keys = SortedStoreKeys::with_common(common.clone());
+            let mut keys = SortedStoreKeys::with_common_byte_range(common.clone());
             let mut plain: Vec<(Vec<u8>, u32)> = Vec::new();
             for group in 0..200 {
                 let mut key: Vec<u8> = vec![0, rng.random_range(0..3)];

@@ -5,13 +5,13 @@
 
 mod key_state;
 
-use super::batches::{pick, spread};
+use super::batches::{gather_rows, null_padding_indexes};
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::time_order;
-use super::unavailable_values::fill_unavailable;
-use super::window_assign::times_ms;
+use super::unavailable_values::fill_unavailable_values;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -67,7 +67,7 @@ impl TemporalJoinOperator {
     /// Buffers a batch of the left input until the versions for its rows are known.
     fn buffer_left_rows(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.left_time), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.plan.left_time), &mut times)?;
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for &time_ms in times.iter().flatten() {
             if time_ms <= self.watermark || time_ms < self.pruned_ms {
@@ -77,21 +77,21 @@ impl TemporalJoinOperator {
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let joinable_rows = find_joinable_rows(&keys, &times);
-        let slots = self.state.find(&keys, RowSelection::Some(&joinable_rows), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
         let encoded = self.row_formats[0].encode(batch.columns(), "encoding rows")?;
 
         let mut out_of_order = Vec::new();
         for (&row, slot) in joinable_rows.iter().zip(slots) {
             let Some(time_ms) = times[row as usize] else { continue };
             let bytes = encoded.row(row as usize).data().into();
-            if let Some(left_row) = self.state.change(slot, |state| state.add_left_row(time_ms, bytes)) {
+            if let Some(left_row) = self.state.update_entry(slot, |state| state.add_left_row(time_ms, bytes)) {
                 out_of_order.push((slot, left_row));
             }
         }
-        for (slot, left_rows) in time_order::by_key_and_time(out_of_order, |(time_ms, _)| *time_ms) {
-            self.state.change(slot, |state| state.merge_left_rows(left_rows));
+        for (slot, left_rows) in time_order::group_by_key_in_time_order(out_of_order, |(time_ms, _)| *time_ms) {
+            self.state.update_entry(slot, |state| state.merge_left_rows(left_rows));
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         if !self.plan.outer {
             return Ok(());
@@ -116,7 +116,7 @@ impl TemporalJoinOperator {
         let kinds = batch.column(op_column).as_primitive::<Int8Type>().values();
 
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.right_time), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.plan.right_time), &mut times)?;
         for (time, kind) in times.iter_mut().zip(kinds) {
             if time.is_none() && *kind == RowKind::Delete as i8 {
                 *time = Some(TIME_OF_NEWEST_VERSION);
@@ -126,7 +126,7 @@ impl TemporalJoinOperator {
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| batch.column(*right).clone()).collect();
         let joinable_rows = find_joinable_rows(&keys, &times);
-        let slots = self.state.find(&keys, RowSelection::Some(&joinable_rows), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
         let encoded = self.row_formats[1].encode(columns, "encoding rows")?;
 
         for (row, slot) in joinable_rows.iter().map(|row| *row as usize).zip(slots) {
@@ -137,25 +137,25 @@ impl TemporalJoinOperator {
                 Some(RowKind::Delete) => None,
                 _ => {
                     let previous = self.state.entry(slot).versions.back().and_then(|version| version.row.as_deref());
-                    let filled = fill_unavailable(&self.row_formats[1], columns, row, &|| previous)?;
+                    let filled = fill_unavailable_values(&self.row_formats[1], columns, row, &|| previous)?;
                     Some(filled.unwrap_or_else(|| encoded.row(row).data().into()))
                 }
             };
 
-            self.state.change(slot, |state| state.apply_table_change(time_ms, new_row, self.watermark));
-            self.state.touch(slot);
+            self.state.update_entry(slot, |state| state.apply_table_change(time_ms, new_row, self.watermark));
+            self.state.mark_maybe_empty(slot);
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
     /// Emits the buffered rows up to this time. Any older row that still arrives is late.
     fn join_buffered_rows(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(due_slots) = self.state.due(until_ms, context.store)? {
+        while let Some(due_slots) = self.state.next_due_slots(until_ms, context.store)? {
             let mut joined = Vec::new();
             for slot in due_slots {
-                self.state.change(slot, |state| {
+                self.state.update_entry(slot, |state| {
                     state.drain_left_rows(until_ms, &mut joined);
 
                     // Each of these versions replaces one that is dropped now.
@@ -166,10 +166,10 @@ impl TemporalJoinOperator {
                     }
                     state.drop_obsolete_versions(until_ms);
                 });
-                self.state.touch(slot);
+                self.state.mark_maybe_empty(slot);
             }
 
-            self.state.settle();
+            self.state.remove_empty_keys();
             self.emit_joined_rows(joined, context)?;
         }
         Ok(())
@@ -187,11 +187,11 @@ impl TemporalJoinOperator {
         let mut columns = left_format.decode(rows.iter().map(|row| &*row.left_row), CANNOT_READ)?;
         let versions = right_format.decode(rows.iter().filter_map(|row| row.right_row.as_deref()), CANNOT_READ)?;
         // For each left row, the index of its match in `versions`, or NULL.
-        let mut version_indexes = spread(rows.iter().map(|row| row.right_row.is_some()));
+        let mut version_indexes = null_padding_indexes(rows.iter().map(|row| row.right_row.is_some()));
 
         if let Some(filter) = &mut self.filter {
             let mut pair_columns = columns.clone();
-            pair_columns.extend(pick(
+            pair_columns.extend(gather_rows(
                 &versions,
                 &version_indexes,
                 "cannot select the row versions of a temporal join",
@@ -208,11 +208,11 @@ impl TemporalJoinOperator {
         if !self.plan.outer && version_indexes.null_count() > 0 {
             let all_rows = 0..version_indexes.len() as u32;
             let matched = UInt32Array::from_iter_values(all_rows.filter(|row| version_indexes.is_valid(*row as usize)));
-            columns = pick(&columns, &matched, "cannot select the rows that have a match in a temporal join")?;
+            columns = gather_rows(&columns, &matched, "cannot select the rows that have a match in a temporal join")?;
             version_indexes = version_indexes.iter().flatten().map(Some).collect();
         }
 
-        columns.extend(pick(&versions, &version_indexes, "cannot select the row versions of a temporal join")?);
+        columns.extend(gather_rows(&versions, &version_indexes, "cannot select the row versions of a temporal join")?);
         context.emit(&self.output, columns, "cannot build the output of a temporal join")
     }
 }
@@ -246,10 +246,10 @@ impl StreamOperator for TemporalJoinOperator {
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.first_due_ms()
+        self.state.earliest_timer_ms()
     }
 
-    fn on_settled(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.join_buffered_rows(time, context)
     }
 
@@ -261,15 +261,15 @@ impl StreamOperator for TemporalJoinOperator {
         self.watermark = watermark;
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

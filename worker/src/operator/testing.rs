@@ -75,7 +75,7 @@ impl KeyedStateStore for MapStore {
         unreachable!("operators do not stage")
     }
 
-    fn confirm(&mut self, _sequence: u64) {}
+    fn confirm_snapshot(&mut self, _sequence: u64) {}
 }
 
 /// Collects the rows that an operator emits.

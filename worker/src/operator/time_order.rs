@@ -1,7 +1,7 @@
 //! Keeps the buffered rows of a key in time order. Most rows arrive nearly in order and are inserted at once. Inserting
 //! the others one by one would move the same newer rows again and again, so they are merged once for each batch.
 
-use super::search_from_end::first_not;
+use super::search_from_end::partition_point_from_end;
 use std::collections::VecDeque;
 
 /// The most newer rows that an insertion may move. Lower in tests.
@@ -10,7 +10,7 @@ const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 /// Inserts a row after those with the same or an earlier time. Gives it back if that would move too many.
 #[inline]
 pub fn insert_near_end<T>(rows: &mut VecDeque<T>, row: T, time_of: impl Fn(&T) -> i64) -> Option<T> {
-    reserve_first(rows);
+    reserve_first_row(rows);
     match find_insert_index_near_end(rows, 0, time_of(&row), time_of) {
         Some(index) if index == rows.len() => rows.push_back(row),
         Some(index) => rows.insert(index, row),
@@ -34,21 +34,19 @@ pub fn find_insert_index_near_end<T>(
 /// The index after the last row with the same or an earlier time. Only the rows from index `start` on are searched.
 #[inline]
 pub fn find_index_after_time<T>(rows: &VecDeque<T>, start: usize, time: i64, time_of: impl Fn(&T) -> i64) -> usize {
-    start + first_not(rows.len() - start, |offset| time_of(&rows[start + offset]) <= time)
+    start + partition_point_from_end(rows.len() - start, |offset| time_of(&rows[start + offset]) <= time)
 }
 
 /// Many keys never have a second row, but a queue would begin with capacity for four.
 #[inline]
-#[deprecated(note = "RENAME reserve_first reserve_first_row")]
-pub fn reserve_first<T>(rows: &mut VecDeque<T>) {
+pub fn reserve_first_row<T>(rows: &mut VecDeque<T>) {
     if rows.capacity() == 0 {
         rows.reserve_exact(1);
     }
 }
 
 /// Groups rows by key, each group in time order. Rows with equal times keep their order.
-#[deprecated(note = "RENAME by_key_and_time group_by_key_in_time_order")]
-pub fn by_key_and_time<T>(rows: Vec<(u32, T)>, time_of: impl Fn(&T) -> i64) -> Vec<(u32, Vec<T>)> {
+pub fn group_by_key_in_time_order<T>(rows: Vec<(u32, T)>, time_of: impl Fn(&T) -> i64) -> Vec<(u32, Vec<T>)> {
     let mut order: Vec<(u32, i64, usize)> =
         rows.iter().enumerate().map(|(index, (key, row))| (*key, time_of(row), index)).collect();
     order.sort_unstable();
@@ -64,8 +62,7 @@ pub fn by_key_and_time<T>(rows: Vec<(u32, T)>, time_of: impl Fn(&T) -> i64) -> V
 }
 
 /// Merges rows in time order into the buffered ones, after those with equal times.
-#[deprecated(note = "RENAME merge merge_by_time")]
-pub fn merge<T>(rows: &mut VecDeque<T>, incoming: Vec<T>, time_of: impl Fn(&T) -> i64) {
+pub fn merge_by_time<T>(rows: &mut VecDeque<T>, incoming: Vec<T>, time_of: impl Fn(&T) -> i64) {
     merge_by_time_from_index(rows, 0, incoming, time_of);
 }
 
@@ -106,9 +103,9 @@ mod tests {
                 expected[key].push(row);
                 far.extend(insert_near_end(&mut keys[key], row, time_of).map(|row| (key as u32, row)));
             }
-            by_key_and_time(far, time_of)
+            group_by_key_in_time_order(far, time_of)
                 .into_iter()
-                .for_each(|(key, rows)| merge(&mut keys[key as usize], rows, time_of));
+                .for_each(|(key, rows)| merge_by_time(&mut keys[key as usize], rows, time_of));
             expected.iter_mut().for_each(|rows| rows.sort_by_key(time_of));
             assert_eq!(keys, expected, "batch {batch}");
         }

@@ -10,10 +10,10 @@ mod tally;
 
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
-use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, timestamps};
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, build_timestamp_column};
 use super::state::AnyKeyedState;
 use super::window_aggregate::slicer::WindowSlicer;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -44,8 +44,7 @@ pub struct TimeSeriesOperator {
     jumps: TimeJumps,
     /// The windows of the downstream aggregate, if it receives the readings too, and so counts those of closed windows
     /// as late.
-    #[deprecated(note = "RENAME windows downstream_windows")]
-    windows: Option<(WindowSlicer, WindowTimeZone)>,
+    downstream_windows: Option<(WindowSlicer, WindowTimeZone)>,
     untimely: UntimelyRowCounts,
 }
 
@@ -59,7 +58,7 @@ impl TimeSeriesOperator {
         let mut aggregates = plan.figures.clone();
         let periods = match &plan.window {
             Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
-            Some(window) => SliceBoundaries::of(window, plan.zone.as_deref())?
+            Some(window) => SliceBoundaries::from_window(window, plan.zone.as_deref())?
                 .map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
             None => TimeSeriesPeriods::Whole,
         };
@@ -72,11 +71,11 @@ impl TimeSeriesOperator {
 
         let has_counter = aggregates.iter().any(|aggregate| aggregate.measure.is_counter());
         let delay_ms = if grid.is_some() && has_counter { 1 } else { 0 };
-        let slicer = if plan.passes { plan.window.as_ref().and_then(WindowSlicer::of) } else { None };
-        let zone = WindowTimeZone::of(plan.zone.as_deref())?;
+        let slicer = if plan.passes { plan.window.as_ref().and_then(WindowSlicer::from_window) } else { None };
+        let zone = WindowTimeZone::from_name(plan.zone.as_deref())?;
         Ok(TimeSeriesOperator {
             jumps: TimeJumps::new(grid.map(|grid| grid.step_ms)),
-            windows: slicer.map(|slicer| (slicer, zone)),
+            downstream_windows: slicer.map(|slicer| (slicer, zone)),
             settings: TimeSeriesSettings { aggregates, periods, delay_ms },
             input: input.clone(),
             output: output.to_arrow(),
@@ -89,24 +88,24 @@ impl TimeSeriesOperator {
 
     /// Whether the downstream aggregate counts a reading with this time as late, so that this operator must not.
     fn is_late_downstream(&mut self, time_ms: i64) -> bool {
-        let Some((slicer, zone)) = &mut self.windows else { return false };
+        let Some((slicer, zone)) = &mut self.downstream_windows else { return false };
         let downstream_watermark = self.progress.watermark.saturating_sub(self.settings.delay_ms);
         if downstream_watermark == i64::MIN {
             return false;
         }
 
-        let last_window_end = slicer.last_window_end(slicer.slice_end(zone.of_row(time_ms)));
-        last_window_end.is_some_and(|end| end.saturating_sub(1) <= zone.passed(downstream_watermark))
+        let last_window_end = slicer.last_window_end(slicer.slice_end(zone.row_time_to_local(time_ms)));
+        last_window_end.is_some_and(|end| end.saturating_sub(1) <= zone.watermark_to_local(downstream_watermark))
     }
 
     /// Advances event time to `time` and emits what is due.
-    #[deprecated(note = "RENAME pass advance_event_time")]
-    fn pass(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn advance_event_time(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let until_ms = time.saturating_sub(self.settings.delay_ms);
         if let TimeSeriesPeriods::Slices(boundaries) = &self.settings.periods
             && time != i64::MIN
         {
-            self.progress.emitted_until_ms = self.progress.emitted_until_ms.max(boundaries.until(until_ms + 1) - 1);
+            self.progress.emitted_until_ms =
+                self.progress.emitted_until_ms.max(boundaries.last_boundary_at_or_before(until_ms + 1) - 1);
         }
         self.emit_until(until_ms, END_OF_TIME, context)
     }
@@ -114,34 +113,33 @@ impl TimeSeriesOperator {
     /// Emits the partial results that are due by `until_ms`. A key's last reading counts as still valid until
     /// `input_end_ms` at most.
     fn emit_until(&mut self, until_ms: i64, input_end_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        self.jumps.approach(until_ms.min(input_end_ms));
-        while let Some(due) = self.state.due(until_ms, context.store)? {
+        self.state.advance_ttl_clock(context.now_ms);
+        self.jumps.record_input_complete_until(until_ms.min(input_end_ms));
+        while let Some(due) = self.state.next_due_slots(until_ms, context.store)? {
             let mut slots = Vec::new();
             let mut times = Vec::new();
             let mut tallies = Vec::<TimeSeriesTally>::new();
             for slot in due {
-                self.state.change(slot, |series| {
-                    series.close(&self.settings, until_ms, input_end_ms, |time_ms, key_tallies| {
+                self.state.update_entry(slot, |series| {
+                    series.close_due_period(&self.settings, until_ms, input_end_ms, |time_ms, key_tallies| {
                         slots.push(slot);
                         times.push(time_ms);
                         tallies.extend_from_slice(key_tallies);
                     });
                     series.expire_values_at_time_jump(&self.settings, &self.plan.figures, &mut self.jumps);
                 });
-                self.state.touch(slot);
+                self.state.mark_maybe_empty(slot);
             }
 
-            self.send(&slots, times, &tallies, context)?;
-            self.state.settle();
+            self.emit_partial_results(&slots, times, &tallies, context)?;
+            self.state.remove_empty_keys();
         }
         Ok(())
     }
 
     /// Emits one row of partial results for each key whose index is in `slots`. `tallies` holds each key's running
     /// state, one per aggregate.
-    #[deprecated(note = "RENAME send emit_partial_results")]
-    fn send(
+    fn emit_partial_results(
         &self,
         slots: &[u32],
         times: Vec<i64>,
@@ -155,17 +153,18 @@ impl TimeSeriesOperator {
         let nulls =
             fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
         let mut columns: Vec<ArrayRef> = nulls.collect();
-        for (index, key) in self.plan.keys.iter().zip(self.state.keys().export(slots)?) {
+        for (index, key) in self.plan.keys.iter().zip(self.state.keys().export_key_columns(slots)?) {
             columns[*index] = key;
         }
 
         if !self.plan.keys.contains(&self.plan.time) {
-            columns[self.plan.time] = timestamps(times.into_iter(), fields[self.plan.time].data_type());
+            columns[self.plan.time] = build_timestamp_column(times.into_iter(), fields[self.plan.time].data_type());
         }
 
         for (index, aggregate) in aggregates.iter().enumerate() {
             for part in aggregate.measure.parts() {
-                let values = tallies.chunks(aggregates.len()).map(|key_tallies| key_tallies[index].part(*part));
+                let values =
+                    tallies.chunks(aggregates.len()).map(|key_tallies| key_tallies[index].partial_result(*part));
                 columns.push(Arc::new(values.collect::<Float64Array>()));
             }
         }
@@ -183,8 +182,7 @@ impl TimeSeriesOperator {
 
 /// Converts a column to doubles, with NaN for NULL. Values of other types are only compared for equality, so their
 /// hashes are used.
-#[deprecated(note = "RENAME numbers convert_to_doubles")]
-fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
+fn convert_to_doubles(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
     let mut numbers: Vec<f64> = match column.data_type() {
         Arrow::Float64 => {
             let values = column.as_primitive::<Float64Type>().values();
@@ -207,15 +205,15 @@ fn numbers(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
 impl StreamOperator for TimeSeriesOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.time), &mut times)?;
+        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
         let mut value_columns = Vec::new();
         for aggregate in &self.settings.aggregates {
-            value_columns.push(numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value])?);
+            value_columns.push(convert_to_doubles(batch.column(aggregate.value), &self.input.fields[aggregate.value])?);
         }
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.state.tick(context.now_ms);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        self.state.advance_ttl_clock(context.now_ms);
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let EventTimeProgress { watermark, emitted_until_ms, .. } = self.progress;
         for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
@@ -226,14 +224,14 @@ impl StreamOperator for TimeSeriesOperator {
 
             self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
             let values = value_columns.iter().map(|column| column[row]);
-            let is_buffered = self
-                .state
-                .change(slot, |series| series.add(&self.settings, time_ms, values, watermark, emitted_until_ms));
+            let is_buffered = self.state.update_entry(slot, |series| {
+                series.buffer_row_unless_late(&self.settings, time_ms, values, watermark, emitted_until_ms)
+            });
             if !is_buffered && !self.is_late_downstream(time_ms) {
                 self.untimely.count_late(1, time_ms, watermark);
             }
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         if self.plan.passes {
             self.forward_readings(&batch, context)?;
@@ -242,76 +240,80 @@ impl StreamOperator for TimeSeriesOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.progress.advance(watermark);
+        self.progress.advance_watermark(watermark);
         match watermark {
             END_OF_TIME => self.emit_until(END_OF_TIME, self.progress.newest_ms, context),
-            _ => self.pass(watermark, context),
+            _ => self.advance_event_time(watermark, context),
         }
     }
 
-    fn on_settled(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         // The sources have no more rows for now, but more with this time may follow. So only aggregates without windows
         // can emit; windows and sessions must wait for the watermark.
-        if matches!(self.settings.periods, TimeSeriesPeriods::Whole) { self.pass(time, context) } else { Ok(()) }
+        if matches!(self.settings.periods, TimeSeriesPeriods::Whole) {
+            self.advance_event_time(time, context)
+        } else {
+            Ok(())
+        }
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::TimeJumps, self.jumps.count);
     }
 
-    fn approach(&mut self, watermark: i64) {
-        self.jumps.approach(watermark);
+    fn announce_next_watermark(&mut self, watermark: i64) {
+        self.jumps.record_input_complete_until(watermark);
     }
 
-    fn next_stop(&self) -> Option<i64> {
+    fn next_watermark_step(&self) -> Option<i64> {
         if !matches!(self.settings.periods, TimeSeriesPeriods::Slices(_)) {
             return None;
         }
-        self.state.first_due_ms().map(|due_ms| due_ms + self.settings.delay_ms)
+        self.state.earliest_timer_ms().map(|due_ms| due_ms + self.settings.delay_ms)
     }
 
-    fn delay_ms(&self) -> u64 {
+    fn watermark_delay_ms(&self) -> u64 {
         self.settings.delay_ms.unsigned_abs()
     }
 
-    fn set_position(&mut self, pause: IdleEventTime) {
+    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
         self.progress.pause = pause;
     }
 
-    fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.progress.pause.begin(since_ms);
+    fn on_input_idle(&mut self, since_ms: Option<i64>) {
+        self.progress.pause.begin_idle_period(since_ms);
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if let Some(time) = self.progress.pause.reached(self.progress.watermark, context.now_ms) {
-            self.pass(time, context)?;
+        if let Some(time) = self.progress.pause.extrapolate_event_time(self.progress.watermark, context.now_ms) {
+            self.advance_event_time(time, context)?;
         }
         self.state.on_clock(context.now_ms, context.store)
     }
 
-    fn clocked(&self) -> bool {
-        self.state.clocked() || self.progress.pause.is_on()
+    fn needs_clock_ticks(&self) -> bool {
+        self.state.needs_clock_ticks() || self.progress.pause.is_idle()
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(self.progress.blob())
+        self.state.write_to_store(store)?;
+        Ok(self.progress.encode())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_form())?;
+        self.progress.restore(blobs).ok_or_else(|| self.state.unknown_format_error())?;
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

@@ -14,8 +14,7 @@ pub struct TimedBatch {
 
 impl TimedBatch {
     /// Merges these rows with stored ones, which come first among equal times. Both must be in time order.
-    #[deprecated(note = "RENAME merged_with merge_in_time_order")]
-    pub fn merged_with(
+    pub fn merge_in_time_order(
         &self,
         stored_columns: &[ArrayRef],
         stored_times_ms: impl Iterator<Item = i64>,

@@ -19,7 +19,7 @@ pub use best_row::BestRowOperator;
 pub use rising::ranks_only_rise;
 
 use super::DownstreamState;
-use super::batches::{pick, select_columns, take_retractions};
+use super::batches::{gather_rows, select_columns, take_retraction_flags};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
@@ -64,13 +64,13 @@ impl KeyedValues for TopNValues {
         self.rows.resize_with(slots, RankedRows::default);
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
         self.rows[slot as usize]
             .for_each(self.order, &mut |entry| encode_stored_row(&entry.bytes, entry.sort_key_len, out));
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let mut value = value.get(8..).ok_or_else(truncated_value_error)?;
         while !value.is_empty() && self.rows[slot as usize].len() < self.loaded_rows_max {
             let (bytes, sort_key_len) = decode_stored_row(&mut value)?;
@@ -85,7 +85,7 @@ impl KeyedValues for TopNValues {
         self.rows[slot as usize].len() == 0
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         let removed = std::mem::take(&mut self.rows[slot as usize]);
         removed.for_each(self.order, &mut |entry| self.bytes -= entry.bytes.len() + ROW_OVERHEAD_BYTES);
     }
@@ -152,7 +152,7 @@ impl TopNOperator {
             unmatched_retractions: 0,
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
-            state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            state: KeyedState::with_values(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             sort_key_format: RowFormat::ordered(&plan.order, input).invalid(|| CANNOT_SORT.into())?,
             row_format: RowFormat::of(&input.fields[..data_columns]).invalid(|| CANNOT_SORT.into())?,
             plan: plan.clone(),
@@ -335,17 +335,17 @@ impl StreamOperator for TopNOperator {
             return Ok(());
         }
 
-        self.state.tick(context.now_ms);
-        let is_retraction = take_retractions(&mut batch, self.plan.retracting)?;
+        self.state.advance_ttl_clock(context.now_ms);
+        let is_retraction = take_retraction_flags(&mut batch, self.plan.retracting)?;
         let keys = select_columns(&batch, &self.plan.keys);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, &batch)?;
         let candidates = UInt32Array::from(self.select_candidate_rows(&slots, &sort_keys));
         let encoded_rows = if candidates.len() == slots.len() {
             self.row_format.encode(batch.columns(), "encoding rows")?
         } else {
-            self.row_format.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
+            self.row_format.encode(&gather_rows(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
         };
 
         // The keys whose rows changed, each with its previous top N.
@@ -370,7 +370,7 @@ impl StreamOperator for TopNOperator {
             if has_changed && let Some(previous_top) = previous_top {
                 changed_slots.insert(slot);
                 previous_tops.push((slot, previous_top));
-                self.state.changed(slot);
+                self.state.mark_changed(slot);
             }
         }
 
@@ -379,16 +379,16 @@ impl StreamOperator for TopNOperator {
             for &slot in &slots {
                 if changed_slots.insert(slot) {
                     previous_tops.push((slot, self.top_rows(slot)));
-                    self.state.changed(slot);
+                    self.state.mark_changed(slot);
                 }
             }
         }
 
         self.emit_top_differences(&previous_tops, context)?;
         for (slot, _) in &previous_tops {
-            self.state.touch(*slot);
+            self.state.mark_maybe_empty(*slot);
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -396,15 +396,15 @@ impl StreamOperator for TopNOperator {
         self.repeats_results = downstream.expires;
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

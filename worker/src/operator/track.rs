@@ -4,10 +4,10 @@
 //! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`StoredTracker`]. It is removed when the watermark
 //! has passed the end of all its tracks, which no later frame could continue anyway.
 
-use super::batches::{OUTPUT_BYTES, pick, row_bytes};
+use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
@@ -91,13 +91,13 @@ struct CameraTracks {
 impl KeyedStateEntry for CameraTracks {
     const OWNER: &'static str = "a TRACK";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         let tracks = self.tracker.tracks.iter().map(StoredTrack::from_state).collect();
         let stored = StoredTracker { frame_ms: self.tracker.frame_ms, expires_ms: self.expires_ms, tracks };
         stored.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<CameraTracks> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<CameraTracks> {
         const FAILED: &str = "cannot decode the state of a TRACK";
 
         let stored = StoredTracker::decode(bytes).corrupt(|| FAILED.into())?;
@@ -119,7 +119,7 @@ impl KeyedStateEntry for CameraTracks {
         self.tracker.tracks.capacity() * 2 * size_of::<TrackState>()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         self.expires_ms
     }
 }
@@ -198,8 +198,12 @@ impl TrackOperator {
     }
 
     /// Emits the collected rows, in batches whose copies of the input's images and boxes have a bounded size.
-    #[deprecated(note = "RENAME emit emit_tracked_rows")]
-    fn emit(&mut self, batch: &RecordBatch, row_sizes: &[usize], context: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit_tracked_rows(
+        &mut self,
+        batch: &RecordBatch,
+        row_sizes: &[usize],
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let input_rows = UInt32Array::from(std::mem::take(&mut self.track_columns.rows));
         let track_columns = self.track_columns.finish(&self.time_type);
 
@@ -212,8 +216,11 @@ impl TrackOperator {
                 continue;
             }
 
-            let mut columns =
-                pick(batch.columns(), &input_rows.slice(start, end - start), "cannot select the frames of a TRACK")?;
+            let mut columns = gather_rows(
+                batch.columns(),
+                &input_rows.slice(start, end - start),
+                "cannot select the frames of a TRACK",
+            )?;
             columns.extend(track_columns.iter().map(|column| column.slice(start, end - start)));
             context.emit(&self.schema, columns, "cannot build the output of a TRACK")?;
 
@@ -228,19 +235,19 @@ impl StreamOperator for TrackOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let settings = self.plan.settings;
-        let row_sizes = row_bytes(batch.columns(), batch.num_rows());
+        let row_sizes = estimate_row_bytes(batch.columns(), batch.num_rows());
         let mut times = Vec::new();
-        times_ms(batch.column(self.plan.time), &mut times)?;
-        self.cameras.tick(context.now_ms);
+        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
+        self.cameras.advance_ttl_clock(context.now_ms);
 
-        let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.cameras.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let detections = DetectionsReader::new(batch.column(self.plan.objects));
         for (row, (slot, time_ms)) in slots.into_iter().zip(times).enumerate() {
             let Some(objects) = detections.get(row) else { continue };
             match (time_ms, self.cameras.entry(slot).tracker.frame_ms) {
                 (None, _) => self.untimely.null_time_rows += 1,
                 (Some(time_ms), Some(last_ms)) if time_ms <= last_ms => self.untimely.count_late(1, time_ms, last_ms),
-                (Some(time_ms), _) => self.cameras.change(slot, |camera| {
+                (Some(time_ms), _) => self.cameras.update_entry(slot, |camera| {
                     camera.expires_ms = Some(time_ms.saturating_add_unsigned(settings.keep_ms + 1).min(i64::MAX - 1));
                     let (tracked, untracked_objects) = camera.tracker.step(&objects, time_ms, &settings);
                     for object in tracked {
@@ -251,31 +258,31 @@ impl StreamOperator for TrackOperator {
             }
 
             if self.track_columns.rows.len() >= BATCH_ROWS {
-                self.emit(&batch, &row_sizes, context)?;
+                self.emit_tracked_rows(&batch, &row_sizes, context)?;
             }
         }
 
-        self.cameras.settle();
-        self.emit(&batch, &row_sizes, context)
+        self.cameras.remove_empty_keys();
+        self.emit_tracked_rows(&batch, &row_sizes, context)
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.cameras.remove_due(watermark, context.store)
+        self.cameras.remove_due_entries(watermark, context.store)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.cameras)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.cameras)
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::DroppedRows, self.untracked_objects);
     }
 }

@@ -10,8 +10,7 @@ const PLACEHOLDER: &str = "__debezium_unavailable_value";
 const CANNOT_FILL: &str = "cannot restore a value that Debezium has left out";
 
 /// Encodes a row with the previous row's values in place of unavailable ones. None if all are available.
-#[deprecated(note = "RENAME fill_unavailable fill_unavailable_values")]
-pub fn fill_unavailable<'a>(
+pub fn fill_unavailable_values<'a>(
     format: &RowFormat,
     columns: &[ArrayRef],
     row: usize,

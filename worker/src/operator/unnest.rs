@@ -1,6 +1,6 @@
 //! UNNEST: emits each row once per array element or map entry. Stateless.
 
-use super::batches::{OUTPUT_BYTES, pick, row_bytes};
+use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::UInt32Builder;
@@ -51,13 +51,13 @@ impl UnnestOperator {
         let UnnestOutputRows { input_rows, mut element_indexes, ordinals, .. } = std::mem::take(output);
         let input_rows = UInt32Array::from(input_rows);
 
-        let mut columns = pick(&batch.columns()[..self.spec.column], &input_rows, CANNOT_READ)?;
-        columns.extend(pick(&elements.columns, &element_indexes.finish(), CANNOT_READ)?);
+        let mut columns = gather_rows(&batch.columns()[..self.spec.column], &input_rows, CANNOT_READ)?;
+        columns.extend(gather_rows(&elements.columns, &element_indexes.finish(), CANNOT_READ)?);
         if self.spec.numbered {
             columns.push(Arc::new(Int32Array::from(ordinals)));
         }
         if self.spec.changelog {
-            columns.extend(pick(&batch.columns()[batch.num_columns() - 1..], &input_rows, CANNOT_READ)?);
+            columns.extend(gather_rows(&batch.columns()[batch.num_columns() - 1..], &input_rows, CANNOT_READ)?);
         }
         context.emit(&self.schema, columns, "cannot build the output of an UNNEST")
     }
@@ -92,8 +92,7 @@ pub(super) struct UnnestElements {
 }
 
 impl UnnestElements {
-    #[deprecated(note = "RENAME of from_list_or_map")]
-    pub fn of(array: &ArrayRef) -> Result<UnnestElements> {
+    pub fn from_list_or_map(array: &ArrayRef) -> Result<UnnestElements> {
         if let Some(map) = array.as_map_opt() {
             return Ok(UnnestElements {
                 columns: vec![map.keys().clone(), map.values().clone()],
@@ -146,12 +145,12 @@ impl UnnestOutputRows {
 impl StreamOperator for UnnestOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let array = batch.column(self.spec.column);
-        let row_sizes = row_bytes(&batch.columns()[..self.spec.column], batch.num_rows());
+        let row_sizes = estimate_row_bytes(&batch.columns()[..self.spec.column], batch.num_rows());
         if let Some(counts) = array.as_primitive_opt::<Int64Type>() {
             return self.repeat_rows(&batch, counts, &row_sizes, context);
         }
 
-        let elements = UnnestElements::of(array)?;
+        let elements = UnnestElements::from_list_or_map(array)?;
         let mut output = UnnestOutputRows::default();
         for (row, row_size) in row_sizes.into_iter().enumerate() {
             let element_range =

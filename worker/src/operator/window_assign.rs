@@ -5,7 +5,7 @@
 //! filtered only if some have no k-th window (CUMULATE, NULL times). That changes the order of a window's rows, so
 //! where it matters downstream, each row is copied for all its windows before the next.
 
-use super::batches::pick;
+use super::batches::gather_rows;
 use super::{DownstreamState, OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::error::{Error, Result};
 use crate::time::WindowTimeZone;
@@ -102,7 +102,7 @@ impl WindowAssignOperator {
             windows,
             calendar: window.calendar(),
             time: spec.time,
-            time_zone: WindowTimeZone::of(spec.zone.as_deref())?,
+            time_zone: WindowTimeZone::from_name(spec.zone.as_deref())?,
             zones: [
                 window_column_time_zone(output, input.len())?,
                 window_column_time_zone(output, input.len() + 1)?,
@@ -116,14 +116,12 @@ impl WindowAssignOperator {
         })
     }
 
-    #[deprecated(note = "RENAME column build_window_column")]
-    fn column(&self, window_column: usize, values: Vec<i64>) -> ArrayRef {
+    fn build_window_column(&self, window_column: usize, values: Vec<i64>) -> ArrayRef {
         Arc::new(TimestampMillisecondArray::from(values).with_timezone_opt(self.zones[window_column].clone()))
     }
 
     /// Emits each of these rows of the batch with its k-th window, if it has one.
-    #[deprecated(note = "RENAME emit emit_rows_with_windows")]
-    fn emit(
+    fn emit_rows_with_windows(
         &mut self,
         batch: &RecordBatch,
         rows_and_windows: impl Iterator<Item = (usize, i64)>,
@@ -152,16 +150,20 @@ impl WindowAssignOperator {
         let mut columns = if self.rows.len() == batch.num_rows() && !self.keeps_order {
             batch.columns().to_vec()
         } else {
-            pick(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
+            gather_rows(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
         };
-        let times = ends.iter().map(|end| self.time_zone.instant(end - 1)).collect();
-        columns.extend([self.column(0, starts), self.column(1, ends), self.column(2, times)]);
+        let times = ends.iter().map(|end| self.time_zone.local_to_instant(end - 1)).collect();
+        columns.extend([
+            self.build_window_column(0, starts),
+            self.build_window_column(1, ends),
+            self.build_window_column(2, times),
+        ]);
         context.emit(&self.schema, columns, "appending window columns")
     }
 }
 
 impl StreamOperator for WindowAssignOperator {
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 
@@ -172,7 +174,7 @@ impl StreamOperator for WindowAssignOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.time {
             TimeDomain::Event { column } => {
-                times_ms(batch.column(column), &mut self.times)?;
+                read_timestamps_as_ms(batch.column(column), &mut self.times)?;
                 self.untimely.null_time_rows += batch.column(column).null_count() as u64;
             }
             TimeDomain::Processing => {
@@ -181,29 +183,28 @@ impl StreamOperator for WindowAssignOperator {
             }
         }
         if self.time_zone.is_local() {
-            self.times.iter_mut().flatten().for_each(|time| *time = self.time_zone.of_row(*time));
+            self.times.iter_mut().flatten().for_each(|time| *time = self.time_zone.row_time_to_local(*time));
         }
 
         let windows = 0..max_windows_per_row(self.windows);
         let rows = 0..batch.num_rows();
         if !self.keeps_order {
             for k in windows {
-                self.emit(&batch, rows.clone().map(|row| (row, k)), context)?;
+                self.emit_rows_with_windows(&batch, rows.clone().map(|row| (row, k)), context)?;
             }
             return Ok(());
         }
 
         let mut rows_and_windows = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
         while rows_and_windows.peek().is_some() {
-            self.emit(&batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;
+            self.emit_rows_with_windows(&batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;
         }
         Ok(())
     }
 }
 
 /// The column's times in milliseconds, rounded down; NULL as None.
-#[deprecated(note = "RENAME times_ms read_timestamps_as_ms")]
-pub fn times_ms(column: &ArrayRef, times: &mut Vec<Option<i64>>) -> Result<()> {
+pub fn read_timestamps_as_ms(column: &ArrayRef, times: &mut Vec<Option<i64>>) -> Result<()> {
     times.clear();
     match column.data_type() {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => times.extend(column.as_primitive::<TimestampMillisecondType>()),
@@ -274,7 +275,7 @@ mod tests {
         );
         let mut rows = feed(&mut operator, batch.expect("columns fit"));
         rows.0.sort();
-        (rows.0, operator.untimely().null_time_rows)
+        (rows.0, operator.untimely_row_counts().null_time_rows)
     }
 
     /// Finds every window that contains `ts` by brute force.

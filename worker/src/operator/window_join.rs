@@ -98,7 +98,7 @@ impl WindowJoinOperator {
             watermark: i64::MIN,
             event_time: i64::MIN,
             idle_time: IdleEventTime::default(),
-            time_zone: WindowTimeZone::of(spec.zone.as_deref())?,
+            time_zone: WindowTimeZone::from_name(spec.zone.as_deref())?,
             untimely: UntimelyRowCounts::default(),
             next_sequence: 0,
             pending_deletes: Vec::new(),
@@ -261,11 +261,11 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.windows.keys().next().map(|window| self.time_zone.instant(window.end_ms - 1))
+        self.windows.keys().next().map(|window| self.time_zone.local_to_instant(window.end_ms - 1))
     }
 
-    fn closed_until_ms(&self) -> Option<i64> {
-        (self.watermark > i64::MIN).then(|| self.time_zone.instant(self.watermark).saturating_add(1))
+    fn windows_closed_until_ms(&self) -> Option<i64> {
+        (self.watermark > i64::MIN).then(|| self.time_zone.local_to_instant(self.watermark).saturating_add(1))
     }
 
     fn may_hold_result_at(&self, _time: i64) -> bool {
@@ -273,28 +273,28 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.idle_time.end();
+        self.idle_time.end_idle_period();
         self.event_time = self.event_time.max(watermark);
-        self.watermark = self.watermark.max(self.time_zone.passed(watermark));
+        self.watermark = self.watermark.max(self.time_zone.watermark_to_local(watermark));
         self.fire_ended_windows(self.watermark, context)
     }
 
-    fn on_pause(&mut self, since_ms: Option<i64>) {
-        self.idle_time.begin(since_ms);
+    fn on_input_idle(&mut self, since_ms: Option<i64>) {
+        self.idle_time.begin_idle_period(since_ms);
     }
 
-    fn set_position(&mut self, idle_time: IdleEventTime) {
+    fn set_idle_event_time(&mut self, idle_time: IdleEventTime) {
         self.idle_time = idle_time;
     }
 
-    fn clocked(&self) -> bool {
-        self.idle_time.is_on()
+    fn needs_clock_ticks(&self) -> bool {
+        self.idle_time.is_idle()
     }
 
     /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        let Some(time) = self.idle_time.reached(self.event_time, context.now_ms) else { return Ok(()) };
-        let time = self.time_zone.passed(time);
+        let Some(time) = self.idle_time.extrapolate_event_time(self.event_time, context.now_ms) else { return Ok(()) };
+        let time = self.time_zone.watermark_to_local(time);
         if let Some(last_ended) = self.windows.keys().take_while(|window| window.has_ended_by(time)).last() {
             self.watermark = self.watermark.max(last_ended.end_ms - 1);
         }
@@ -330,7 +330,7 @@ impl StreamOperator for WindowJoinOperator {
         self.watermark = watermarks.iter().copied().max().unwrap_or(i64::MIN);
         self.event_time = match watermarks.into_iter().min() {
             None | Some(i64::MIN) => i64::MIN,
-            Some(lowest) => self.time_zone.instant(lowest),
+            Some(lowest) => self.time_zone.local_to_instant(lowest),
         };
 
         self.restore_windows(store)?;
@@ -357,7 +357,7 @@ impl StreamOperator for WindowJoinOperator {
         self.write_to_store(store, true)
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         let rows: usize = self.windows.values().flatten().map(WindowJoinSide::row_count).sum();
         let at_least = self.windows.values().flatten().any(|side| side.has_evicted_rows);
         Some(StateSummary { rows: rows as u64, at_least, ..StateSummary::default() })
@@ -371,7 +371,7 @@ impl StreamOperator for WindowJoinOperator {
         bytes
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }

@@ -4,7 +4,7 @@
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
-use super::window_assign::times_ms;
+use super::window_assign::read_timestamps_as_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
@@ -38,7 +38,7 @@ struct WindowTopNState {
 impl KeyedStateEntry for WindowTopNState {
     const OWNER: &'static str = "a window Top-N";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.due_ms.to_le_bytes());
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
         for RankedRow { sort_key, row } in &self.rows {
@@ -47,7 +47,7 @@ impl KeyedStateEntry for WindowTopNState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<WindowTopNState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<WindowTopNState> {
         let due_ms = take_i64(bytes)?;
         let mut rows = Vec::new();
         for _ in 0..take_u32(bytes)? {
@@ -64,7 +64,7 @@ impl KeyedStateEntry for WindowTopNState {
         self.rows.iter().map(|ranked| ranked.sort_key.len() + ranked.row.len() + ROW_OVERHEAD_BYTES).sum()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         (!self.rows.is_empty()).then_some(self.due_ms)
     }
 }
@@ -74,15 +74,11 @@ pub struct WindowTopNOperator {
     plan: plan::TopN,
     output: SchemaRef,
     /// The index of the `window_end` column, and the time zone of its values.
-    #[deprecated(note = "RENAME end window_end_column")]
-    end: usize,
+    window_end_column: usize,
     time_zone: WindowTimeZone,
-    #[deprecated(note = "RENAME first state")]
-    first: KeyedEntryState<WindowTopNState>,
-    #[deprecated(note = "RENAME order sort_key_format")]
-    order: RowFormat,
-    #[deprecated(note = "RENAME rows row_format")]
-    rows: RowFormat,
+    state: KeyedEntryState<WindowTopNState>,
+    sort_key_format: RowFormat,
+    row_format: RowFormat,
     watermark: i64,
     untimely: UntimelyRowCounts,
 }
@@ -94,12 +90,12 @@ impl WindowTopNOperator {
             .ok_or_else(|| Error::new(ErrorCode::Internal, "the plan of a window Top-N has no window end column"))?;
         Ok(WindowTopNOperator {
             output: output.to_arrow(),
-            end,
-            time_zone: WindowTimeZone::of(plan.zone.as_deref())?,
-            first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
-            order: RowFormat::ordered(&plan.order, input)
+            window_end_column: end,
+            time_zone: WindowTimeZone::from_name(plan.zone.as_deref())?,
+            state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            sort_key_format: RowFormat::ordered(&plan.order, input)
                 .invalid(|| "rows cannot be sorted by these columns in a window Top-N".into())?,
-            rows: RowFormat::of(&input.fields)
+            row_format: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be stored in a window Top-N's state".into())?,
             plan: plan.clone(),
             watermark: i64::MIN,
@@ -107,10 +103,9 @@ impl WindowTopNOperator {
         })
     }
 
-    #[deprecated(note = "RENAME emit emit_ranked_rows")]
-    fn emit(&self, rows: &[(i64, Box<[u8]>)], context: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit_ranked_rows(&self, rows: &[(i64, Box<[u8]>)], context: &mut OperatorContext<'_>) -> Result<()> {
         for rows in rows.chunks(BATCH_ROWS) {
-            let mut columns = self.rows.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
+            let mut columns = self.row_format.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|(rank, _)| *rank))));
             }
@@ -123,19 +118,19 @@ impl WindowTopNOperator {
 impl StreamOperator for WindowTopNOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.first.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let sort_columns: Vec<ArrayRef> =
             self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
-        let sort_keys = self.order.encode(&sort_columns, "cannot encode the sort key of a window Top-N")?;
-        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
+        let sort_keys = self.sort_key_format.encode(&sort_columns, "cannot encode the sort key of a window Top-N")?;
+        let rows = self.row_format.encode(batch.columns(), "encoding rows")?;
         let mut window_ends = Vec::new();
-        times_ms(batch.column(self.end), &mut window_ends)?;
+        read_timestamps_as_ms(batch.column(self.window_end_column), &mut window_ends)?;
 
         let limit = self.plan.limit as usize;
         for (row, slot) in slots.into_iter().enumerate() {
             let Some(end) = window_ends[row] else { continue };
-            let due_ms = self.time_zone.instant(end).saturating_sub(1);
+            let due_ms = self.time_zone.local_to_instant(end).saturating_sub(1);
             if due_ms <= self.watermark {
                 // The window has already fired.
                 self.untimely.count_late(1, due_ms + 1, self.watermark);
@@ -143,7 +138,7 @@ impl StreamOperator for WindowTopNOperator {
             }
 
             let sort_key = sort_keys.row(row);
-            let top_rows = &self.first.entry(slot).rows;
+            let top_rows = &self.state.entry(slot).rows;
             // When selecting the newest row by time, the last arrival wins a tie.
             let position = match self.plan.time {
                 None => top_rows.partition_point(|other| *other.sort_key <= *sort_key.as_ref()),
@@ -154,14 +149,14 @@ impl StreamOperator for WindowTopNOperator {
             }
 
             let ranked = RankedRow { sort_key: sort_key.as_ref().into(), row: rows.row(row).as_ref().into() };
-            self.first.change(slot, |window| {
+            self.state.update_entry(slot, |window| {
                 window.due_ms = due_ms;
                 window.rows.insert(position, ranked);
                 window.rows.truncate(limit);
             });
         }
 
-        self.first.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -171,15 +166,15 @@ impl StreamOperator for WindowTopNOperator {
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        while let Some(due_slots) = self.first.due(watermark, context.store)? {
+        while let Some(due_slots) = self.state.next_due_slots(watermark, context.store)? {
             let mut ranked_rows = Vec::new();
             for slot in due_slots {
-                let rows = self.first.change(slot, |window| std::mem::take(&mut window.rows));
+                let rows = self.state.update_entry(slot, |window| std::mem::take(&mut window.rows));
                 ranked_rows.extend((1..).zip(rows).map(|(rank, ranked)| (rank, ranked.row)));
-                self.first.touch(slot);
+                self.state.mark_maybe_empty(slot);
             }
-            self.first.settle();
-            self.emit(&ranked_rows, context)?;
+            self.state.remove_empty_keys();
+            self.emit_ranked_rows(&ranked_rows, context)?;
         }
         Ok(())
     }
@@ -192,21 +187,21 @@ impl StreamOperator for WindowTopNOperator {
         self.watermark = watermark;
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.first)
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.first)
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.state)
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         // The window is part of the key, so each key counts as one window.
-        let StateSummary { keys, at_least, .. } = self.first.contents();
+        let StateSummary { keys, at_least, .. } = self.state.state_summary();
         Some(StateSummary { windows: keys, at_least, ..StateSummary::default() })
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
@@ -279,7 +274,10 @@ mod tests {
         top.on_watermark(19, &mut world.scope()).expect("left");
         let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(TestValue::Int).to_vec());
         assert_eq!(rows_of(&world.sink.main), expected);
-        assert_eq!((top.untimely().late_rows, top.untimely().first_late.map(|late| late.window_end_ms)), (1, Some(10)));
+        assert_eq!(
+            (top.untimely_row_counts().late_rows, top.untimely_row_counts().first_late.map(|late| late.window_end_ms)),
+            (1, Some(10))
+        );
     }
 
     #[test]

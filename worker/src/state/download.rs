@@ -1,7 +1,7 @@
 //! Brings a checkpoint's files to local disk: from the worker's own copies, by a hard link from a local store, or by a
 //! download. Each file's length and CRC32 are verified.
 
-use super::upload::{PARALLEL, blocking, checksum};
+use super::upload::{PARALLEL_TRANSFERS, compute_length_and_crc32, run_blocking};
 use super::{DownloadedState, JobStateCopies, tempdir};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState};
@@ -18,7 +18,7 @@ pub async fn download(
     directory: PathBuf,
     copies: Option<(JobStateCopies, Epoch)>,
 ) -> Result<DownloadedState> {
-    let directory = create(directory)?;
+    let directory = create_temp_directory(directory)?;
     for file in &state.keyed {
         let is_plain_name = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
         if !is_plain_name {
@@ -32,9 +32,9 @@ pub async fn download(
     // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
     let downloads = state.keyed.clone().into_iter().map(|file| {
         let target = directory.path().join(&file.name);
-        obtain(root.clone(), file, target, copies.clone())
+        link_or_download_file(root.clone(), file, target, copies.clone())
     });
-    let downloaded = futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect::<()>().await;
+    let downloaded = futures::stream::iter(downloads).buffer_unordered(PARALLEL_TRANSFERS).try_collect::<()>().await;
 
     // The checkpoint manifest lists the files, so a missing one means a corrupt checkpoint.
     downloaded.map_err(|error| match error.code {
@@ -46,21 +46,20 @@ pub async fn download(
 
 /// Adds the missing SSTs of checkpoint `epoch` to `copies`, by way of the temporary `directory`. The job is still
 /// running elsewhere, so a file that has meanwhile been garbage collected is skipped.
-#[deprecated(note = "RENAME prefetch prefetch_missing_files")]
-pub async fn prefetch(
+pub async fn prefetch_missing_files(
     root: &StoreRoot,
     mut files: Vec<StateFile>,
     directory: PathBuf,
     copies: &JobStateCopies,
     epoch: Epoch,
 ) -> Result<()> {
-    copies.pin(&files);
-    files.retain(|file| !copies.path(file).exists());
-    let directory = create(directory)?;
+    copies.protect_from_deletion(&files);
+    files.retain(|file| !copies.path_of_copy(file).exists());
+    let directory = create_temp_directory(directory)?;
 
     let downloads = files.into_iter().enumerate().map(|(number, file)| {
         let target = directory.path().join(number.to_string());
-        let transfer = obtain(root.clone(), file, target, Some((copies.clone(), epoch)));
+        let transfer = link_or_download_file(root.clone(), file, target, Some((copies.clone(), epoch)));
         async move {
             match transfer.await {
                 Err(error) if error.code == ErrorCode::NotFound => Ok(()),
@@ -68,17 +67,15 @@ pub async fn prefetch(
             }
         }
     });
-    futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect().await
+    futures::stream::iter(downloads).buffer_unordered(PARALLEL_TRANSFERS).try_collect().await
 }
 
-#[deprecated(note = "RENAME create create_temp_directory")]
-fn create(directory: PathBuf) -> Result<tempdir::OwnedTempDir> {
+fn create_temp_directory(directory: PathBuf) -> Result<tempdir::OwnedTempDir> {
     std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
     Ok(tempdir::OwnedTempDir::new(directory))
 }
 
-#[deprecated(note = "RENAME obtain link_or_download_file")]
-async fn obtain(
+async fn link_or_download_file(
     root: StoreRoot,
     file: StateFile,
     target: PathBuf,
@@ -95,14 +92,14 @@ async fn obtain(
         let copies = copies.as_ref().map(|(copies, _)| copies.clone());
         let target = target.clone();
         let file = file.clone();
-        blocking(move || link_from_local_disk(&file, &target, copies, path_in_store)).await?
+        run_blocking(move || link_from_local_disk(&file, &target, copies, path_in_store)).await?
     };
     if !is_linked {
         ef_store::fetch(&root, &file, &target).await.map_err(|error| Error::new(error.code, error.message))?;
     }
 
     if let Some((copies, epoch)) = copies {
-        copies.keep(&target, &file, epoch);
+        copies.keep_copy(&target, &file, epoch);
     }
     Ok(())
 }
@@ -115,26 +112,25 @@ fn link_from_local_disk(
     path_in_store: Option<PathBuf>,
 ) -> Result<bool> {
     if let Some(copies) = copies {
-        if linked(&copies.path(file), target, file).unwrap_or(false) {
+        if try_link_and_verify(&copies.path_of_copy(file), target, file).unwrap_or(false) {
             return Ok(true);
         }
-        copies.discard(file);
+        copies.delete_copy(file);
     }
 
     match path_in_store {
-        Some(path) => linked(&path, target, file),
+        Some(path) => try_link_and_verify(&path, target, file),
         None => Ok(false),
     }
 }
 
 /// Hard-links `from` to `to` and verifies its checksum. Returns false if linking is not possible.
-#[deprecated(note = "RENAME linked try_link_and_verify")]
-fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
+fn try_link_and_verify(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
     if std::fs::hard_link(from, to).is_err() {
         return Ok(false); // fall back to a copy, which reports any real error
     }
 
-    let verified = checksum(to).and_then(|(bytes, crc32)| {
+    let verified = compute_length_and_crc32(to).and_then(|(bytes, crc32)| {
         if (bytes, crc32) == (file.bytes, file.crc32) {
             Ok(true)
         } else {

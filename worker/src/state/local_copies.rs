@@ -47,16 +47,15 @@ impl LocalStateCopies {
     /// Adopts the copies that an earlier process has left in `directory`.
     pub fn open(directory: PathBuf, now_ms: u64) -> LocalStateCopies {
         let mut copies = LocalStateCopies { directory, jobs: HashMap::new() };
-        for name in names(&copies.directory) {
-            let job = copies.job(&name, now_ms);
-            lock(&job.index).epochs.extend(names(&job.directory).map(|file| (file, (Epoch(0), Epoch(0)))));
+        for name in list_file_names(&copies.directory) {
+            let job = copies.get_or_create_job_copies(&name, now_ms);
+            lock(&job.index).epochs.extend(list_file_names(&job.directory).map(|file| (file, (Epoch(0), Epoch(0)))));
         }
         copies
     }
 
     /// Returns a job's copies and marks them as used. `name` must be safe as a path component.
-    #[deprecated(note = "RENAME job get_or_create_job_copies")]
-    pub fn job(&mut self, name: &str, now_ms: u64) -> JobStateCopies {
+    pub fn get_or_create_job_copies(&mut self, name: &str, now_ms: u64) -> JobStateCopies {
         let (job, used_ms) = self.jobs.entry(name.into()).or_insert_with(|| {
             (JobStateCopies { directory: self.directory.join(name), index: Arc::default() }, now_ms)
         });
@@ -66,8 +65,7 @@ impl LocalStateCopies {
 
     /// Forgets the jobs that no deployment or prefetch has used for long. Returns their directories, for the caller to
     /// delete.
-    #[deprecated(note = "RENAME expire expire_unused_jobs")]
-    pub fn expire(&mut self, now_ms: u64) -> Vec<PathBuf> {
+    pub fn expire_unused_jobs(&mut self, now_ms: u64) -> Vec<PathBuf> {
         let unused = self.jobs.extract_if(|_, (job, used_ms)| {
             // A deployment or a prefetch holds a clone for as long as it runs.
             if Arc::strong_count(&job.index) > 1 {
@@ -81,9 +79,8 @@ impl LocalStateCopies {
 
 impl JobStateCopies {
     /// The path at which the copy of `file` is, if there is one.
-    #[deprecated(note = "RENAME path path_of_copy")]
-    pub fn path(&self, file: &StateFile) -> PathBuf {
-        self.directory.join(name(file))
+    pub fn path_of_copy(&self, file: &StateFile) -> PathBuf {
+        self.directory.join(copy_file_name(file))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -91,49 +88,44 @@ impl JobStateCopies {
     }
 
     /// Keeps `from`, which has the content of `file`, for as long as checkpoint `epoch` is the job's latest.
-    #[deprecated(note = "RENAME keep keep_copy")]
-    pub fn keep(&self, from: &Path, file: &StateFile, epoch: Epoch) {
-        let copy_name = name(file);
+    pub fn keep_copy(&self, from: &Path, file: &StateFile, epoch: Epoch) {
+        let copy_name = copy_file_name(file);
         let mut index = lock(&self.index);
         if let Some((_, last_epoch)) = index.epochs.get_mut(&copy_name) {
             *last_epoch = epoch.max(*last_epoch);
             return;
         }
 
-        let linked = std::fs::create_dir_all(&self.directory).and_then(|()| std::fs::hard_link(from, self.path(file)));
+        let linked =
+            std::fs::create_dir_all(&self.directory).and_then(|()| std::fs::hard_link(from, self.path_of_copy(file)));
         if linked.is_ok() {
             index.epochs.insert(copy_name, (epoch, epoch));
         }
     }
 
     /// Deletes a copy that has turned out to be damaged or missing.
-    #[deprecated(note = "RENAME discard delete_copy")]
-    pub fn discard(&self, file: &StateFile) {
-        lock(&self.index).epochs.remove(&name(file));
-        let _ = std::fs::remove_file(self.path(file));
+    pub fn delete_copy(&self, file: &StateFile) {
+        lock(&self.index).epochs.remove(&copy_file_name(file));
+        let _ = std::fs::remove_file(self.path_of_copy(file));
     }
 
     /// Protects these files, instead of those of an earlier prefetch, from checkpoints that complete before they are
     /// needed.
-    #[deprecated(note = "RENAME pin protect_from_deletion")]
-    pub fn pin(&self, files: &[StateFile]) {
-        lock(&self.index).prefetched = files.iter().map(name).collect();
+    pub fn protect_from_deletion(&self, files: &[StateFile]) {
+        lock(&self.index).prefetched = files.iter().map(copy_file_name).collect();
     }
 
     /// Deletes the files that only checkpoints before the completed one include.
-    #[deprecated(note = "RENAME completed delete_copies_older_than")]
-    pub fn completed(&self, epoch: Epoch) {
-        self.delete(|(_, last_epoch)| last_epoch < epoch);
+    pub fn delete_copies_older_than(&self, epoch: Epoch) {
+        self.delete_obsolete_copies(|(_, last_epoch)| last_epoch < epoch);
     }
 
     /// Deletes the files that were uploaded for an aborted checkpoint, which no later one reuses.
-    #[deprecated(note = "RENAME aborted delete_copies_of_aborted_checkpoint")]
-    pub fn aborted(&self, epoch: Epoch) {
-        self.delete(|(first_epoch, _)| first_epoch == epoch);
+    pub fn delete_copies_of_aborted_checkpoint(&self, epoch: Epoch) {
+        self.delete_obsolete_copies(|(first_epoch, _)| first_epoch == epoch);
     }
 
-    #[deprecated(note = "RENAME delete delete_obsolete_copies")]
-    fn delete(&self, is_obsolete: impl Fn((Epoch, Epoch)) -> bool) {
+    fn delete_obsolete_copies(&self, is_obsolete: impl Fn((Epoch, Epoch)) -> bool) {
         let CopyIndex { epochs, prefetched } = &mut *lock(&self.index);
         for (name, _) in epochs.extract_if(|name, epochs| is_obsolete(*epochs) && !prefetched.contains(name)) {
             // A file that stays is deleted with the job's directory.
@@ -143,13 +135,11 @@ impl JobStateCopies {
 }
 
 /// The name of a copy. It contains nothing of the manifest's strings, so it is safe as a path component.
-#[deprecated(note = "RENAME name copy_file_name")]
-fn name(file: &StateFile) -> String {
+fn copy_file_name(file: &StateFile) -> String {
     format!("{:08x}-{:08x}-{}", crc32fast::hash(file.path.as_bytes()), file.crc32, file.bytes)
 }
 
-#[deprecated(note = "RENAME names list_file_names")]
-fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+fn list_file_names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     std::fs::read_dir(directory)
         .into_iter()
         .flatten()

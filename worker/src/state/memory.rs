@@ -19,8 +19,7 @@ pub struct MemoryStore {
     /// The restored entries sorted by key, with only the newest value of each.
     restored: Vec<(Box<[u8]>, Box<[u8]>)>,
     writer: Option<SnapshotFileWriter>,
-    #[deprecated(note = "RENAME snapshots snapshot_count")]
-    snapshots: u64,
+    snapshot_count: u64,
     unchanged: UnchangedFiles,
 }
 
@@ -31,7 +30,7 @@ impl MemoryStore {
             key_groups,
             restored: Vec::new(),
             writer: None,
-            snapshots: 0,
+            snapshot_count: 0,
             unchanged: UnchangedFiles::default(),
         }
     }
@@ -40,7 +39,7 @@ impl MemoryStore {
     pub fn restore(db_uid: String, key_groups: Range<u16>, downloads: &[DownloadedState]) -> Result<MemoryStore> {
         let mut restored: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
         for downloaded in downloads {
-            restore::entries(downloaded, &key_groups, &mut |key, value| {
+            restore::visit_entries(downloaded, &key_groups, &mut |key, value| {
                 restored.push((key.into(), value.into()));
                 Ok(true)
             })?;
@@ -111,11 +110,11 @@ impl KeyedStateStore for MemoryStore {
             }
         }
 
-        self.snapshots += 1;
-        self.unchanged.reuse(self.snapshots, &mut files);
+        self.snapshot_count += 1;
+        self.unchanged.reuse_unchanged_files(self.snapshot_count, &mut files);
 
         Ok(StagedSnapshot {
-            sequence: self.snapshots,
+            sequence: self.snapshot_count,
             db_uid: self.db_uid.clone(),
             layout: KeyedStateLayout::Entries,
             key_groups: self.key_groups.clone(),
@@ -126,11 +125,11 @@ impl KeyedStateStore for MemoryStore {
         })
     }
 
-    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+    fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
         self.unchanged.record_upload(sequence, files);
     }
 
-    fn confirm(&mut self, sequence: u64) {
-        self.unchanged.confirm(sequence);
+    fn confirm_snapshot(&mut self, sequence: u64) {
+        self.unchanged.confirm_snapshot(sequence);
     }
 }

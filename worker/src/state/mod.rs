@@ -16,12 +16,12 @@ mod stores;
 mod unchanged;
 pub mod upload;
 
-pub use download::{download, prefetch};
+pub use download::{download, prefetch_missing_files};
 pub use ef_connectors::staged::{DiskSyncStatus, DownloadedState, StagedContent, StagedFile, StagedSnapshot, tempdir};
 pub use ef_store::StoreRoot;
 pub use local_copies::{JobStateCopies, LocalStateCopies};
 pub use memory::MemoryStore;
-pub use rewrite::rewrite;
+pub use rewrite::rewrite_entries;
 pub use stores::StateStoreFactory;
 pub use unchanged::UnchangedFiles;
 pub use upload::{UploadOrigin, upload};
@@ -67,17 +67,14 @@ pub trait KeyedStateStore: Send {
 
     /// Records that snapshot `sequence` was uploaded as these files. Later snapshots reuse them only once its
     /// checkpoint has completed.
-    #[deprecated(note = "RENAME uploaded record_uploaded_files")]
-    fn uploaded(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
+    fn record_uploaded_files(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
 
     /// Records that the checkpoint of snapshot `sequence` (see `StagedSnapshot`) has completed, so later snapshots may
     /// reuse its files.
-    #[deprecated(note = "RENAME confirm confirm_snapshot")]
-    fn confirm(&mut self, sequence: u64);
+    fn confirm_snapshot(&mut self, sequence: u64);
 
     /// Returns a callback that makes a call blocked in the store fail soon. Nothing is written after that.
-    #[deprecated(note = "RENAME interrupt interrupt_callback")]
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None
     }
 }

@@ -10,8 +10,7 @@ use std::ops::Range;
 
 /// Visits the entries of a checkpointed subtask's state whose key group is in `key_groups`: in key order for RocksDB
 /// files, otherwise in the order written.
-#[deprecated(note = "RENAME entries visit_entries")]
-pub fn entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
+pub fn visit_entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
     if downloaded.state.keyed.is_empty() {
         return Ok(());
     }
@@ -21,8 +20,8 @@ pub fn entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: Sto
             for file in &downloaded.state.keyed {
                 let path = downloaded.directory.path().join(&file.name);
                 let opened = File::open(&path).unavailable(|| format!("cannot open `{}`", path.display()))?;
-                let keep_reading = snapshot::read(BufReader::new(opened), &file.path, &mut |key, value| {
-                    if contains(key_groups, key) { visit(key, value) } else { Ok(true) }
+                let keep_reading = snapshot::read_entries(BufReader::new(opened), &file.path, &mut |key, value| {
+                    if is_in_key_groups(key_groups, key) { visit(key, value) } else { Ok(true) }
                 })?;
                 if !keep_reading {
                     break;
@@ -31,7 +30,7 @@ pub fn entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: Sto
             Ok(())
         }
         #[cfg(feature = "rocksdb")]
-        KeyedStateLayout::RocksDb => super::rocks::read_downloaded(downloaded, key_groups, visit),
+        KeyedStateLayout::RocksDb => super::rocks::scan_downloaded_database(downloaded, key_groups, visit),
         #[cfg(not(feature = "rocksdb"))]
         KeyedStateLayout::RocksDb => {
             Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which"))
@@ -40,8 +39,7 @@ pub fn entries(downloaded: &DownloadedState, key_groups: &Range<u16>, visit: Sto
 }
 
 /// Whether a key starts with one of these key groups.
-#[deprecated(note = "RENAME contains is_in_key_groups")]
-pub(super) fn contains(key_groups: &Range<u16>, key: &[u8]) -> bool {
+pub(super) fn is_in_key_groups(key_groups: &Range<u16>, key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|group| key_groups.contains(&u16::from_be_bytes(*group)))
 }
 
@@ -51,7 +49,9 @@ mod tests {
 
     #[test]
     fn key_belongs_to_its_first_two_bytes() {
-        assert!(contains(&(1..2), &[0, 1]) && contains(&(1..2), &[0, 1, 255]));
-        assert!(!contains(&(1..2), &[0, 2]) && !contains(&(1..2), &[1]) && !contains(&(0..9), &[]));
+        assert!(is_in_key_groups(&(1..2), &[0, 1]) && is_in_key_groups(&(1..2), &[0, 1, 255]));
+        assert!(
+            !is_in_key_groups(&(1..2), &[0, 2]) && !is_in_key_groups(&(1..2), &[1]) && !is_in_key_groups(&(0..9), &[])
+        );
     }
 }

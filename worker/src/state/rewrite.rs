@@ -15,8 +15,7 @@ const BUFFERED_BYTES: usize = 16 << 20;
 type EntryRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>, &mut Vec<u8>) -> Result<()>;
 
 /// Rewrites the entries of `old`, and writes those that then belong to `key_groups` into files in `directory`.
-#[deprecated(note = "RENAME rewrite rewrite_entries")]
-pub fn rewrite(
+pub fn rewrite_entries(
     old: DownloadedState,
     key_groups: &Range<u16>,
     directory: PathBuf,
@@ -33,15 +32,15 @@ pub fn rewrite(
     let mut writer = SnapshotFileWriter::new()?;
     let mut new_key = Vec::new();
     let mut new_value = Vec::new();
-    restore::entries(&old, &old.state.key_groups, &mut |key, value| {
+    restore::visit_entries(&old, &old.state.key_groups, &mut |key, value| {
         new_key.clear();
         new_value.clear();
         rewrite_entry(key, value, &mut new_key, &mut new_value)?;
-        if restore::contains(key_groups, &new_key) {
+        if restore::is_in_key_groups(key_groups, &new_key) {
             writer.put(&new_key, &new_value)?;
         }
 
-        if writer.bytes() >= BUFFERED_BYTES {
+        if writer.memory_bytes() >= BUFFERED_BYTES {
             let full_writer = std::mem::replace(&mut writer, SnapshotFileWriter::new()?);
             write_entry_files(full_writer, directory.path(), &mut files)?;
         }

@@ -23,13 +23,12 @@ mod recovery;
 mod tests;
 
 pub use options::RocksSharedMemory;
-use options::options;
+use options::build_database_options;
 
 /// The size at which a write batch is passed to RocksDB.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of keys per multi-get, which bounds the number of pinned blocks.
-#[deprecated(note = "RENAME LOOKUPS KEYS_PER_LOOKUP")]
-const LOOKUPS: usize = 512;
+const KEYS_PER_LOOKUP: usize = 512;
 
 /// One subtask's keyed state in its own RocksDB database.
 pub struct RocksStore {
@@ -38,21 +37,15 @@ pub struct RocksStore {
     directory: tempdir::OwnedTempDir,
     db_uid: String,
     key_groups: Range<u16>,
-    #[deprecated(note = "RENAME shared shared_memory")]
-    shared: Arc<RocksSharedMemory>,
+    shared_memory: Arc<RocksSharedMemory>,
     batch: WriteBatch,
-    #[deprecated(note = "RENAME unlogged write_options")]
-    unlogged: WriteOptions,
-    #[deprecated(note = "RENAME snapshots snapshot_count")]
-    snapshots: u64,
+    write_options: WriteOptions,
+    snapshot_count: u64,
     /// The SST files of the last snapshot whose checkpoint completed, by name. Later snapshots reuse them.
-    #[deprecated(note = "RENAME confirmed confirmed_ssts")]
-    confirmed: HashMap<String, StateFile>,
+    confirmed_ssts: HashMap<String, StateFile>,
     /// The SST files of uploaded snapshots whose checkpoints have not completed yet, by snapshot sequence number.
-    #[deprecated(note = "RENAME unconfirmed unconfirmed_files")]
-    unconfirmed: BTreeMap<u64, Vec<StateFile>>,
-    #[deprecated(note = "RENAME synced sync_status")]
-    synced: DiskSyncStatus,
+    unconfirmed_files: BTreeMap<u64, Vec<StateFile>>,
+    sync_status: DiskSyncStatus,
 }
 
 impl RocksStore {
@@ -70,7 +63,7 @@ impl RocksStore {
         let error_context = || format!("cannot open RocksDB in `{}`", directory.path().display());
 
         // A store that is dropped is never read again: closing it need not flush.
-        let options = options(&shared_memory)
+        let options = build_database_options(&shared_memory)
             .get_options_from_string("avoid_flush_during_shutdown=true")
             .internal(error_context)?;
         // Open the default column family by name, which is the only way to get its handle for batched lookups.
@@ -85,13 +78,13 @@ impl RocksStore {
             directory,
             db_uid,
             key_groups,
-            shared: shared_memory,
+            shared_memory,
             batch: WriteBatch::default(),
-            unlogged: write_options,
-            snapshots: 0,
-            confirmed: HashMap::new(),
-            unconfirmed: BTreeMap::new(),
-            synced: DiskSyncStatus::default(),
+            write_options,
+            snapshot_count: 0,
+            confirmed_ssts: HashMap::new(),
+            unconfirmed_files: BTreeMap::new(),
+            sync_status: DiskSyncStatus::default(),
         })
     }
 
@@ -100,11 +93,10 @@ impl RocksStore {
             return Ok(());
         }
         let batch = std::mem::take(&mut self.batch);
-        self.db.write_opt(batch, &self.unlogged).unavailable(|| "cannot write state to RocksDB".into())
+        self.db.write_opt(batch, &self.write_options).unavailable(|| "cannot write state to RocksDB".into())
     }
 
-    #[deprecated(note = "RENAME flush_full_batch flush_batch_if_full")]
-    fn flush_full_batch(&mut self) -> Result<()> {
+    fn flush_batch_if_full(&mut self) -> Result<()> {
         if self.batch.size_in_bytes() >= BATCH_BYTES { self.flush_batch() } else { Ok(()) }
     }
 }
@@ -116,19 +108,19 @@ impl KeyedStateStore for RocksStore {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.batch.put(key, value);
-        self.flush_full_batch()
+        self.flush_batch_if_full()
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<()> {
         self.batch.delete(key);
-        self.flush_full_batch()
+        self.flush_batch_if_full()
     }
 
     fn delete_range(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         if from < to {
             self.batch.delete_range(from, to);
         }
-        self.flush_full_batch()
+        self.flush_batch_if_full()
     }
 
     fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
@@ -138,12 +130,12 @@ impl KeyedStateStore for RocksStore {
         };
 
         let options = ReadOptions::default();
-        for (chunk_index, chunk) in keys.chunks(LOOKUPS).enumerate() {
+        for (chunk_index, chunk) in keys.chunks(KEYS_PER_LOOKUP).enumerate() {
             let results =
                 self.db.batched_multi_get_cf_opt(&column_family, chunk.iter().copied(), chunk.is_sorted(), &options);
             for (offset, result) in results.into_iter().enumerate() {
                 let value = result.unavailable(|| "cannot read state from RocksDB".to_string())?;
-                visit(chunk_index * LOOKUPS + offset, value.as_deref())?;
+                visit(chunk_index * KEYS_PER_LOOKUP + offset, value.as_deref())?;
             }
         }
         Ok(())
@@ -154,15 +146,15 @@ impl KeyedStateStore for RocksStore {
             return Ok(());
         }
         self.flush_batch()?;
-        scan(&self.db, from, to, visit)
+        scan_range(&self.db, from, to, visit)
     }
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
-        self.synced.check()?;
+        self.sync_status.check()?;
         self.flush_batch()?;
 
-        self.snapshots += 1;
-        let sequence = self.snapshots;
+        self.snapshot_count += 1;
+        let sequence = self.snapshot_count;
         let path = self.directory.path().join(format!("chk-{sequence}"));
         let error_context = || format!("cannot snapshot RocksDB to `{}`", path.display());
         let directory = tempdir::OwnedTempDir::new(path.clone());
@@ -173,7 +165,7 @@ impl KeyedStateStore for RocksStore {
         for entry in std::fs::read_dir(&path).unavailable(error_context)? {
             let entry = entry.unavailable(error_context)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let content = match self.confirmed.get(&name) {
+            let content = match self.confirmed_ssts.get(&name) {
                 Some(file) => StagedContent::Reused(file.clone()),
                 // Skip the log files: they are empty without a write-ahead log, and RocksDB does not need them.
                 None if name.ends_with(".log") => continue,
@@ -190,25 +182,25 @@ impl KeyedStateStore for RocksStore {
             key_groups: self.key_groups.clone(),
             files,
             directory: Some(directory),
-            synced: self.synced.clone(),
+            synced: self.sync_status.clone(),
         })
     }
 
-    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
-        self.unconfirmed.insert(sequence, files);
+    fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
+        self.unconfirmed_files.insert(sequence, files);
     }
 
-    fn confirm(&mut self, sequence: u64) {
+    fn confirm_snapshot(&mut self, sequence: u64) {
         // Forget the files of earlier snapshots: their checkpoints never completed.
-        let later_snapshots = self.unconfirmed.split_off(&(sequence + 1));
-        if let Some(files) = self.unconfirmed.remove(&sequence) {
-            self.confirmed = by_name(files);
+        let later_snapshots = self.unconfirmed_files.split_off(&(sequence + 1));
+        if let Some(files) = self.unconfirmed_files.remove(&sequence) {
+            self.confirmed_ssts = index_ssts_by_name(files);
         }
-        self.unconfirmed = later_snapshots;
+        self.unconfirmed_files = later_snapshots;
     }
 
     /// Returns a callback that cancels compactions, which releases a writer that is blocked in a RocksDB write stall.
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let db = Arc::downgrade(&self.db);
         Some(Box::new(move || {
             if let Some(db) = db.upgrade() {
@@ -219,25 +211,22 @@ impl KeyedStateStore for RocksStore {
 }
 
 /// Indexes the reusable files by name. Only SSTs are immutable; MANIFEST and CURRENT keep changing.
-#[deprecated(note = "RENAME by_name index_ssts_by_name")]
-fn by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
+fn index_ssts_by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
     files.into_iter().filter(StateFile::is_sst).map(|file| (file.name.clone(), file)).collect()
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
-#[deprecated(note = "RENAME read_downloaded scan_downloaded_database")]
-pub(super) fn read_downloaded(
+pub(super) fn scan_downloaded_database(
     downloaded: &DownloadedState,
     key_groups: &Range<u16>,
     visit: StoreVisitor<'_>,
 ) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), downloaded.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", downloaded.state.index))?;
-    scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
+    scan_range(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
 }
 
-#[deprecated(note = "RENAME scan scan_range")]
-fn scan(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
+fn scan_range(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);
     // Scanned blocks are rarely read again, so keep the cache for point lookups.

@@ -72,8 +72,7 @@ impl SnapshotFileWriter {
     }
 
     /// Bytes of memory held.
-    #[deprecated(note = "RENAME bytes memory_bytes")]
-    pub fn bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.files.iter().map(Bytes::len).sum::<usize>() + self.file.capacity() + self.block.capacity()
     }
 
@@ -103,8 +102,8 @@ impl SnapshotFileWriter {
         }
 
         let stored = self.compressor.compress(&self.block).internal(|| "cannot compress a block of state".into())?;
-        let header = header(self.block.len() as u32, stored.len() as u32, entries);
-        let crc = crc(&header, &stored);
+        let header = encode_block_header(self.block.len() as u32, stored.len() as u32, entries);
+        let crc = compute_block_crc32(&header, &stored);
 
         self.file.extend_from_slice(&header);
         self.file.extend_from_slice(&crc.to_le_bytes());
@@ -114,8 +113,7 @@ impl SnapshotFileWriter {
     }
 }
 
-#[deprecated(note = "RENAME header encode_block_header")]
-fn header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; 12] {
+fn encode_block_header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; 12] {
     let mut header = [0; 12];
     header[..4].copy_from_slice(&raw_bytes.to_le_bytes());
     header[4..8].copy_from_slice(&stored_bytes.to_le_bytes());
@@ -123,8 +121,7 @@ fn header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; 12] {
     header
 }
 
-#[deprecated(note = "RENAME crc compute_block_crc32")]
-fn crc(header: &[u8], stored: &[u8]) -> u32 {
+fn compute_block_crc32(header: &[u8], stored: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(header);
     crc.update(stored);
@@ -132,8 +129,7 @@ fn crc(header: &[u8], stored: &[u8]) -> u32 {
 }
 
 /// Reads one file entry by entry, and returns false if the visitor stopped early. `name` is used in error messages.
-#[deprecated(note = "RENAME read read_entries")]
-pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<bool> {
+pub fn read_entries(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<bool> {
     let mut magic = [0; MAGIC.len()];
     read_exact(&mut file, name, &mut magic)?;
     if &magic != MAGIC {
@@ -157,7 +153,7 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
 
         let mut rest = block.as_slice();
         for _ in 0..entry_count {
-            let Some((key, value)) = split_entry(&mut rest) else {
+            let Some((key, value)) = split_off_key_and_value(&mut rest) else {
                 return Err(damaged_file_error(name, "a key-value entry is cut short"));
             };
             if !visit(key, value)? {
@@ -189,7 +185,7 @@ fn read_block(
 
     compressed.resize(stored_bytes as usize, 0);
     read_exact(file, name, compressed)?;
-    if crc(&header[..12], compressed) != checksum {
+    if compute_block_crc32(&header[..12], compressed) != checksum {
         let reason = format!("the crc32 of the block after entry {entries_read} does not match");
         return Err(damaged_file_error(name, &reason));
     }
@@ -213,8 +209,7 @@ fn damaged_file_error(name: &str, reason: &str) -> Error {
     Error::corrupt(format!("state file `{name}` is damaged: {reason}"))
 }
 
-#[deprecated(note = "RENAME split_entry split_off_key_and_value")]
-fn split_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+fn split_off_key_and_value<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let (key_bytes, tail) = rest.split_first_chunk()?;
     let (value_bytes, tail) = tail.split_first_chunk()?;
     let (key, tail) = tail.split_at_checked(u32::from_le_bytes(*key_bytes) as usize)?;
@@ -239,7 +234,7 @@ mod tests {
     fn read_all(files: &[impl AsRef<[u8]>]) -> Result<Entries> {
         let mut found = Vec::new();
         for file in files {
-            read(file.as_ref(), "test", &mut |key, value| {
+            read_entries(file.as_ref(), "test", &mut |key, value| {
                 found.push((key.to_vec(), value.to_vec()));
                 Ok(true)
             })?;

@@ -45,8 +45,7 @@ impl StateStoreFactory {
     }
 
     /// The memory budget for all operators' in-memory tables; the rest is for RocksDB.
-    #[deprecated(note = "RENAME hot_bytes operator_memory_bytes")]
-    pub fn hot_bytes(&self, memory_bytes: u64) -> u64 {
+    pub fn operator_memory_bytes(&self, memory_bytes: u64) -> u64 {
         match self.backend {
             StateBackendKind::Memory => memory_bytes,
             // The operators' in-memory state gets a third of the memory. RocksDB gets half, and a sixth is reserved for
@@ -56,13 +55,11 @@ impl StateStoreFactory {
     }
 
     /// Returns an empty store for an operator without keyed state.
-    #[deprecated(note = "RENAME none create_empty_store")]
-    pub fn none(&self) -> Box<dyn KeyedStateStore> {
+    pub fn create_empty_store(&self) -> Box<dyn KeyedStateStore> {
         Box::new(MemoryStore::new(String::new(), 0..0))
     }
 
-    #[deprecated(note = "RENAME create create_store")]
-    pub fn create(
+    pub fn create_store(
         &self,
         subtask: SubtaskId,
         key_groups: Range<u16>,

@@ -17,8 +17,7 @@ pub struct UnchangedFiles {
 
 impl UnchangedFiles {
     /// Replaces the content of each unchanged file of snapshot `sequence` by its object.
-    #[deprecated(note = "RENAME reuse reuse_unchanged_files")]
-    pub fn reuse(&mut self, sequence: u64, files: &mut [StagedFile]) {
+    pub fn reuse_unchanged_files(&mut self, sequence: u64, files: &mut [StagedFile]) {
         let previous = std::mem::replace(self, UnchangedFiles { sequence, ..UnchangedFiles::default() });
         for (index, file) in files.iter_mut().enumerate() {
             let StagedContent::Bytes(bytes) = &file.content else { return };
@@ -42,8 +41,7 @@ impl UnchangedFiles {
         }
     }
 
-    #[deprecated(note = "RENAME confirm confirm_snapshot")]
-    pub fn confirm(&mut self, sequence: u64) {
+    pub fn confirm_snapshot(&mut self, sequence: u64) {
         self.is_confirmed |= sequence == self.sequence;
     }
 }
@@ -58,11 +56,11 @@ mod tests {
         let snapshots = [("a", true), ("a", true), ("a", false), ("a", true), ("a", true), ("b", true), ("b", true)];
         let reused = (1..).zip(snapshots).map(|(sequence, (content, completes))| {
             let mut files = [StagedFile { name: "0".into(), content: StagedContent::Bytes(content.into()) }];
-            unchanged.reuse(sequence, &mut files);
+            unchanged.reuse_unchanged_files(sequence, &mut files);
 
             let crc32 = crc32fast::hash(content.as_bytes());
             unchanged.record_upload(sequence, vec![StateFile { path: "p".into(), name: "0".into(), bytes: 1, crc32 }]);
-            unchanged.confirm(if completes { sequence } else { sequence - 1 });
+            unchanged.confirm_snapshot(if completes { sequence } else { sequence - 1 });
             matches!(files[0].content, StagedContent::Reused(_))
         });
         assert!(reused.eq([false, false, true, false, true, false, true]));

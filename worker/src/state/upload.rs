@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 mod tests;
 
 /// The number of a subtask's files in flight at once: enough to keep a link busy with small files.
-#[deprecated(note = "RENAME PARALLEL PARALLEL_TRANSFERS")]
-pub(super) const PARALLEL: usize = 4;
+pub(super) const PARALLEL_TRANSFERS: usize = 4;
 
 /// The subtask and checkpoint that uploaded state files belong to, which become part of their paths in the object
 /// store.
@@ -48,28 +47,27 @@ pub async fn upload(
 ) -> Result<SubtaskState> {
     let copies = if staged.layout == KeyedStateLayout::RocksDb { copies } else { None };
     let directory = staged.directory.take();
-    let state = upload_with(root, staged, origin, durable::sync).await?;
+    let state = upload_and_sync(root, staged, origin, durable::sync_files_and_directories).await?;
 
     let (Some(copies), Some(directory)) = (copies, directory) else { return Ok(state) };
-    blocking(move || {
+    run_blocking(move || {
         for file in state.keyed.iter().filter(|file| file.is_sst()) {
-            copies.keep(&directory.path().join(&file.name), file, origin.epoch);
+            copies.keep_copy(&directory.path().join(&file.name), file, origin.epoch);
         }
         Ok(state)
     })
     .await
 }
 
-#[deprecated(note = "RENAME upload_with upload_and_sync")]
-async fn upload_with(
+async fn upload_and_sync(
     root: &StoreRoot,
     staged: StagedSnapshot,
     origin: UploadOrigin,
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
 ) -> Result<SubtaskState> {
     let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
-    let uploads = files.into_iter().map(|file| upload_one(root, file, &db_uid, origin));
-    let uploaded: Vec<UploadedFile> = futures::stream::iter(uploads).buffered(PARALLEL).try_collect().await?;
+    let uploads = files.into_iter().map(|file| upload_file(root, file, &db_uid, origin));
+    let uploaded: Vec<UploadedFile> = futures::stream::iter(uploads).buffered(PARALLEL_TRANSFERS).try_collect().await?;
 
     if let Some(store_directory) = root.local.clone() {
         let linked_paths: Vec<PathBuf> = uploaded
@@ -80,7 +78,7 @@ async fn upload_with(
         if !linked_paths.is_empty() {
             // Remember a failed disk sync, because the next checkpoint would reuse the same hard-linked files, which
             // may not be durable.
-            blocking(move || sync(&store_directory, &linked_paths)).await.inspect_err(|_| synced.fail())?;
+            run_blocking(move || sync(&store_directory, &linked_paths)).await.inspect_err(|_| synced.fail())?;
         }
     }
 
@@ -90,8 +88,7 @@ async fn upload_with(
 }
 
 /// Uploads one file, or hard-links it if the store is a local directory.
-#[deprecated(note = "RENAME upload_one upload_file")]
-async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<UploadedFile> {
+async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<UploadedFile> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     let (file, outcome) = match content {
@@ -105,13 +102,13 @@ async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: Up
             if let Some(store_directory) = &root.local {
                 let target = store_directory.join(&path);
                 let from = source.clone();
-                if let Some((bytes, crc32)) = blocking(move || link(&from, &target)).await? {
+                if let Some((bytes, crc32)) = run_blocking(move || try_link_and_checksum(&from, &target)).await? {
                     return Ok(UploadedFile { file: StateFile { path, name, bytes, crc32 }, needs_sync: true });
                 }
             }
 
             let from = source.clone();
-            let (bytes, crc32) = blocking(move || checksum(&from)).await?;
+            let (bytes, crc32) = run_blocking(move || compute_length_and_crc32(&from)).await?;
             let file = StateFile { path, name, bytes, crc32 };
             let outcome = ef_store::send(&source, root, &file).await?;
             (file, outcome)
@@ -129,8 +126,7 @@ async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: Up
 
 /// Hard-links `from` to `target`, which is create-only like a put but needs no copy. Returns its length and CRC32, or
 /// None if linking is not possible.
-#[deprecated(note = "RENAME link try_link_and_checksum")]
-fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
+fn try_link_and_checksum(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     let error_context = || format!("cannot write `{}`", target.display());
     if let Some(directory) = target.parent() {
         std::fs::create_dir_all(directory).unavailable(error_context)?;
@@ -141,19 +137,18 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
     match std::fs::hard_link(from, target) {
         Ok(()) => {}
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
-            if checksum(from)? != checksum(target)? {
+            if compute_length_and_crc32(from)? != compute_length_and_crc32(target)? {
                 let message = format!("`{}` exists already with another content", target.display());
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
         }
         Err(_) => return Ok(None), // no hard links here: fall back to a put, which reports any real error
     }
-    checksum(from).map(Some)
+    compute_length_and_crc32(from).map(Some)
 }
 
 /// Length and crc32 of a file.
-#[deprecated(note = "RENAME checksum compute_length_and_crc32")]
-pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
+pub(super) fn compute_length_and_crc32(path: &Path) -> Result<(u64, u32)> {
     let error_context = || format!("cannot read `{}`", path.display());
     let mut file = File::open(path).unavailable(error_context)?;
     let mut crc = crc32fast::Hasher::new();
@@ -171,8 +166,7 @@ pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
     }
 }
 
-#[deprecated(note = "RENAME blocking run_blocking")]
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await
         .internal(|| "the thread that reads state files ended unexpectedly".into())?

@@ -1,7 +1,7 @@
 //! A task whose inputs have ended. It keeps taking part in checkpoints until it is cancelled, so that its sinks commit
 //! their last rows.
 
-use super::control::{TaskCheckpointProgress, report_ended, report_published};
+use super::control::{TaskCheckpointProgress, report_commit_progress, report_ended_subtasks};
 use super::driver::TaskInput;
 use super::node::TaskNode;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult};
@@ -20,22 +20,19 @@ pub(super) enum FinishedTaskEvent {
 }
 
 /// How often a task whose inputs have ended checks whether its sinks have finished committing their rows.
-#[deprecated(note = "RENAME LINGER COMMIT_POLL_INTERVAL")]
-const LINGER: Duration = Duration::from_millis(50);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Handles a clock tick for one operator of a task whose inputs have ended.
-#[deprecated(note = "RENAME tick_after_end tick_after_input_end")]
-pub(super) fn tick_after_end(node: &mut TaskNode, now_ms: i64, events: &TaskEventSender) -> TaskResult {
+pub(super) fn tick_after_input_end(node: &mut TaskNode, now_ms: i64, events: &TaskEventSender) -> TaskResult {
     if !node.has_ended() {
         node.on_clock(now_ms)?;
     }
-    report_published(node, events)?;
-    report_ended(events, vec![], |visit| visit(node))
+    report_commit_progress(node, events)?;
+    report_ended_subtasks(events, vec![], |visit| visit(node))
 }
 
 /// One step of a task whose inputs have ended. No more barriers arrive, so a trigger causes a snapshot directly.
-#[deprecated(note = "RENAME step_after_end step_finished_task")]
-pub(super) fn step_after_end(
+pub(super) fn step_finished_task(
     input: TaskInput,
     checkpoints: &mut TaskCheckpointProgress,
     handle_event: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
@@ -43,10 +40,10 @@ pub(super) fn step_after_end(
     match input {
         GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
         GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-            checkpoints.triggered = (epoch, generation)
+            checkpoints.newest_trigger = (epoch, generation)
         }
         GateInput::Control(TaskControlMessage::Abort(epoch)) => {
-            checkpoints.aborted(epoch);
+            checkpoints.record_abort(epoch);
             handle_event(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
         }
         GateInput::Control(message) => handle_event(FinishedTaskEvent::Control(message))?,
@@ -57,7 +54,7 @@ pub(super) fn step_after_end(
         GateInput::Frame(..) => {}
     }
 
-    let (epoch, generation) = checkpoints.triggered;
+    let (epoch, generation) = checkpoints.newest_trigger;
     if epoch > checkpoints.snapshotted {
         checkpoints.snapshotted = epoch;
         handle_event(FinishedTaskEvent::Snapshot(CheckpointBarrier {
@@ -66,5 +63,5 @@ pub(super) fn step_after_end(
             generation,
         }))?;
     }
-    Ok(LINGER)
+    Ok(COMMIT_POLL_INTERVAL)
 }

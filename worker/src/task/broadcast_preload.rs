@@ -52,15 +52,13 @@ impl TableLoad {
     }
 
     /// Time does not count while the source is disconnected.
-    #[deprecated(note = "RENAME pause skip_elapsed_time")]
-    pub fn pause(&mut self, now_ms: i64) {
+    pub fn skip_elapsed_time(&mut self, now_ms: i64) {
         self.clock_ms = Some(now_ms);
     }
 
     /// Returns whether the table counts as loaded.
-    #[deprecated(note = "RENAME advance_clock advance_clock_and_check_loaded")]
-    pub fn advance_clock(&mut self, now_ms: i64) -> bool {
-        let elapsed_ms = measure_interval(&mut self.clock_ms, now_ms);
+    pub fn advance_clock_and_check_loaded(&mut self, now_ms: i64) -> bool {
+        let elapsed_ms = take_elapsed_ms(&mut self.clock_ms, now_ms);
         self.remaining_ms -= elapsed_ms;
         self.silent_ms = self.silent_ms.map(|silent_ms| silent_ms + elapsed_ms);
 
@@ -69,8 +67,7 @@ impl TableLoad {
 }
 
 /// The time since the previous call, which `last_call_ms` remembers.
-#[deprecated(note = "RENAME measure_interval take_elapsed_ms")]
-fn measure_interval(last_call_ms: &mut Option<i64>, now_ms: i64) -> i64 {
+fn take_elapsed_ms(last_call_ms: &mut Option<i64>, now_ms: i64) -> i64 {
     let previous_ms = last_call_ms.replace(now_ms).unwrap_or(now_ms);
     (now_ms - previous_ms).clamp(0, INTERVAL_MS_MAX)
 }
@@ -78,76 +75,69 @@ fn measure_interval(last_call_ms: &mut Option<i64>, now_ms: i64) -> i64 {
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
-    #[deprecated(note = "RENAME reading loading_channels")]
-    reading: Vec<bool>,
-    #[deprecated(note = "RENAME end table_end")]
-    end: TableEnd,
+    loading_channels: Vec<bool>,
+    table_end: TableEnd,
     clock_ms: Option<i64>,
     silent_ms: i64,
     has_rows: bool,
     /// For each channel, its buffered frames with their numbers in the order of arrival.
-    #[deprecated(note = "RENAME buffered buffered_frames")]
-    buffered: Vec<VecDeque<(u64, StreamElement)>>,
-    #[deprecated(note = "RENAME next_number next_frame_number")]
-    next_number: u64,
-    #[deprecated(note = "RENAME free_bytes free_buffer_bytes")]
-    free_bytes: usize,
+    buffered_frames: Vec<VecDeque<(u64, StreamElement)>>,
+    next_frame_number: u64,
+    free_buffer_bytes: usize,
 }
 
 impl BroadcastPreload {
     /// Creates the state. `table_channels` marks the channels that carry the broadcast table.
     pub fn new(table_channels: Vec<bool>, end: TableEnd, buffer_bytes: usize) -> BroadcastPreload {
         BroadcastPreload {
-            reading: table_channels,
-            end,
+            loading_channels: table_channels,
+            table_end: end,
             clock_ms: None,
             silent_ms: 0,
             has_rows: false,
-            buffered: Vec::new(),
-            next_number: 0,
-            free_bytes: if end == TableEnd::SharedEnd { buffer_bytes } else { 0 },
+            buffered_frames: Vec::new(),
+            next_frame_number: 0,
+            free_buffer_bytes: if end == TableEnd::SharedEnd { buffer_bytes } else { 0 },
         }
     }
 
-    #[deprecated(note = "RENAME is_over is_table_loaded")]
-    pub fn is_over(&self) -> bool {
-        !self.reading.contains(&true)
+    pub fn is_table_loaded(&self) -> bool {
+        !self.loading_channels.contains(&true)
     }
 
     /// Whether the frames of this channel must not reach the join yet.
-    #[deprecated(note = "RENAME must_wait must_wait_for_table")]
-    pub fn must_wait(&self, channel: usize) -> bool {
-        !self.is_over() && !self.reading[channel]
+    pub fn must_wait_for_table(&self, channel: usize) -> bool {
+        !self.is_table_loaded() && !self.loading_channels[channel]
     }
 
     /// Whether the task must not read from this channel yet.
-    #[deprecated(note = "RENAME holds is_channel_blocked")]
-    pub fn holds(&self, channel: usize) -> bool {
-        self.must_wait(channel) && self.free_bytes == 0
+    pub fn is_channel_blocked(&self, channel: usize) -> bool {
+        self.must_wait_for_table(channel) && self.free_buffer_bytes == 0
     }
 
     pub fn buffer_frame(&mut self, channel: usize, frame: StreamElement) {
         let row_bytes = if let StreamElement::Data(batch) = &frame { batch.get_array_memory_size() } else { 0 };
-        self.free_bytes = self.free_bytes.saturating_sub(size_of::<StreamElement>() + row_bytes);
+        self.free_buffer_bytes = self.free_buffer_bytes.saturating_sub(size_of::<StreamElement>() + row_bytes);
         self.silent_ms = 0;
 
-        self.buffered.resize_with(self.reading.len(), VecDeque::new);
-        self.buffered[channel].pop_back_if(|(_, last)| last.is_outdated([&frame].into_iter()));
-        self.buffered[channel].push_back((self.next_number, frame));
-        self.next_number += 1;
+        self.buffered_frames.resize_with(self.loading_channels.len(), VecDeque::new);
+        self.buffered_frames[channel].pop_back_if(|(_, last)| last.is_outdated([&frame].into_iter()));
+        self.buffered_frames[channel].push_back((self.next_frame_number, frame));
+        self.next_frame_number += 1;
     }
 
     /// Once the table is loaded, takes the oldest buffered frame of a channel that is not blocked.
-    #[deprecated(note = "RENAME take_buffered take_buffered_frame")]
-    pub fn take_buffered(&mut self, is_blocked: impl Fn(usize) -> bool) -> Option<(usize, StreamElement)> {
-        let channel = (0..self.buffered.len())
-            .filter(|channel| !self.buffered[*channel].is_empty() && self.is_over() && !is_blocked(*channel))
-            .min_by_key(|channel| self.buffered[*channel].front().map(|(number, _)| *number))?;
-        self.buffered[channel].pop_front().map(|(_, frame)| (channel, frame))
+    pub fn take_buffered_frame(&mut self, is_blocked: impl Fn(usize) -> bool) -> Option<(usize, StreamElement)> {
+        let channel = (0..self.buffered_frames.len())
+            .filter(|channel| {
+                !self.buffered_frames[*channel].is_empty() && self.is_table_loaded() && !is_blocked(*channel)
+            })
+            .min_by_key(|channel| self.buffered_frames[*channel].front().map(|(number, _)| *number))?;
+        self.buffered_frames[channel].pop_front().map(|(_, frame)| (channel, frame))
     }
 
     pub fn record_frame(&mut self, channel: usize, frame: &StreamElement) {
-        if self.is_over() {
+        if self.is_table_loaded() {
             return;
         }
 
@@ -156,38 +146,39 @@ impl BroadcastPreload {
                 self.silent_ms = 0;
                 self.has_rows = true;
             }
-            StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
+            StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.loading_channels[channel] = false,
             // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the
             // table.
-            StreamElement::Barrier(_) if matches!(self.end, TableEnd::End | TableEnd::SharedEnd) => {
-                self.reading[channel] = false
+            StreamElement::Barrier(_) if matches!(self.table_end, TableEnd::End | TableEnd::SharedEnd) => {
+                self.loading_channels[channel] = false
             }
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are
             // read.
-            StreamElement::Barrier(_) => self.reading.fill(false),
+            StreamElement::Barrier(_) => self.loading_channels.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }
 
-        if self.is_over() {
-            self.reading.fill(false);
+        if self.is_table_loaded() {
+            self.loading_channels.fill(false);
         }
     }
 
     /// Fails if the table cannot end, because the waiting stream blocks its sources.
     pub fn on_clock(&mut self, now_ms: i64) -> Result<()> {
-        if self.is_over() {
+        if self.is_table_loaded() {
             return Ok(());
         }
 
-        self.silent_ms += measure_interval(&mut self.clock_ms, now_ms);
+        self.silent_ms += take_elapsed_ms(&mut self.clock_ms, now_ms);
 
         let required_silence_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
-        let silence_means_loaded = self.end == TableEnd::Silence || self.end == TableEnd::Barrier && self.has_rows;
+        let silence_means_loaded =
+            self.table_end == TableEnd::Silence || self.table_end == TableEnd::Barrier && self.has_rows;
         if silence_means_loaded && self.silent_ms >= required_silence_ms {
-            self.reading.fill(false);
+            self.loading_channels.fill(false);
         }
 
-        if self.end == TableEnd::SharedEnd && self.free_bytes == 0 && self.silent_ms >= BLOCKED_MS {
+        if self.table_end == TableEnd::SharedEnd && self.free_buffer_bytes == 0 && self.silent_ms >= BLOCKED_MS {
             return Err(Error::invalid(
                 "the rows that wait for the end of the broadcast table exceed the join's share of worker.memory, and \
                  the table shares a source with them or with another query; declare that source a second time for the \
@@ -219,27 +210,27 @@ mod tests {
     #[test]
     fn others_wait_until_a_bounded_table_is_read_however_slow_it_is() {
         let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::End, 1);
-        assert!(preload.holds(0) && !preload.holds(1));
+        assert!(preload.is_channel_blocked(0) && !preload.is_channel_blocked(1));
 
         preload.record_frame(1, &rows());
         preload.record_frame(1, &StreamElement::Watermark(END_OF_TIME));
         pass_time(&mut preload, 0, 10 * BLOCKED_MS);
-        assert!(preload.holds(0), "the other channel has not ended");
+        assert!(preload.is_channel_blocked(0), "the other channel has not ended");
 
         preload.record_frame(2, &StreamElement::End);
-        assert!(!preload.holds(0) && !preload.holds(1));
+        assert!(!preload.is_channel_blocked(0) && !preload.is_channel_blocked(1));
     }
 
     #[test]
     fn blocked_table_fails_after_real_time_and_not_after_a_step_of_the_clock() {
         let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::SharedEnd, 1);
         pass_time(&mut preload, 0, 2 * BLOCKED_MS);
-        assert!(!preload.holds(0), "the buffer has space");
+        assert!(!preload.is_channel_blocked(0), "the buffer has space");
 
         preload.buffer_frame(0, rows());
         preload.on_clock(-3_600_000).unwrap();
         pass_time(&mut preload, 0, BLOCKED_MS - INTERVAL_MS_MAX - 100);
-        assert!(preload.holds(0));
+        assert!(preload.is_channel_blocked(0));
         assert!(preload.on_clock(BLOCKED_MS).unwrap_err().message.contains("a second time"));
     }
 
@@ -247,16 +238,16 @@ mod tests {
     fn unbounded_table_counts_as_loaded_once_it_is_silent() {
         let mut first = BroadcastPreload::new(vec![false, true], TableEnd::Silence, 1);
         pass_time(&mut first, 0, EMPTY_MS - 100);
-        assert!(first.holds(0));
+        assert!(first.is_channel_blocked(0));
         first.record_frame(1, &rows());
         first.on_clock(EMPTY_MS + 1).unwrap();
-        assert!(first.holds(0), "it has just begun");
+        assert!(first.is_channel_blocked(0), "it has just begun");
         first.on_clock(EMPTY_MS + SILENT_MS).unwrap();
-        assert!(!first.holds(0));
+        assert!(!first.is_channel_blocked(0));
 
         let mut empty = BroadcastPreload::new(vec![false, true], TableEnd::Silence, 1);
         pass_time(&mut empty, 0, EMPTY_MS);
-        assert!(!empty.holds(0));
+        assert!(!empty.is_channel_blocked(0));
     }
 
     #[test]
@@ -264,6 +255,6 @@ mod tests {
         let mut first = BroadcastPreload::new(vec![false, true], TableEnd::End, 1);
         let barrier = CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 };
         first.record_frame(1, &StreamElement::Barrier(barrier));
-        assert!(!first.holds(0));
+        assert!(!first.is_channel_blocked(0));
     }
 }

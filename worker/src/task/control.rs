@@ -9,42 +9,41 @@ use ef_proto::ids::{Epoch, SubtaskId};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TaskCheckpointProgress {
     /// The epoch of the newest trigger, and the number that identifies the model versions to use after it.
-    #[deprecated(note = "RENAME triggered newest_trigger")]
-    pub triggered: (Epoch, u32),
+    pub newest_trigger: (Epoch, u32),
     /// The newest checkpoint that needs no more snapshot, because one was taken or the checkpoint was aborted.
     pub snapshotted: Epoch,
     pub completed: Epoch,
     /// The epoch of the newest barrier that has arrived, and the number of the set of ML model versions to use after
     /// it.
-    #[deprecated(note = "RENAME arrived newest_barrier")]
-    pub arrived: (Epoch, u32),
+    pub newest_barrier: (Epoch, u32),
 }
 
 impl TaskCheckpointProgress {
-    #[deprecated(note = "RENAME aborted record_abort")]
-    pub(super) fn aborted(&mut self, epoch: Epoch) {
+    pub(super) fn record_abort(&mut self, epoch: Epoch) {
         self.snapshotted = self.snapshotted.max(epoch);
     }
 }
 
 /// Sends an event to the controller (agent) of the job's tasks. Fails only if that has ended, which means that the
 /// process is exiting.
-#[deprecated(note = "RENAME send send_to_agent")]
-pub(super) fn send(events: &TaskEventSender, event: TaskToAgentEvent) -> TaskResult {
+pub(super) fn send_to_agent(events: &TaskEventSender, event: TaskToAgentEvent) -> TaskResult {
     events.blocking_send(event).map_err(|_| TaskExit::Cancelled)
 }
 
 /// Handles a control message for one operator. The task calls this for each operator of its tree.
-#[deprecated(note = "RENAME control apply_control_message")]
-pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events: &TaskEventSender) -> TaskResult {
+pub(super) fn apply_control_message(
+    node: &mut TaskNode,
+    message: &TaskControlMessage,
+    events: &TaskEventSender,
+) -> TaskResult {
     match message {
         TaskControlMessage::Complete(epoch) => {
-            node.complete(*epoch)?;
-            report_published(node, events)?;
+            node.on_checkpoint_complete(*epoch)?;
+            report_commit_progress(node, events)?;
         }
-        TaskControlMessage::Abort(epoch) => node.abort(*epoch),
+        TaskControlMessage::Abort(epoch) => node.on_checkpoint_abort(*epoch),
         TaskControlMessage::Uploaded { subtask, sequence, files } if node.subtask == *subtask => {
-            node.uploaded(*sequence, files.clone());
+            node.record_uploaded_files(*sequence, files.clone());
         }
         // These messages are for the task, not its operators. They are listed so that the compiler flags new variants.
         TaskControlMessage::Uploaded { .. }
@@ -57,31 +56,29 @@ pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events:
 
 /// Reports to the worker up to which checkpoint a sink has committed its rows, and whether it requests a new
 /// checkpoint.
-#[deprecated(note = "RENAME report_published report_commit_progress")]
-pub(super) fn report_published(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
+pub(super) fn report_commit_progress(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
     if node.wants_checkpoint() {
-        send(events, TaskToAgentEvent::CheckpointWanted)?;
+        send_to_agent(events, TaskToAgentEvent::CheckpointWanted)?;
     }
-    match node.published()? {
-        Some(epoch) => send(events, TaskToAgentEvent::Committed { epoch, subtask: node.subtask }),
+    match node.take_committed_epoch()? {
+        Some(epoch) => send_to_agent(events, TaskToAgentEvent::Committed { epoch, subtask: node.subtask }),
         None => Ok(()),
     }
 }
 
 /// Reports to the worker that `subtasks` have ended, along with the operators that have ended since the last report.
 /// `visit_nodes` calls its argument for each operator.
-#[deprecated(note = "RENAME report_ended report_ended_subtasks")]
-pub(super) fn report_ended(
+pub(super) fn report_ended_subtasks(
     events: &TaskEventSender,
     mut subtasks: Vec<SubtaskId>,
     visit_nodes: impl FnOnce(&mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult,
 ) -> TaskResult {
     visit_nodes(&mut |node| {
-        if node.take_end_report() {
+        if node.take_unreported_end() {
             subtasks.push(node.subtask);
         }
         Ok(())
     })?;
 
-    if subtasks.is_empty() { Ok(()) } else { send(events, TaskToAgentEvent::Ended { subtasks }) }
+    if subtasks.is_empty() { Ok(()) } else { send_to_agent(events, TaskToAgentEvent::Ended { subtasks }) }
 }

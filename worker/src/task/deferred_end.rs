@@ -16,25 +16,23 @@ const REQUEST_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct DeferredEnd {
     /// The first checkpoint after the end of input. It covers all rows, and so does every later one.
-    #[deprecated(note = "RENAME covering covering_epoch")]
-    covering: Option<Epoch>,
+    covering_epoch: Option<Epoch>,
     is_complete: bool,
     requested_at_ms: Option<i64>,
 }
 
 impl DeferredEnd {
     pub fn on_barrier(&mut self, epoch: Epoch) {
-        self.covering.get_or_insert(epoch);
+        self.covering_epoch.get_or_insert(epoch);
     }
 
-    #[deprecated(note = "RENAME on_complete on_checkpoint_complete")]
-    pub fn on_complete(&mut self, epoch: Epoch) {
+    pub fn on_checkpoint_complete(&mut self, epoch: Epoch) {
         self.is_complete |= self.covers_all_rows(epoch);
     }
 
     /// Whether the checkpoint of `epoch` was taken after the end of input.
     pub fn covers_all_rows(&self, epoch: Epoch) -> bool {
-        self.covering.is_some_and(|covering| covering <= epoch)
+        self.covering_epoch.is_some_and(|covering| covering <= epoch)
     }
 
     /// Whether to request a checkpoint now.
@@ -57,12 +55,12 @@ mod tests {
     fn checkpoints_are_requested_until_one_after_the_end_completes() {
         let mut end = DeferredEnd::default();
         assert_eq!([0, 999, 1_000].map(|now_ms| end.wants_checkpoint(now_ms)), [true, false, true]);
-        end.on_complete(Epoch(4));
+        end.on_checkpoint_complete(Epoch(4));
         assert!(end.wants_checkpoint(2_000) && !end.covers_all_rows(Epoch(4)), "its barrier came before the end");
         end.on_barrier(Epoch(5));
         assert!(end.wants_checkpoint(3_000), "checkpoint 5 may have failed");
         end.on_barrier(Epoch(6));
-        end.on_complete(Epoch(6));
+        end.on_checkpoint_complete(Epoch(6));
         assert!(!end.wants_checkpoint(4_000) && end.covers_all_rows(Epoch(6)));
     }
 }

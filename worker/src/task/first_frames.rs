@@ -6,38 +6,35 @@ use crate::frame::{END_OF_TIME, StreamElement};
 /// Tracks the input channels that have not sent a frame yet.
 pub(super) struct FirstFrameTracker {
     /// For each channel, whether its first frame is still missing; empty once all have sent one.
-    #[deprecated(note = "RENAME left awaited_channels")]
-    left: Vec<bool>,
+    awaited_channels: Vec<bool>,
     /// Whether any input channel began with something other than `End`, so that rows may follow.
-    #[deprecated(note = "RENAME rows expects_rows")]
-    rows: bool,
+    expects_rows: bool,
 }
 
 impl FirstFrameTracker {
     pub fn new(channels: usize) -> FirstFrameTracker {
-        FirstFrameTracker { left: vec![true; channels], rows: false }
+        FirstFrameTracker { awaited_channels: vec![true; channels], expects_rows: false }
     }
 
     /// Records that a channel has sent a frame. Returns true if all channels have now done so and downstream tasks must
     /// be notified that rows will follow.
     pub fn record_frame(&mut self, channel: usize, frame: &StreamElement) -> bool {
-        if self.left.get(channel) != Some(&true) {
+        if self.awaited_channels.get(channel) != Some(&true) {
             return false;
         }
 
-        self.left[channel] = false;
-        self.rows |= !matches!(frame, StreamElement::Watermark(END_OF_TIME) | StreamElement::End);
-        if self.left.contains(&true) {
+        self.awaited_channels[channel] = false;
+        self.expects_rows |= !matches!(frame, StreamElement::Watermark(END_OF_TIME) | StreamElement::End);
+        if self.awaited_channels.contains(&true) {
             return false;
         }
 
-        self.left.clear();
-        self.rows
+        self.awaited_channels.clear();
+        self.expects_rows
     }
 
     /// Whether the task must not read from this channel yet.
-    #[deprecated(note = "RENAME holds is_channel_blocked")]
-    pub fn holds(&self, channel: usize) -> bool {
-        self.left.get(channel) == Some(&false)
+    pub fn is_channel_blocked(&self, channel: usize) -> bool {
+        self.awaited_channels.get(channel) == Some(&false)
     }
 }

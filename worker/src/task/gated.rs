@@ -4,11 +4,13 @@ use super::first_frames::FirstFrameTracker;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::after_end::{FinishedTaskEvent, step_after_end, tick_after_end};
+use super::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
 use super::broadcast_preload::{BroadcastPreload, TableEnd};
-use super::control::{TaskCheckpointProgress, control, report_ended, report_published, send};
+use super::control::{
+    TaskCheckpointProgress, apply_control_message, report_commit_progress, report_ended_subtasks, send_to_agent,
+};
 use super::driver::{SteppedTask, TaskInput};
-use super::node::{TaskNode, failed};
+use super::node::{TaskNode, exit_with_failure};
 use super::tick_pace::TickPace;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{AlignmentStep, BarrierAlignment};
@@ -25,13 +27,11 @@ pub struct InputLayout {
     /// For each channel, the index of the root operator's input that it feeds.
     pub inputs: Vec<usize>,
     /// The index of an input that does not contribute to the watermark, such as the small table of a broadcast join.
-    #[deprecated(note = "RENAME timeless broadcast_input")]
-    pub timeless: Option<usize>,
+    pub broadcast_input: Option<usize>,
     /// Whether all upstream sources are bounded. If so, the task reads no row until every input channel has sent
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
-    #[deprecated(note = "RENAME waits waits_for_first_frames")]
-    pub waits: bool,
+    pub waits_for_first_frames: bool,
     /// What completes the input that does not contribute to the watermark.
     pub table_end: TableEnd,
     /// See [`WatermarkMerger::set_leaders`].
@@ -53,19 +53,17 @@ pub struct InputGateTask {
     idle_times: ChannelIdleTimes,
     first_frames: FirstFrameTracker,
     /// For each channel that has not sent its final watermark, the input that it feeds.
-    #[deprecated(note = "RENAME unfinished unfinished_inputs")]
-    unfinished: Vec<Option<usize>>,
+    unfinished_inputs: Vec<Option<usize>>,
     checkpoints: TaskCheckpointProgress,
-    #[deprecated(note = "RENAME pace tick_pace")]
-    pace: TickPace,
+    tick_pace: TickPace,
     has_ended: bool,
 }
 
 impl SteppedTask for InputGateTask {
     fn start(&mut self, now_ms: i64) -> TaskResult {
-        self.pace = TickPace::new(now_ms);
-        self.root.visit(&mut |node| {
-            node.watch(&self.gate);
+        self.tick_pace = TickPace::new(now_ms);
+        self.root.visit_subtree(&mut |node| {
+            node.register_for_cancellation(&self.gate);
             Ok(())
         })
     }
@@ -76,24 +74,24 @@ impl SteppedTask for InputGateTask {
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         if self.has_ended {
-            return self.step_after_end(input, now_ms);
+            return self.step_after_input_end(input, now_ms);
         }
 
         self.handle_input(input, now_ms)?;
-        while let Some((channel, frame)) =
-            self.preload.take_buffered(|channel| self.alignment.is_blocked(channel) || self.first_frames.holds(channel))
-        {
+        while let Some((channel, frame)) = self.preload.take_buffered_frame(|channel| {
+            self.alignment.is_blocked(channel) || self.first_frames.is_channel_blocked(channel)
+        }) {
             self.handle_input(GateInput::Frame(channel, frame), now_ms)?;
         }
 
-        self.tick(now_ms)?;
-        if !self.alignment.all_ended() {
-            return Ok(self.pace.timeout(now_ms));
+        self.tick_if_due(now_ms)?;
+        if !self.alignment.have_all_channels_ended() {
+            return Ok(self.tick_pace.input_timeout(now_ms));
         }
 
         self.has_ended = true;
-        self.root.on_end(now_ms)?;
-        report_ended(&self.events, vec![], |visitor| self.root.visit(visitor))?;
+        self.root.on_all_inputs_ended(now_ms)?;
+        report_ended_subtasks(&self.events, vec![], |visitor| self.root.visit_subtree(visitor))?;
         Ok(Duration::ZERO)
     }
 }
@@ -107,12 +105,12 @@ impl InputGateTask {
     ) -> InputGateTask {
         let channels = layout.inputs.len();
         let is_broadcast_channel: Vec<bool> =
-            layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
+            layout.inputs.iter().map(|input| layout.broadcast_input == Some(*input)).collect();
         let mut watermarks = WatermarkMerger::new(channels);
         watermarks.set_leaders(std::mem::take(&mut layout.leaders));
         watermarks.set_groups(std::mem::take(&mut layout.groups));
         for channel in (0..channels).filter(|channel| is_broadcast_channel[*channel]) {
-            watermarks.close(channel);
+            watermarks.close_channel(channel);
         }
 
         let buffer_bytes = root.memory_share.max(COPY_BYTES_MAX);
@@ -124,10 +122,10 @@ impl InputGateTask {
             watermarks,
             preload: BroadcastPreload::new(is_broadcast_channel, layout.table_end, buffer_bytes),
             idle_times: ChannelIdleTimes { idle_since_ms: vec![None; channels] },
-            first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
-            unfinished: layout.inputs.iter().copied().map(Some).collect(),
+            first_frames: FirstFrameTracker::new(if layout.waits_for_first_frames { channels } else { 0 }),
+            unfinished_inputs: layout.inputs.iter().copied().map(Some).collect(),
             checkpoints: TaskCheckpointProgress::default(),
-            pace: TickPace::default(),
+            tick_pace: TickPace::default(),
             has_ended: false,
             layout,
         }
@@ -139,31 +137,35 @@ impl InputGateTask {
         if self.alignment.is_blocked(channel) {
             return true;
         }
-        if self.preload.is_over() { self.first_frames.holds(channel) } else { self.preload.holds(channel) }
+        if self.preload.is_table_loaded() {
+            self.first_frames.is_channel_blocked(channel)
+        } else {
+            self.preload.is_channel_blocked(channel)
+        }
     }
 
     fn handle_input(&mut self, input: TaskInput, now_ms: i64) -> TaskResult {
         match &input {
-            GateInput::Control(_) | GateInput::Frame(_, StreamElement::Barrier(_)) => self.pace.is_urgent = true,
-            GateInput::Frame(..) => self.pace.on_input(now_ms),
+            GateInput::Control(_) | GateInput::Frame(_, StreamElement::Barrier(_)) => self.tick_pace.is_urgent = true,
+            GateInput::Frame(..) => self.tick_pace.record_input(now_ms),
             GateInput::Failed(_) | GateInput::Timeout => {}
         }
-        self.preload.on_clock(now_ms).map_err(|error| failed(self.root.subtask, &self.root.name, error))?;
+        self.preload.on_clock(now_ms).map_err(|error| exit_with_failure(self.root.subtask, &self.root.name, error))?;
 
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
             GateInput::Control(TaskControlMessage::Abort(epoch)) => {
                 self.alignment.on_abort(epoch);
-                self.checkpoints.aborted(epoch);
-                self.control(&TaskControlMessage::Abort(epoch))?;
+                self.checkpoints.record_abort(epoch);
+                self.forward_control_message(&TaskControlMessage::Abort(epoch))?;
             }
             GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-                self.checkpoints.triggered = (epoch, generation)
+                self.checkpoints.newest_trigger = (epoch, generation)
             }
-            GateInput::Control(message) => self.control(&message)?,
-            GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
+            GateInput::Control(message) => self.forward_control_message(&message)?,
+            GateInput::Failed(error) => return Err(exit_with_failure(self.root.subtask, &self.root.name, error)),
             GateInput::Timeout => {}
-            GateInput::Frame(channel, frame) if self.preload.must_wait(channel) => {
+            GateInput::Frame(channel, frame) if self.preload.must_wait_for_table(channel) => {
                 self.preload.buffer_frame(channel, frame)
             }
             GateInput::Frame(channel, frame) => self.track_and_handle_frame(channel, frame, now_ms)?,
@@ -196,8 +198,8 @@ impl InputGateTask {
         // An input counts as ended only after the final watermark. A stopped task does not send that, because the job
         // will resume with more rows.
         if is_final_watermark
-            && let Some(input) = self.unfinished[channel].take()
-            && !self.unfinished.contains(&Some(input))
+            && let Some(input) = self.unfinished_inputs[channel].take()
+            && !self.unfinished_inputs.contains(&Some(input))
         {
             self.root.on_input_end(input, now_ms);
         }
@@ -206,61 +208,62 @@ impl InputGateTask {
 
     /// Whether one of these channels has sent its final watermark.
     fn is_any_channel_finished(&self, channels: Range<usize>) -> bool {
-        self.unfinished[channels].contains(&None)
+        self.unfinished_inputs[channels].contains(&None)
     }
 
-    #[deprecated(note = "RENAME step_after_end step_after_input_end")]
-    fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
+    fn step_after_input_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         let InputGateTask { root, events, checkpoints, .. } = self;
-        step_after_end(input, checkpoints, &mut |event| match event {
-            FinishedTaskEvent::Control(message) => root.visit(&mut |node| control(node, &message, events)),
-            FinishedTaskEvent::Failed(error) => Err(failed(root.subtask, &root.name, error)),
-            FinishedTaskEvent::Clock => root.visit(&mut |node| tick_after_end(node, now_ms, events)),
+        step_finished_task(input, checkpoints, &mut |event| match event {
+            FinishedTaskEvent::Control(message) => {
+                root.visit_subtree(&mut |node| apply_control_message(node, &message, events))
+            }
+            FinishedTaskEvent::Failed(error) => Err(exit_with_failure(root.subtask, &root.name, error)),
+            FinishedTaskEvent::Clock => root.visit_subtree(&mut |node| tick_after_input_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let mut snapshots = Vec::new();
                 root.snapshot_after_input_end(barrier, now_ms, &mut snapshots)?;
-                send(events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes: snapshots })
+                send_to_agent(events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes: snapshots })
             }
         })
     }
 
-    #[deprecated(note = "RENAME control forward_control_message")]
-    fn control(&mut self, message: &TaskControlMessage) -> TaskResult {
+    fn forward_control_message(&mut self, message: &TaskControlMessage) -> TaskResult {
         let events = &self.events;
-        self.root.visit(&mut |node| control(node, message, events))
+        self.root.visit_subtree(&mut |node| apply_control_message(node, message, events))
     }
 
     fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
-        let leading_watermark = self.watermarks.lead();
+        let leading_watermark = self.watermarks.leading_watermark();
         let change = match frame {
             StreamElement::Data(batch) => {
-                self.watermarks.stir(channel);
+                self.watermarks.record_rows(channel);
                 return self.root.on_batch(self.layout.inputs[channel], batch, now_ms);
             }
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_)
-                if self.layout.timeless == Some(self.layout.inputs[channel]) =>
+                if self.layout.broadcast_input == Some(self.layout.inputs[channel]) =>
             {
                 return Ok(());
             }
-            StreamElement::Watermark(watermark) => self.watermarks.advance(channel, watermark),
-            StreamElement::Settled(watermark) => self.watermarks.settle(channel, watermark),
+            StreamElement::Watermark(watermark) => self.watermarks.advance_channel(channel, watermark),
+            StreamElement::Settled(watermark) => self.watermarks.mark_channel_settled(channel, watermark),
             StreamElement::Idle(silent_ms) => {
                 self.idle_times.idle_since_ms[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
-                self.watermarks.idle(channel)
+                self.watermarks.mark_channel_idle(channel)
             }
             StreamElement::Barrier(barrier) => {
                 self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
-                self.checkpoints.arrived = self.checkpoints.arrived.max((barrier.epoch, barrier.generation));
+                self.checkpoints.newest_barrier =
+                    self.checkpoints.newest_barrier.max((barrier.epoch, barrier.generation));
                 checkpoint_passed(barrier.epoch.0, Counter::StartDelay);
                 let step = self.alignment.on_barrier(channel, barrier.epoch);
-                return self.aligned(step, now_ms);
+                return self.snapshot_if_aligned(step, now_ms);
             }
             StreamElement::End => {
                 // `End` does not change the watermark. A finished upstream task has already sent the final watermark.
                 // One that was only stopped must keep holding the watermark back, or its rows would be late when the
                 // job resumes.
-                let step = self.alignment.on_end(channel);
-                return self.aligned(step, now_ms);
+                let step = self.alignment.on_channel_end(channel);
+                return self.snapshot_if_aligned(step, now_ms);
             }
         };
 
@@ -292,42 +295,40 @@ impl InputGateTask {
                 if let Some(watermark) = last_watermark {
                     self.root.on_watermark(watermark, now_ms)?;
                 }
-                return self.root.on_idle(self.idle_times.ms(now_ms), now_ms);
+                return self.root.on_idle(self.idle_times.shortest_idle_ms(now_ms), now_ms);
             }
         }
 
-        if let Some(watermark) = self.watermarks.settled() {
+        if let Some(watermark) = self.watermarks.take_settled_watermark() {
             self.root.on_settled(watermark, now_ms)?;
         }
         Ok(())
     }
 
-    #[deprecated(note = "RENAME aligned snapshot_if_aligned")]
-    fn aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {
+    fn snapshot_if_aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {
         let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
 
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
-        let (_, generation) = self.checkpoints.arrived;
+        let (_, generation) = self.checkpoints.newest_barrier;
         let barrier = CheckpointBarrier { epoch, completed: self.checkpoints.completed, generation };
         let mut snapshots = Vec::new();
         self.root.on_barrier(barrier, now_ms, &mut snapshots)?;
 
         checkpoint_passed(epoch.0, Counter::Snapshot);
         self.checkpoints.snapshotted = epoch;
-        send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
+        send_to_agent(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
     }
 
-    #[deprecated(note = "RENAME tick tick_if_due")]
-    fn tick(&mut self, now_ms: i64) -> TaskResult {
-        if !self.pace.ticks(now_ms) {
+    fn tick_if_due(&mut self, now_ms: i64) -> TaskResult {
+        if !self.tick_pace.start_tick_if_due(now_ms) {
             return Ok(());
         }
         let events = &self.events;
-        self.root.visit(&mut |node| {
+        self.root.visit_subtree(&mut |node| {
             node.on_clock(now_ms)?;
-            self.pace.is_urgent |= node.needs_exact_ticks();
-            report_published(node, events)
+            self.tick_pace.is_urgent |= node.needs_exact_ticks();
+            report_commit_progress(node, events)
         })
     }
 }
@@ -340,8 +341,7 @@ struct ChannelIdleTimes {
 
 impl ChannelIdleTimes {
     /// The time since the most recent channel became idle.
-    #[deprecated(note = "RENAME ms shortest_idle_ms")]
-    fn ms(&self, now_ms: i64) -> Option<u64> {
+    fn shortest_idle_ms(&self, now_ms: i64) -> Option<u64> {
         let latest_ms = self.idle_since_ms.iter().flatten().max()?;
         Some(now_ms.saturating_sub(*latest_ms).max(0) as u64)
     }
@@ -352,7 +352,7 @@ mod tests {
     use super::super::node::OperatorOrSink;
     use super::super::outputs::OperatorOutputs;
     use super::*;
-    use crate::exchange::gate;
+    use crate::exchange::create_input_gate;
     use crate::metrics::OperatorMetrics;
     use crate::operator::{OperatorContext, StreamOperator};
     use crate::state::MemoryStore;
@@ -377,7 +377,7 @@ mod tests {
     fn create_recorder(times: &Arc<Mutex<Vec<i64>>>) -> TaskNode {
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let outputs =
-            OperatorOutputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
+            OperatorOutputs { operator: subtask.operator, edges: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
         let body = OperatorOrSink::Operator(Box::new(WatermarkRecorder(times.clone())));
         TaskNode::new(subtask, "recorder".into(), body, store, outputs, 1 << 20)
@@ -385,20 +385,24 @@ mod tests {
 
     /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
     fn heard(waits: bool, frames: &[(usize, StreamElement)]) -> Vec<i64> {
-        let gate = gate::<TaskControlMessage>(2, 1 << 20);
+        let gate = create_input_gate::<TaskControlMessage>(2, 1 << 20);
         let senders = [gate.sender(0), gate.sender(1)];
         let times = Arc::new(Mutex::new(Vec::new()));
         let root = create_recorder(&times);
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
-        let task =
-            InputGateTask::new(root, gate, InputLayout { inputs: vec![0, 0], waits, ..Default::default() }, events);
+        let task = InputGateTask::new(
+            root,
+            gate,
+            InputLayout { inputs: vec![0, 0], waits_for_first_frames: waits, ..Default::default() },
+            events,
+        );
         let running =
             std::thread::spawn(move || crate::task::run_on_thread(Box::new(task), &(Arc::new(|| 0_i64) as _)));
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");
         }
         while !matches!(task_events.blocking_recv().expect("the task is there"), TaskToAgentEvent::Ended { .. }) {}
-        senders[0].control(TaskControlMessage::Cancel);
+        senders[0].send_control(TaskControlMessage::Cancel);
         assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
         Arc::into_inner(times).expect("the task has gone").into_inner().expect("no panic")
     }
@@ -407,10 +411,14 @@ mod tests {
     fn rows_wait_in_the_task_for_a_table_that_they_could_block() {
         let root = create_recorder(&Arc::default());
         let metrics = root.outputs.metrics.clone();
-        let layout =
-            InputLayout { inputs: vec![0, 1], timeless: Some(1), table_end: TableEnd::SharedEnd, ..Default::default() };
+        let layout = InputLayout {
+            inputs: vec![0, 1],
+            broadcast_input: Some(1),
+            table_end: TableEnd::SharedEnd,
+            ..Default::default()
+        };
         let (events, _task_events) = tokio::sync::mpsc::channel(16);
-        let mut task = InputGateTask::new(root, gate(2, 1 << 20), layout, events);
+        let mut task = InputGateTask::new(root, create_input_gate(2, 1 << 20), layout, events);
         let column: ArrayRef = Arc::new(Int32Array::from(vec![1, 2, 3]));
         let rows = StreamElement::Data(RecordBatch::try_from_iter([("n", column)]).unwrap());
 

@@ -15,8 +15,7 @@ const AHEAD_MS_MAX: i64 = 86_400_000;
 /// Decides when an idle operator releases rows, and when it reports that it is idle.
 #[derive(Clone, Copy)]
 pub struct IdleRelease {
-    #[deprecated(note = "RENAME time idle_time")]
-    time: IdleEventTime,
+    idle_time: IdleEventTime,
     meets_other_input: bool,
     /// Since when the input is silent, until that is reported downstream.
     unreported_since_ms: Option<i64>,
@@ -26,28 +25,26 @@ pub struct IdleRelease {
 
 impl IdleRelease {
     pub fn new(time: IdleEventTime, meets_other_input: bool) -> IdleRelease {
-        IdleRelease { time, meets_other_input, unreported_since_ms: None, closed_until_ms: i64::MIN }
+        IdleRelease { idle_time: time, meets_other_input, unreported_since_ms: None, closed_until_ms: i64::MIN }
     }
 
     pub(super) fn begin_pause(&mut self, since_ms: i64) {
-        self.time.begin(Some(since_ms));
+        self.idle_time.begin_idle_period(Some(since_ms));
         self.unreported_since_ms = Some(since_ms);
     }
 
     pub(super) fn end_pause(&mut self) {
-        self.time.end();
+        self.idle_time.end_idle_period();
         self.unreported_since_ms = None;
     }
 
     /// The event time before which rows are released.
-    #[deprecated(note = "RENAME reached extrapolate_event_time")]
-    pub(super) fn reached(&self, watermark: i64, now_ms: i64) -> Option<i64> {
-        self.time.reached(watermark, now_ms)
+    pub(super) fn extrapolate_event_time(&self, watermark: i64, now_ms: i64) -> Option<i64> {
+        self.idle_time.extrapolate_event_time(watermark, now_ms)
     }
 
     /// Records that windows are closed up to this time. Returns whether that advances the watermark downstream.
-    #[deprecated(note = "RENAME close_windows record_closed_windows")]
-    pub(super) fn close_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
+    pub(super) fn record_closed_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
         let advances = self.unreported_since_ms.is_some() && until_ms > self.raise_watermark(watermark);
         if advances {
             self.closed_until_ms = until_ms;
@@ -61,8 +58,12 @@ impl IdleRelease {
     }
 
     /// Returns the duration of the silence once, when it is to be reported.
-    #[deprecated(note = "RENAME take_report take_idle_duration_to_report")]
-    pub(super) fn take_report(&mut self, watermark: i64, oldest_buffered_ms: Option<i64>, now_ms: i64) -> Option<u64> {
+    pub(super) fn take_idle_duration_to_report(
+        &mut self,
+        watermark: i64,
+        oldest_buffered_ms: Option<i64>,
+        now_ms: i64,
+    ) -> Option<u64> {
         let raised_watermark = self.raise_watermark(watermark);
         let must_release_rows_first = self.meets_other_input
             && watermark > i64::MIN

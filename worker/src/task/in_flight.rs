@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Smaller batches are not counted: they are the ordinary ones, whose number flow control limits.
-#[deprecated(note = "RENAME LARGE_BYTES LARGE_BATCH_BYTES")]
-const LARGE_BYTES: usize = 16 << 20;
+const LARGE_BATCH_BYTES: usize = 16 << 20;
 
 thread_local! {
     /// The bytes that this task has counted. Chained operators mostly share their columns, so only the largest batch
@@ -32,9 +31,8 @@ pub struct InFlightBatch<'a> {
 impl InFlightBatches {
     /// Counts a batch. Fails if the total exceeds twice the `budget` of one batch, which lets a sender and its receiver
     /// each hold one.
-    #[deprecated(note = "RENAME admit reserve_batch_memory")]
-    pub fn admit(&self, bytes: usize, budget: usize) -> Result<Option<InFlightBatch<'_>>> {
-        if bytes < LARGE_BYTES {
+    pub fn reserve_batch_memory(&self, bytes: usize, budget: usize) -> Result<Option<InFlightBatch<'_>>> {
+        if bytes < LARGE_BATCH_BYTES {
             return Ok(None);
         }
 
@@ -71,10 +69,10 @@ mod tests {
         let (batches, bytes) = (InFlightBatches::default(), 60 << 20);
         let fits_in_another_task = |count: usize| {
             std::thread::scope(|scope| {
-                scope.spawn(|| batches.admit(count * bytes, 64 << 20).is_ok()).join().expect("ran")
+                scope.spawn(|| batches.reserve_batch_memory(count * bytes, 64 << 20).is_ok()).join().expect("ran")
             })
         };
-        let chain = [(); 3].map(|()| batches.admit(bytes, 64 << 20).expect("one batch"));
+        let chain = [(); 3].map(|()| batches.reserve_batch_memory(bytes, 64 << 20).expect("one batch"));
         assert!(fits_in_another_task(1) && !fits_in_another_task(2));
         drop(chain);
         assert!(fits_in_another_task(2));

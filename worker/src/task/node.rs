@@ -51,21 +51,17 @@ pub struct TaskNode {
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
-    #[deprecated(note = "RENAME keyed has_keyed_state")]
-    keyed: bool,
+    has_keyed_state: bool,
     /// Whether the operator has not been called yet.
     is_new: bool,
     /// Whether all inputs have sent their final watermark and ended, so that the state is no longer needed.
-    #[deprecated(note = "RENAME over is_input_complete")]
-    over: bool,
+    is_input_complete: bool,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
     /// For a sink: the checkpoint epoch up to which it must commit its rows. Cleared once it has reported that it did.
-    #[deprecated(note = "RENAME to_publish epoch_to_publish")]
-    to_publish: Option<Epoch>,
+    epoch_to_publish: Option<Epoch>,
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
-    #[deprecated(note = "RENAME unconfirmed unconfirmed_snapshots")]
-    unconfirmed: VecDeque<(Epoch, u64)>,
+    unconfirmed_snapshots: VecDeque<(Epoch, u64)>,
     phase: NodePhase,
 }
 
@@ -101,36 +97,33 @@ impl TaskNode {
             idle_release: None,
             announces_newest_result: false,
             growth_allowance: 0,
-            keyed: false,
+            has_keyed_state: false,
             is_new: true,
-            over: false,
+            is_input_complete: false,
             cancelled: Arc::default(),
-            to_publish: None,
-            unconfirmed: VecDeque::new(),
+            epoch_to_publish: None,
+            unconfirmed_snapshots: VecDeque::new(),
             phase: NodePhase::Reading,
         }
     }
 
-    #[deprecated(note = "RENAME keyed with_keyed_state")]
-    pub fn keyed(mut self, has_keyed_state: bool) -> TaskNode {
-        self.keyed = has_keyed_state;
+    pub fn with_keyed_state(mut self, has_keyed_state: bool) -> TaskNode {
+        self.has_keyed_state = has_keyed_state;
         self
     }
 
     /// Sets the checkpoint from which a sink was restored. The sink must still commit that checkpoint's rows, which can
     /// take long if the target is remote.
-    #[deprecated(note = "RENAME restored with_restored_epoch")]
-    pub fn restored(mut self, epoch: Option<Epoch>) -> TaskNode {
-        self.to_publish = epoch;
+    pub fn with_restored_epoch(mut self, epoch: Option<Epoch>) -> TaskNode {
+        self.epoch_to_publish = epoch;
         self
     }
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
     /// Also passes it its memory limit.
-    #[deprecated(note = "RENAME watch register_for_cancellation")]
-    pub(super) fn watch(&mut self, gate: &InputGate<TaskControlMessage>) {
-        self.cancelled = gate.cancelled();
-        if let Some(interrupt) = self.store.interrupt() {
+    pub(super) fn register_for_cancellation(&mut self, gate: &InputGate<TaskControlMessage>) {
+        self.cancelled = gate.cancellation_flag();
+        if let Some(interrupt) = self.store.interrupt_callback() {
             gate.on_cancel(interrupt);
         }
 
@@ -141,15 +134,14 @@ impl TaskNode {
                 }
             }
             OperatorOrSink::Operator(operator) => {
-                operator.set_cancelled(self.cancelled.clone());
+                operator.set_cancellation_flag(self.cancelled.clone());
                 operator.set_memory_share(self.memory_share);
             }
         }
     }
 
     /// Calls the operator, if the node has one, and adds its name to an error.
-    #[deprecated(note = "RENAME call call_operator")]
-    fn call(
+    fn call_operator(
         &mut self,
         now_ms: i64,
         callback: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>,
@@ -172,16 +164,15 @@ impl TaskNode {
             return Err(TaskExit::Cancelled);
         }
         match collector.exit {
-            Some(exit) => Err(named(self.subtask, &self.name, exit)),
-            None => Err(failed(self.subtask, &self.name, error)),
+            Some(exit) => Err(add_operator_name(self.subtask, &self.name, exit)),
+            None => Err(exit_with_failure(self.subtask, &self.name, error)),
         }
     }
 
     /// Runs `call` on behalf of the upstream operator in the same task, and attributes the elapsed time to this
     /// operator.
     #[inline]
-    #[deprecated(note = "RENAME timed run_timed")]
-    pub(super) fn timed(&mut self, call: impl FnOnce(&mut TaskNode) -> TaskResult) -> TaskResult {
+    pub(super) fn run_timed(&mut self, call: impl FnOnce(&mut TaskNode) -> TaskResult) -> TaskResult {
         self.outputs.metrics.work.enter();
         let result = call(self);
         self.outputs.metrics.work.leave();
@@ -197,21 +188,21 @@ impl TaskNode {
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             self.outputs.metrics.tap.offer(&batch);
             let written = sink.write(&batch);
-            count_written(sink.as_ref(), &self.outputs.metrics);
-            written.map_err(|e| self.sink_failed(e))?;
-            return self.emit_rejected(now_ms);
+            update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
+            written.map_err(|e| self.exit_for_sink_error(e))?;
+            return self.emit_rejected_rows(now_ms);
         }
 
         // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings
         // in full.
         let bytes = batch.get_array_memory_size();
         let growth_bytes = batch.num_rows() * STATE_ROW_BYTES + bytes;
-        self.batch_budget.admit_input(bytes);
-        self.call(now_ms, |operator, context| operator.on_batch(input, batch, context))?;
+        self.batch_budget.raise_for_input(bytes);
+        self.call_operator(now_ms, |operator, context| operator.on_batch(input, batch, context))?;
         if let OperatorOrSink::Operator(operator) = &self.body {
-            operator.count(&self.outputs.metrics);
+            operator.report_metrics(&self.outputs.metrics);
         }
-        self.check_memory(growth_bytes)
+        self.enforce_memory_limit(growth_bytes)
     }
 
     pub fn on_input_end(&mut self, input: usize, now_ms: i64) {
@@ -222,17 +213,17 @@ impl TaskNode {
 
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
     pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
-        self.release_in_pause(now_ms)?;
+        self.release_rows_while_idle(now_ms)?;
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let result = sink.on_clock(now_ms);
                 // Update the sink's metrics on each clock tick, because a sink can write between batches.
-                count_written(sink.as_ref(), &self.outputs.metrics);
-                result.map_err(|e| self.sink_failed(e))?;
-                self.emit_rejected(now_ms)
+                update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
+                result.map_err(|e| self.exit_for_sink_error(e))?;
+                self.emit_rejected_rows(now_ms)
             }
-            OperatorOrSink::Operator(operator) if operator.clocked() => {
-                self.call(now_ms, |operator, context| operator.on_clock(context))
+            OperatorOrSink::Operator(operator) if operator.needs_clock_ticks() => {
+                self.call_operator(now_ms, |operator, context| operator.on_clock(context))
             }
             OperatorOrSink::Operator(_) => Ok(()),
         }
@@ -241,14 +232,13 @@ impl TaskNode {
     /// Whether the task must tick at its full rate even without input.
     pub fn needs_exact_ticks(&self) -> bool {
         let has_timers = matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_processing_timers());
-        has_timers || self.to_publish.is_some() || matches!(self.phase, NodePhase::Draining(_))
+        has_timers || self.epoch_to_publish.is_some() || matches!(self.phase, NodePhase::Draining(_))
     }
 
     /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_space).
-    #[deprecated(note = "RENAME lacks_space is_sink_out_of_space")]
-    pub fn lacks_space(&mut self) -> TaskResult<bool> {
+    pub fn is_sink_out_of_space(&mut self) -> TaskResult<bool> {
         match &mut self.body {
-            OperatorOrSink::Sink(sink) => sink.lacks_space().map_err(|e| self.sink_failed(e)),
+            OperatorOrSink::Sink(sink) => sink.lacks_space().map_err(|e| self.exit_for_sink_error(e)),
             OperatorOrSink::Operator(_) => Ok(false),
         }
     }
@@ -259,42 +249,40 @@ impl TaskNode {
     }
 
     /// Sends the rows that a sink has rejected to its error table.
-    #[deprecated(note = "RENAME emit_rejected emit_rejected_rows")]
-    fn emit_rejected(&mut self, now_ms: i64) -> TaskResult {
+    fn emit_rejected_rows(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.now_ms = now_ms;
         let OperatorOrSink::Sink(sink) = &self.body else { return Ok(()) };
         let Some(rejected) = sink.rejected() else { return Ok(()) };
-        while let Some(rows) = rejected.take().map_err(|e| failed(self.subtask, &self.name, e))? {
-            self.outputs.send(EdgeOutput::Errors, rows).map_err(|exit| named(self.subtask, &self.name, exit))?;
+        while let Some(rows) = rejected.take().map_err(|e| exit_with_failure(self.subtask, &self.name, e))? {
+            self.outputs
+                .send_batch(EdgeOutput::Errors, rows)
+                .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
         }
         Ok(())
     }
 
     /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not
     /// failures.
-    #[deprecated(note = "RENAME sink_failed exit_for_sink_error")]
-    pub(super) fn sink_failed(&self, error: Error) -> TaskExit {
+    pub(super) fn exit_for_sink_error(&self, error: Error) -> TaskExit {
         if self.cancelled.load(Ordering::Relaxed) {
             TaskExit::Cancelled
         } else {
-            failed(self.subtask, &self.name, error)
+            exit_with_failure(self.subtask, &self.name, error)
         }
     }
 
     /// Visits this node and all fused ones downstream, depth first.
-    #[deprecated(note = "RENAME visit visit_subtree")]
-    pub fn visit(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+    pub fn visit_subtree(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
         visitor(self)?;
-        self.outputs.visit(visitor)
+        self.outputs.visit_downstream_nodes(visitor)
     }
 
     /// Enforces the operator's memory limit. Measuring the state is too slow to do after every batch if many windows
     /// are open. So it is measured only when new rows may have doubled it or, near the limit, added a sixteenth of the
     /// limit.
-    #[deprecated(note = "RENAME check_memory enforce_memory_limit")]
-    fn check_memory(&mut self, growth_bytes: usize) -> TaskResult {
+    fn enforce_memory_limit(&mut self, growth_bytes: usize) -> TaskResult {
         let OperatorOrSink::Operator(operator) = &mut self.body else { return Ok(()) };
-        if !self.keyed {
+        if !self.has_keyed_state {
             return Ok(());
         }
 
@@ -322,25 +310,23 @@ impl TaskNode {
                 ),
             )),
         };
-        result.map_err(|e| failed(self.subtask, &self.name, e))
+        result.map_err(|e| exit_with_failure(self.subtask, &self.name, e))
     }
 }
 
 /// A generous estimate of what a row adds to the state besides its own bytes: a group with its accumulators.
 const STATE_ROW_BYTES: usize = 1024;
 
-#[deprecated(note = "RENAME count_written update_sink_metrics")]
-fn count_written(sink: &dyn Sink, metrics: &OperatorMetrics) {
+fn update_sink_metrics(sink: &dyn Sink, metrics: &OperatorMetrics) {
     sink.count(metrics);
     if let Some(backlog) = sink.backlog() {
         metrics.set_backlog(backlog);
     }
 }
 
-#[deprecated(note = "RENAME count_dropped update_operator_metrics")]
-fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
-    operator.count(metrics);
-    let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.untimely();
+fn update_operator_metrics(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
+    operator.report_metrics(metrics);
+    let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.untimely_row_counts();
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);
     if let Some(first) = first_late {
@@ -352,17 +338,15 @@ fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
 }
 
 /// Creates a failure exit, with the operator's name added to the error message.
-#[deprecated(note = "RENAME failed exit_with_failure")]
-pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
+pub(super) fn exit_with_failure(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
     TaskExit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
 /// Adds the operator's name to an error that occurred while it emitted rows, unless the error comes from a downstream
 /// operator and already has that operator's name.
-#[deprecated(note = "RENAME named add_operator_name")]
-pub(super) fn named(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
+pub(super) fn add_operator_name(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
     match exit {
-        TaskExit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),
+        TaskExit::Failed(operator, error) if operator == subtask.operator => exit_with_failure(subtask, name, error),
         exit => exit,
     }
 }

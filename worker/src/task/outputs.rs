@@ -50,24 +50,22 @@ pub struct OutputEdge {
 pub struct OperatorOutputs {
     /// The operator that these outputs belong to.
     pub operator: OperatorId,
-    #[deprecated(note = "RENAME outs edges")]
-    pub outs: Vec<OutputEdge>,
+    pub edges: Vec<OutputEdge>,
     pub metrics: Arc<OperatorMetrics>,
     /// The processing time of the batch being handled.
     pub now_ms: i64,
 }
 
 impl ExchangeOutput {
-    #[deprecated(note = "RENAME send send_batch")]
-    fn send(&mut self, batch: RecordBatch) -> std::result::Result<(), SendError> {
+    fn send_batch(&mut self, batch: RecordBatch) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(StreamElement::Data(batch)),
             ExchangeOutput::Hash(partitioner, channels) => {
                 let mut send_error = None;
-                let result = partitioner.split(&batch, &mut |subtask, rows| {
+                let result = partitioner.partition_batch(&batch, &mut |subtask, rows| {
                     channels[subtask].send(StreamElement::Data(rows)).map_err(|error| {
                         send_error = Some(error);
-                        ended()
+                        downstream_closed_error()
                     })
                 });
                 result.map_err(|error| send_error.unwrap_or(SendError::Failed(error)))
@@ -82,8 +80,7 @@ impl ExchangeOutput {
         }
     }
 
-    #[deprecated(note = "RENAME broadcast broadcast_frame")]
-    fn broadcast(&self, frame: &StreamElement) -> std::result::Result<(), SendError> {
+    fn broadcast_frame(&self, frame: &StreamElement) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(frame.clone()),
             ExchangeOutput::Hash(_, channels)
@@ -94,8 +91,7 @@ impl ExchangeOutput {
 }
 
 /// A placeholder error for code that cannot return a [`TaskExit`]. The real exit reason is stored separately.
-#[deprecated(note = "RENAME ended downstream_closed_error")]
-fn ended() -> Error {
+fn downstream_closed_error() -> Error {
     Error::new(ErrorCode::Unavailable, "the downstream tasks accept no more rows")
 }
 
@@ -111,15 +107,15 @@ pub(super) struct DownstreamCollector<'a> {
 impl OutputCollector for DownstreamCollector<'_> {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
         let bytes = batch.get_array_memory_size();
-        self.budget.check(bytes)?;
-        let _reservation = self.in_flight.admit(bytes, self.budget.bytes())?;
-        self.outputs.send(output, batch).map_err(|exit| {
+        self.budget.check_fits(bytes)?;
+        let _reservation = self.in_flight.reserve_batch_memory(bytes, self.budget.bytes())?;
+        self.outputs.send_batch(output, batch).map_err(|exit| {
             self.exit = Some(exit);
-            ended()
+            downstream_closed_error()
         })
     }
 
-    fn budget(&self) -> BatchBudget {
+    fn batch_budget(&self) -> BatchBudget {
         self.budget
     }
 }
@@ -127,8 +123,7 @@ impl OutputCollector for DownstreamCollector<'_> {
 impl TaskExit {
     /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a
     /// failure.
-    #[deprecated(note = "RENAME of from_send_error")]
-    fn of(operator: OperatorId, error: SendError) -> TaskExit {
+    fn from_send_error(operator: OperatorId, error: SendError) -> TaskExit {
         match error {
             SendError::Closed => TaskExit::Cancelled,
             SendError::Failed(error) => TaskExit::Failed(operator, error),
@@ -138,25 +133,23 @@ impl TaskExit {
 
 impl OperatorOutputs {
     /// Sends the rows and watermarks of a source.
-    #[deprecated(note = "RENAME follow send_source_emissions")]
-    pub fn follow(&mut self, emissions: impl Iterator<Item = SourceEmission>) -> TaskResult {
+    pub fn send_source_emissions(&mut self, emissions: impl Iterator<Item = SourceEmission>) -> TaskResult {
         for emission in emissions {
             match emission {
                 SourceEmission::Announce => self.announce_upcoming_rows()?,
-                SourceEmission::Rows(rows) => self.send(EdgeOutput::Main, rows)?,
+                SourceEmission::Rows(rows) => self.send_batch(EdgeOutput::Main, rows)?,
                 SourceEmission::Watermark(watermark) => {
                     self.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
-                    self.watermark(watermark)?;
+                    self.send_watermark(watermark)?;
                 }
-                SourceEmission::Settled(watermark) => self.settled(watermark)?,
-                SourceEmission::Idle(silent_ms) => self.idle(silent_ms)?,
+                SourceEmission::Settled(watermark) => self.send_settled(watermark)?,
+                SourceEmission::Idle(silent_ms) => self.send_idle(silent_ms)?,
             }
         }
         Ok(())
     }
 
-    #[deprecated(note = "RENAME send send_batch")]
-    pub fn send(&mut self, output: EdgeOutput, batch: RecordBatch) -> TaskResult {
+    pub fn send_batch(&mut self, output: EdgeOutput, batch: RecordBatch) -> TaskResult {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -167,7 +160,7 @@ impl OperatorOutputs {
 
         let now_ms = self.now_ms;
         let mut targets = self
-            .outs
+            .edges
             .iter_mut()
             .filter(|edge| edge.output == output && !edge.is_muted)
             .map(|edge| &mut edge.target)
@@ -179,25 +172,28 @@ impl OperatorOutputs {
             let rows = if targets.peek().is_some() { batch.clone() } else { batch.take() };
             let rows = rows.expect("taken only by the last target");
             match target {
-                OutputTarget::Node(node) => node.timed(|node| node.on_batch(0, rows, now_ms))?,
-                OutputTarget::Exchange(exchange) => exchange.send(rows).map_err(|e| TaskExit::of(self.operator, e))?,
+                OutputTarget::Node(node) => node.run_timed(|node| node.on_batch(0, rows, now_ms))?,
+                OutputTarget::Exchange(exchange) => {
+                    exchange.send_batch(rows).map_err(|e| TaskExit::from_send_error(self.operator, e))?
+                }
             }
         }
         Ok(())
     }
 
     /// Sends `frame` through every exchange. Fused operators get it through `deliver_to_node`.
-    #[deprecated(note = "RENAME each broadcast_frame")]
-    fn each(
+    fn broadcast_frame(
         &mut self,
         frame: &StreamElement,
         deliver_to_node: &mut dyn FnMut(&mut TaskNode) -> TaskResult,
     ) -> TaskResult {
         let operator = self.operator;
-        for edge in &mut self.outs {
+        for edge in &mut self.edges {
             match &mut edge.target {
-                OutputTarget::Node(child) => child.timed(&mut *deliver_to_node)?,
-                OutputTarget::Exchange(exchange) => exchange.broadcast(frame).map_err(|e| TaskExit::of(operator, e))?,
+                OutputTarget::Node(child) => child.run_timed(&mut *deliver_to_node)?,
+                OutputTarget::Exchange(exchange) => {
+                    exchange.broadcast_frame(frame).map_err(|e| TaskExit::from_send_error(operator, e))?
+                }
             }
         }
         Ok(())
@@ -206,55 +202,50 @@ impl OperatorOutputs {
     /// Announces to downstream tasks that rows will follow; see `InputLayout::waits_for_first_frames`.
     pub fn announce_upcoming_rows(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce_upcoming_rows())
+        self.broadcast_frame(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce_upcoming_rows())
     }
 
-    #[deprecated(note = "RENAME watermark send_watermark")]
-    pub fn watermark(&mut self, watermark: i64) -> TaskResult {
+    pub fn send_watermark(&mut self, watermark: i64) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         let now_ms = self.now_ms;
-        self.each(&StreamElement::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
+        self.broadcast_frame(&StreamElement::Watermark(watermark), &mut |child| child.on_watermark(watermark, now_ms))
     }
 
     /// Notifies downstream that the sources have no more rows for now; see [`StreamElement::Settled`].
-    #[deprecated(note = "RENAME settled send_settled")]
-    pub fn settled(&mut self, watermark: i64) -> TaskResult {
+    pub fn send_settled(&mut self, watermark: i64) -> TaskResult {
         let now_ms = self.now_ms;
-        self.each(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
+        self.broadcast_frame(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
     }
 
     /// Notifies downstream that this output is idle. For `silent_ms` see [`StreamElement::Idle`].
-    #[deprecated(note = "RENAME idle send_idle")]
-    pub fn idle(&mut self, silent_ms: Option<u64>) -> TaskResult {
+    pub fn send_idle(&mut self, silent_ms: Option<u64>) -> TaskResult {
         self.metrics.is_idle.store(true, Ordering::Relaxed);
         let now_ms = self.now_ms;
-        self.each(&StreamElement::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
+        self.broadcast_frame(&StreamElement::Idle(silent_ms), &mut |child| child.on_idle(silent_ms, now_ms))
     }
 
-    #[deprecated(note = "RENAME barrier send_barrier")]
-    pub fn barrier(&mut self, barrier: CheckpointBarrier, snapshots: &mut Vec<SubtaskSnapshot>) -> TaskResult {
+    pub fn send_barrier(&mut self, barrier: CheckpointBarrier, snapshots: &mut Vec<SubtaskSnapshot>) -> TaskResult {
         let now_ms = self.now_ms;
-        self.each(&StreamElement::Barrier(barrier), &mut |child| child.on_barrier(barrier, now_ms, snapshots))
+        self.broadcast_frame(&StreamElement::Barrier(barrier), &mut |child| {
+            child.on_barrier(barrier, now_ms, snapshots)
+        })
     }
 
-    #[deprecated(note = "RENAME end send_end")]
-    pub fn end(&mut self) -> TaskResult {
+    pub fn send_end(&mut self) -> TaskResult {
         let now_ms = self.now_ms;
-        self.each(&StreamElement::End, &mut |child| child.on_end(now_ms))
+        self.broadcast_frame(&StreamElement::End, &mut |child| child.on_all_inputs_ended(now_ms))
     }
 
     /// Visits the fused operators, depth first.
-    #[deprecated(note = "RENAME visit visit_downstream_nodes")]
-    pub fn visit(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
-        self.fused(&mut |child| child.visit(visitor))
+    pub fn visit_downstream_nodes(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+        self.visit_child_nodes(&mut |child| child.visit_subtree(visitor))
     }
 
     /// Calls `visitor` with the fused operators that read these outputs directly.
-    #[deprecated(note = "RENAME fused visit_child_nodes")]
-    pub fn fused(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
-        for edge in &mut self.outs {
+    pub fn visit_child_nodes(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
+        for edge in &mut self.edges {
             if let OutputTarget::Node(child) = &mut edge.target {
-                child.timed(&mut *visitor)?;
+                child.run_timed(&mut *visitor)?;
             }
         }
         Ok(())

@@ -6,19 +6,17 @@ use crate::state::{DownloadedState, StagedContent, StagedFile, StagedSnapshot, U
 use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;
 
-#[deprecated(note = "RENAME NAME POSITION_FILE_NAME")]
-const NAME: &str = "position";
+const POSITION_FILE_NAME: &str = "position";
 
 /// Moves the snapshot's blob to a file. The epoch serves as the snapshot's sequence number.
-#[deprecated(note = "RENAME stage_position move_position_to_file")]
-pub(super) fn stage_position(snapshot: &mut SubtaskSnapshot, epoch: Epoch, unchanged: &mut UnchangedFiles) {
+pub(super) fn move_position_to_file(snapshot: &mut SubtaskSnapshot, epoch: Epoch, unchanged: &mut UnchangedFiles) {
     let content = StagedContent::Bytes(std::mem::take(&mut snapshot.blob).into());
-    let mut files = vec![StagedFile { name: NAME.into(), content }];
-    unchanged.reuse(epoch.0, &mut files);
+    let mut files = vec![StagedFile { name: POSITION_FILE_NAME.into(), content }];
+    unchanged.reuse_unchanged_files(epoch.0, &mut files);
 
     snapshot.staged = Some(StagedSnapshot {
         sequence: epoch.0,
-        db_uid: NAME.into(),
+        db_uid: POSITION_FILE_NAME.into(),
         layout: KeyedStateLayout::Entries,
         key_groups: 0..0,
         files,
@@ -29,6 +27,6 @@ pub(super) fn stage_position(snapshot: &mut SubtaskSnapshot, epoch: Epoch, uncha
 
 /// Reads a source's position from the file of a restored checkpoint.
 pub fn read_position(state: &DownloadedState) -> Result<Vec<u8>> {
-    std::fs::read(state.directory.path().join(NAME))
+    std::fs::read(state.directory.path().join(POSITION_FILE_NAME))
         .map_err(|error| Error::corrupt(format!("cannot read the restored position of a source: {error}")))
 }

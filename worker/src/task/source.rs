@@ -3,9 +3,9 @@
 mod checkpoint;
 mod polling;
 
-use super::control::{TaskCheckpointProgress, report_ended, report_published, send};
+use super::control::{TaskCheckpointProgress, report_commit_progress, report_ended_subtasks, send_to_agent};
 use super::driver::{SteppedTask, TaskInput};
-use super::node::failed;
+use super::node::exit_with_failure;
 use super::outputs::OperatorOutputs;
 use super::tick_pace::TickPace;
 use super::{
@@ -33,8 +33,7 @@ pub struct SourceTask {
     pub source: Box<dyn Source>,
     /// Set only by tests, to inject a bug: the source remembers its read position and does not rewind to the checkpoint
     /// after a restart.
-    #[deprecated(note = "RENAME bug skip_replay_bug")]
-    pub bug: Option<(ReachedPositions, JobId)>,
+    pub skip_replay_bug: Option<(ReachedPositions, JobId)>,
     pub project: CompiledCalc,
     pub event_time: SourceEventTime,
     pub outputs: OperatorOutputs,
@@ -43,13 +42,11 @@ pub struct SourceTask {
     pub events: TaskEventSender,
     /// Set if the job was restarted while it was being stopped, in which case the source reads nothing. True means stop
     /// with drain: the open windows fire.
-    #[deprecated(note = "RENAME stop stop_at_start")]
-    pub stop: Option<bool>,
+    pub stop_at_start: Option<bool>,
     /// Sizes the batches by the pace at which the outputs accept rows.
     pub debloater: BufferDebloater,
     /// The sources whose copies of broadcast tables must be in use before this one reads.
-    #[deprecated(note = "RENAME awaited_copies awaited_table_copies")]
-    pub awaited_copies: Vec<Arc<OperatorMetrics>>,
+    pub awaited_table_copies: Vec<Arc<OperatorMetrics>>,
     /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its
     /// input.
     pub outlasts_input: bool,
@@ -67,21 +64,18 @@ pub struct SourceTask {
 #[derive(Default)]
 pub struct SourceTaskState {
     checkpoints: TaskCheckpointProgress,
-    #[deprecated(note = "RENAME pace tick_pace")]
-    pace: TickPace,
+    tick_pace: TickPace,
     /// Whether the source wakes the task for all new rows.
     wakes_task: bool,
     is_prescanning: bool,
     /// Whether a sink of this task is out of space.
-    #[deprecated(note = "RENAME is_full is_sink_full")]
-    is_full: bool,
+    is_sink_full: bool,
     /// Whether the source has read all of its input.
     is_exhausted: bool,
     /// Whether the outputs have ended.
     has_ended: bool,
     /// When the task started waiting because the source had nothing to read.
-    #[deprecated(note = "RENAME dry_since_ms waiting_since_ms")]
-    dry_since_ms: Option<i64>,
+    waiting_since_ms: Option<i64>,
     /// Set once the job is being stopped.
     stopping: Option<StopRequest>,
     /// The last trigger and stop request, while checkpoints are deferred.
@@ -89,17 +83,14 @@ pub struct SourceTaskState {
     deferred_stop: Option<TaskControlMessage>,
     position_file: UnchangedFiles,
     /// When the source's warnings were last copied into the metrics.
-    #[deprecated(note = "RENAME warned_ms warnings_updated_ms")]
-    warned_ms: i64,
+    warnings_updated_ms: i64,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
-#[deprecated(note = "RENAME HOLD PAUSE_POLL_INTERVAL")]
-const HOLD: Duration = Duration::from_millis(10);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a stopping source may keep reading rows that it has already received and that would otherwise be lost.
-#[deprecated(note = "RENAME READ_OUT_MS STOP_GRACE_MS")]
-const READ_OUT_MS: i64 = 5_000;
+const STOP_GRACE_MS: i64 = 5_000;
 const WARNING_INTERVAL_MS: u64 = 1_000;
 
 /// A request to stop that waits for the source to emit the rows that it has already received.
@@ -113,60 +104,59 @@ struct StopRequest {
 /// What a source task does after an attempt to read.
 enum SourceLoopStep {
     /// Read again at once.
-    #[deprecated(note = "RENAME Go Continue")]
-    Go,
+    Continue,
     /// The source has nothing to read, and suggests waiting this many milliseconds.
     Wait(u64),
     /// Reading is paused, as when a downstream sink is out of space.
-    #[deprecated(note = "RENAME Hold Paused")]
-    Hold,
+    Paused,
     Ended,
 }
 
 impl SteppedTask for SourceTask {
     fn start(&mut self, now_ms: i64) -> TaskResult {
-        self.outputs.visit(&mut |node| {
-            node.watch(&self.gate);
+        self.outputs.visit_downstream_nodes(&mut |node| {
+            node.register_for_cancellation(&self.gate);
             Ok(())
         })?;
         if self.defers_checkpoints {
-            self.state.deferred_stop = self.stop.map(|drain| TaskControlMessage::Stop { drain });
-        } else if let Some(drain) = self.stop {
+            self.state.deferred_stop = self.stop_at_start.map(|drain| TaskControlMessage::Stop { drain });
+        } else if let Some(drain) = self.stop_at_start {
             self.source.stop();
-            return self.end(drain).map(drop);
+            return self.end_outputs(drain).map(drop);
         }
 
         self.state.wakes_task = self.source.set_waker(self.gate.waker());
-        self.state.pace = TickPace::new(now_ms);
-        self.state.is_prescanning = self.event_time.looks_ahead();
-        self.outputs.follow(self.event_time.start())
+        self.state.tick_pace = TickPace::new(now_ms);
+        self.state.is_prescanning = self.event_time.needs_prescan();
+        self.outputs.send_source_emissions(self.event_time.on_start())
     }
 
     fn receive(&self, timeout: Duration, _is_delayed: &dyn Fn(usize) -> bool) -> TaskInput {
         if timeout.is_zero() {
-            return self.gate.try_control().map_or(GateInput::Timeout, GateInput::Control);
+            return self.gate.try_receive_control().map_or(GateInput::Timeout, GateInput::Control);
         }
 
-        let wait_counter = if self.state.is_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
+        let wait_counter =
+            if self.state.is_sink_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
         metrics::waits(wait_counter, || self.gate.receive(&|_| true, timeout))
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         if self.state.has_ended {
-            return self.step_after_end(input, now_ms);
+            return self.step_after_input_end(input, now_ms);
         }
 
         self.outputs.now_ms = now_ms;
-        if let Some(wait_start_ms) = self.state.dry_since_ms.take() {
-            self.event_time.dry(since(wait_start_ms, now_ms));
+        if let Some(wait_start_ms) = self.state.waiting_since_ms.take() {
+            self.event_time.add_time_without_input(elapsed_ms(wait_start_ms, now_ms));
         }
 
         if Feature::Joins.is_built() && self.table_load.is_some() {
-            self.advance_table_load(now_ms)?;
+            self.advance_broadcast_table_load(now_ms)?;
         }
 
         let must_defer = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
-        self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
+        self.state.tick_pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
             GateInput::Control(trigger @ TaskControlMessage::Trigger(..)) if must_defer => {
@@ -177,43 +167,42 @@ impl SteppedTask for SourceTask {
             }
             GateInput::Control(TaskControlMessage::Stop { drain }) => {
                 self.source.stop();
-                self.state.stopping = Some(StopRequest { drain, deadline_ms: now_ms + READ_OUT_MS });
+                self.state.stopping = Some(StopRequest { drain, deadline_ms: now_ms + STOP_GRACE_MS });
             }
             // Control messages come first: a checkpoint must not wait for rows.
-            GateInput::Control(message) => return self.control(message).map(|()| Duration::ZERO),
+            GateInput::Control(message) => return self.handle_control_message(message).map(|()| Duration::ZERO),
             // The gate of a source task has no channels.
             GateInput::Frame(..) | GateInput::Failed(_) | GateInput::Timeout => {}
         }
 
         match self.state.stopping {
             Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_dry() => {
-                self.end(drain && !self.state.is_exhausted)
+                self.end_outputs(drain && !self.state.is_exhausted)
             }
-            _ => self.read(now_ms),
+            _ => self.read_source_once(now_ms),
         }
     }
 }
 
 impl SourceTask {
     /// Reads from the source once, unless reading is paused. Returns how long to wait before the next step.
-    #[deprecated(note = "RENAME read read_source_once")]
-    fn read(&mut self, now_ms: i64) -> TaskResult<Duration> {
+    fn read_source_once(&mut self, now_ms: i64) -> TaskResult<Duration> {
         let next_step = self.poll_unless_paused(now_ms)?;
-        if self.state.pace.ticks(now_ms) {
+        if self.state.tick_pace.start_tick_if_due(now_ms) {
             self.tick(now_ms)?;
         }
 
         match next_step {
-            SourceLoopStep::Go => {
-                self.state.pace.on_input(now_ms);
+            SourceLoopStep::Continue => {
+                self.state.tick_pace.record_input(now_ms);
                 Ok(Duration::ZERO)
             }
-            SourceLoopStep::Hold => Ok(HOLD),
+            SourceLoopStep::Paused => Ok(PAUSE_POLL_INTERVAL),
             SourceLoopStep::Wait(wait_ms) => {
-                self.outputs.follow(self.event_time.wait(now_ms))?;
-                self.state.dry_since_ms = Some((self.clock)());
+                self.outputs.send_source_emissions(self.event_time.on_empty_poll(now_ms))?;
+                self.state.waiting_since_ms = Some((self.clock)());
                 if self.state.wakes_task {
-                    Ok(self.state.pace.timeout(now_ms))
+                    Ok(self.state.tick_pace.input_timeout(now_ms))
                 } else {
                     Ok(Duration::from_millis(wait_ms.clamp(1, 10)))
                 }
@@ -223,15 +212,16 @@ impl SourceTask {
     }
 
     fn poll_unless_paused(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
-        self.awaited_copies.retain(|source| !source.has_copy());
-        if self.state.is_full || self.state.is_exhausted || !self.awaited_copies.is_empty() {
-            return Ok(SourceLoopStep::Hold);
+        self.awaited_table_copies.retain(|source| !source.has_copy());
+        if self.state.is_sink_full || self.state.is_exhausted || !self.awaited_table_copies.is_empty() {
+            return Ok(SourceLoopStep::Paused);
         }
 
         if self.state.is_prescanning {
-            let is_complete = self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))?;
+            let is_complete =
+                self.event_time.continue_prescan(self.source.as_mut(), now_ms).map_err(|e| self.exit_for_error(e))?;
             self.state.is_prescanning = !is_complete;
-            return Ok(SourceLoopStep::Go);
+            return Ok(SourceLoopStep::Continue);
         }
 
         let mut next_step = self.poll_source(now_ms)?;
@@ -247,9 +237,9 @@ impl SourceTask {
 
         // Operators emit their last rows at the final watermark, so the deferred checkpoint must follow it.
         if self.outlasts_input {
-            self.outputs.follow(self.event_time.end())?;
+            self.outputs.send_source_emissions(self.event_time.on_end_of_input())?;
         } else {
-            self.end(true)?;
+            self.end_outputs(true)?;
         }
 
         match self.state.deferred_trigger.take() {
@@ -259,20 +249,19 @@ impl SourceTask {
     }
 
     /// Lets the first barrier pass once the existing rows of a broadcast table are read. It ends the join's wait.
-    #[deprecated(note = "RENAME advance_table_load advance_broadcast_table_load")]
-    fn advance_table_load(&mut self, now_ms: i64) -> TaskResult {
+    fn advance_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {
         if !self.is_connected() {
             if let Some(load) = &mut self.table_load {
-                load.pause(now_ms);
+                load.skip_elapsed_time(now_ms);
             }
             if self.state.deferred_stop.is_some() && self.is_stalled() {
                 let reason = "the job is being stopped, and this broadcast table could never be read";
-                return Err(self.fail(crate::error::Error::invalid(reason)));
+                return Err(self.exit_for_error(crate::error::Error::invalid(reason)));
             }
-        } else if self.table_load.take_if(|load| load.advance_clock(now_ms)).is_some() {
+        } else if self.table_load.take_if(|load| load.advance_clock_and_check_loaded(now_ms)).is_some() {
             match self.state.deferred_trigger.take() {
-                Some(trigger) => self.control(trigger)?,
-                None => send(&self.events, TaskToAgentEvent::CheckpointWanted)?,
+                Some(trigger) => self.handle_control_message(trigger)?,
+                None => send_to_agent(&self.events, TaskToAgentEvent::CheckpointWanted)?,
             }
             self.resend_deferred_stop();
         }
@@ -289,40 +278,38 @@ impl SourceTask {
 
     fn resend_deferred_stop(&mut self) {
         if let Some(stop) = self.state.deferred_stop.take() {
-            self.gate.sender(0).control(stop);
+            self.gate.sender(0).send_control(stop);
         }
     }
 
     fn tick(&mut self, now_ms: i64) -> TaskResult {
-        self.state.pace.is_urgent = self.state.stopping.is_some();
-        self.count();
-        if now_ms.abs_diff(self.state.warned_ms) >= WARNING_INTERVAL_MS {
-            self.state.warned_ms = now_ms;
+        self.state.tick_pace.is_urgent = self.state.stopping.is_some();
+        self.update_source_metrics();
+        if now_ms.abs_diff(self.state.warnings_updated_ms) >= WARNING_INTERVAL_MS {
+            self.state.warnings_updated_ms = now_ms;
             self.outputs.metrics.set_warnings(self.source.list_warnings());
         }
 
-        self.outputs.follow(self.event_time.on_clock(now_ms))?;
+        self.outputs.send_source_emissions(self.event_time.on_clock(now_ms))?;
         if self.source.wants_checkpoint() {
-            send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
+            send_to_agent(&self.events, TaskToAgentEvent::CheckpointWanted)?;
         }
 
-        self.state.is_full = false;
-        self.outputs.visit(&mut |node| {
+        self.state.is_sink_full = false;
+        self.outputs.visit_downstream_nodes(&mut |node| {
             node.on_clock(now_ms)?;
-            self.state.is_full |= node.lacks_space()?;
-            self.state.pace.is_urgent |= node.needs_exact_ticks();
-            report_published(node, &self.events)
+            self.state.is_sink_full |= node.is_sink_out_of_space()?;
+            self.state.tick_pace.is_urgent |= node.needs_exact_ticks();
+            report_commit_progress(node, &self.events)
         })
     }
 
-    #[deprecated(note = "RENAME fail exit_for_error")]
-    fn fail(&self, error: crate::error::Error) -> TaskExit {
-        failed(self.subtask, &self.name, error)
+    fn exit_for_error(&self, error: crate::error::Error) -> TaskExit {
+        exit_with_failure(self.subtask, &self.name, error)
     }
 
     /// Copies the source's counters into the metrics.
-    #[deprecated(note = "RENAME count update_source_metrics")]
-    fn count(&self) {
+    fn update_source_metrics(&self) {
         let metrics = &self.outputs.metrics;
         self.source.count(metrics);
         metrics.set_absent(self.source.absent());
@@ -333,23 +320,23 @@ impl SourceTask {
     }
 
     /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.
-    #[deprecated(note = "RENAME end end_outputs")]
-    fn end(&mut self, drain: bool) -> TaskResult<Duration> {
+    fn end_outputs(&mut self, drain: bool) -> TaskResult<Duration> {
         self.state.has_ended = true;
         if drain {
-            self.outputs.follow(self.event_time.end())?;
+            self.outputs.send_source_emissions(self.event_time.on_end_of_input())?;
         }
 
-        self.count();
+        self.update_source_metrics();
         self.outputs.metrics.set_warnings(self.source.list_warnings());
-        self.outputs.end()?;
-        report_ended(&self.events, vec![self.subtask], |visitor| self.outputs.visit(visitor))?;
+        self.outputs.send_end()?;
+        report_ended_subtasks(&self.events, vec![self.subtask], |visitor| {
+            self.outputs.visit_downstream_nodes(visitor)
+        })?;
         Ok(Duration::ZERO)
     }
 }
 
 /// Milliseconds from `start_ms` to `now_ms`; 0 if the clock was set back.
-#[deprecated(note = "RENAME since elapsed_ms")]
-fn since(start_ms: i64, now_ms: i64) -> u64 {
+fn elapsed_ms(start_ms: i64, now_ms: i64) -> u64 {
     now_ms.saturating_sub(start_ms).max(0) as u64
 }

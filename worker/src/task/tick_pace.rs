@@ -12,41 +12,36 @@ const IDLE_TICK_MS: i64 = 500;
 /// The interval between a task's clock ticks, which grows while its input is silent.
 #[derive(Default)]
 pub struct TickPace {
-    #[deprecated(note = "RENAME active_ms last_input_ms")]
-    active_ms: i64,
-    #[deprecated(note = "RENAME ticked_ms last_tick_ms")]
-    ticked_ms: i64,
+    last_input_ms: i64,
+    last_tick_ms: i64,
     /// Whether something waits for the next tick, such as a processing-time timer or a commit.
     pub is_urgent: bool,
 }
 
 impl TickPace {
     pub fn new(now_ms: i64) -> TickPace {
-        TickPace { active_ms: now_ms, ticked_ms: now_ms, is_urgent: false }
+        TickPace { last_input_ms: now_ms, last_tick_ms: now_ms, is_urgent: false }
     }
 
     /// Records that the task has input.
-    #[deprecated(note = "RENAME on_input record_input")]
-    pub fn on_input(&mut self, now_ms: i64) {
-        self.active_ms = now_ms;
+    pub fn record_input(&mut self, now_ms: i64) {
+        self.last_input_ms = now_ms;
     }
 
     /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.
-    #[deprecated(note = "RENAME ticks start_tick_if_due")]
-    pub fn ticks(&mut self, now_ms: i64) -> bool {
+    pub fn start_tick_if_due(&mut self, now_ms: i64) -> bool {
         // The clock may have been set back.
-        let is_due = (now_ms - self.ticked_ms).abs() >= TICK_MS;
+        let is_due = (now_ms - self.last_tick_ms).abs() >= TICK_MS;
         if is_due {
-            self.ticked_ms = now_ms;
+            self.last_tick_ms = now_ms;
             self.is_urgent = false;
         }
         is_due
     }
 
     /// How long to wait for input.
-    #[deprecated(note = "RENAME timeout input_timeout")]
-    pub fn timeout(&self, now_ms: i64) -> Duration {
-        let silent_ms = if self.is_urgent { 0 } else { now_ms - self.active_ms };
+    pub fn input_timeout(&self, now_ms: i64) -> Duration {
+        let silent_ms = if self.is_urgent { 0 } else { now_ms - self.last_input_ms };
         Duration::from_millis((silent_ms / 8).clamp(TICK_MS, IDLE_TICK_MS) as u64)
     }
 }
@@ -59,10 +54,10 @@ mod tests {
     fn silent_task_wakes_twice_a_second_and_is_never_much_late() {
         let (mut pace, mut now_ms, mut wakes) = (TickPace::new(0), 0, 0);
         while now_ms < 60_000 {
-            let slept_ms = pace.timeout(now_ms).as_millis() as i64;
+            let slept_ms = pace.input_timeout(now_ms).as_millis() as i64;
             assert!(slept_ms <= TICK_MS.max(now_ms / 8));
             (now_ms, wakes) = (now_ms + slept_ms, wakes + 1);
-            assert!(pace.ticks(now_ms));
+            assert!(pace.start_tick_if_due(now_ms));
         }
         assert!(wakes < 160, "{wakes}");
     }
@@ -71,11 +66,11 @@ mod tests {
     fn input_and_urgent_work_restore_the_short_interval() {
         let mut pace = TickPace::new(0);
         pace.is_urgent = true;
-        assert!(!pace.ticks(TICK_MS - 1));
-        assert_eq!(pace.timeout(9_000).as_millis(), 10);
-        assert!(pace.ticks(9_000));
-        assert_eq!(pace.timeout(9_000).as_millis(), 500);
-        pace.on_input(9_000);
-        assert_eq!([9_000, 0].map(|now_ms| pace.timeout(now_ms).as_millis()), [10, 10]);
+        assert!(!pace.start_tick_if_due(TICK_MS - 1));
+        assert_eq!(pace.input_timeout(9_000).as_millis(), 10);
+        assert!(pace.start_tick_if_due(9_000));
+        assert_eq!(pace.input_timeout(9_000).as_millis(), 500);
+        pace.record_input(9_000);
+        assert_eq!([9_000, 0].map(|now_ms| pace.input_timeout(now_ms).as_millis()), [10, 10]);
     }
 }

@@ -12,7 +12,7 @@ use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{
     BatchCompression, ExchangeTimeouts, GateInput, InboundGate, InputGate, IpcBatchEncoder, KeyGroupPartitioner,
-    NetworkExchange, OutputChannel, RemoteChannelTarget, RemoteInputChannel, SendError, gate,
+    NetworkExchange, OutputChannel, RemoteChannelTarget, RemoteInputChannel, SendError, create_input_gate,
 };
 use ef_worker::frame::{BATCH_ROWS, StreamElement};
 use rand::rngs::SmallRng;
@@ -118,12 +118,12 @@ fn readings(rng: &mut SmallRng) -> RecordBatch {
 fn receive(args: &Args, exchange: &NetworkExchange) -> Result<()> {
     let schema = readings(&mut SmallRng::seed_from_u64(0)).schema();
     let gates: Vec<InputGate<()>> =
-        (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
+        (0..args.receivers).map(|_| create_input_gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
     let incoming = Some(RemoteInputChannel { schema, worker: WorkerId(SENDER.into()), from: "the sender".into() });
     let inbound = (0..).zip(&gates).map(|(index, gate)| {
         (task(index), InboundGate { inlet: gate.inlet(), channels: vec![incoming.clone(); args.senders as usize] })
     });
-    let _registration = exchange.register(&deployment(), inbound.collect())?;
+    let _registration = exchange.register_gates(&deployment(), inbound.collect())?;
     println!("{}", exchange.local_addr());
 
     let before = usage().cpu_seconds;
@@ -196,7 +196,7 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
                         address: address.clone(),
                         name: "the receiver".into(),
                     };
-                    let channel = |index| OutputChannel::Remote(exchange.dial(dial(index), encoder.clone()));
+                    let channel = |index| OutputChannel::Remote(exchange.open_channel(dial(index), encoder.clone()));
                     (0..args.receivers).map(channel).collect::<Vec<OutputChannel<()>>>()
                 });
                 scope.spawn(move || feed(&channels?, batches, args.rows / u64::from(args.senders)))
@@ -248,7 +248,7 @@ fn feed(channels: &[OutputChannel<()>], batches: &[RecordBatch], rows: u64) -> R
             break;
         }
         let mut error = None;
-        partitioner.split(batch, &mut |target, part| {
+        partitioner.partition_batch(batch, &mut |target, part| {
             error = error.take().or(channels[target].send(StreamElement::Data(part)).err());
             Ok(())
         })?;

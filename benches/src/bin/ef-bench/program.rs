@@ -15,7 +15,7 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use anyhow::{Context, Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::ValueEnum;
 use ef_benches::kuiper::KuiperProcess;
 use ef_benches::mqtt::{MosquittoProcess, SubscriberConnection};
 use ef_benches::process::{MemorySamples, cpu_seconds, pin};

@@ -231,7 +231,13 @@ async fn site(url: String, number: usize, heard: Arc<ReceivedBySites>) -> Result
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
+    fn inspect_model(
+        &self,
+        _: &str,
+        _: &Schema,
+        _: &Schema,
+        _: &BTreeMap<String, String>,
+    ) -> Result<ModelSpec, String> {
         Err("the job has no model".into())
     }
 }

@@ -88,7 +88,7 @@ impl ArraySubquery<'_> {
 
         let mut added = Vec::new();
         for (index, call) in aggregation.calls.iter().enumerate() {
-            added.push(call.clone().alias(aggregate_column_name(input_width + index)).to_field(&aggregation.scope)?);
+            added.push(call.clone().alias(aggregate_column_name(input_width + index)).to_field(&aggregation.schema)?);
         }
 
         let rows = LogicalPlan::Projection(Projection::try_new(columns, input.clone())?);
@@ -97,7 +97,7 @@ impl ArraySubquery<'_> {
             Column::new_unqualified(ARRAY),
             added,
             true,
-            self.items.numbered,
+            self.items.with_ordinality,
             Some(Arc::new(aggregation)),
             self.items.span,
         )?;
@@ -142,7 +142,7 @@ impl ArraySubquery<'_> {
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         let mut calls = exprs.into_iter().map(|expr| coerce_and_simplify(expr, &schema)).collect::<Result<Vec<_>>>()?;
         let filter = if self.filter.is_some() { calls.pop() } else { None };
-        Ok(ItemAggregation { outer_columns, scope: schema, filter, calls })
+        Ok(ItemAggregation { outer_columns, schema, filter, calls })
     }
 }
 

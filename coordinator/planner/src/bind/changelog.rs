@@ -28,7 +28,7 @@ pub fn plan_changelog_call(call: &TableCall, input: LogicalPlan) -> Result<Logic
                     return Err(PlannerError::new(message, arg.span).hint("accepted: op => DESCRIPTOR(op)"));
                 }
             },
-            ArgumentValue::Words(pairs) => op_mapping = parse_op_mapping(direction, pairs, arg.span)?,
+            ArgumentValue::StringMap(pairs) => op_mapping = parse_op_mapping(direction, pairs, arg.span)?,
             ArgumentValue::Number(_) | ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Text(_) => {}
         }
     }
@@ -39,12 +39,12 @@ pub fn plan_changelog_call(call: &TableCall, input: LogicalPlan) -> Result<Logic
                 let message = format!("the table has a column `{}` already", column.value);
                 let error = PlannerError::new(message, ident_span(&column));
                 return Err(error
-                    .or_at(call.span)
+                    .with_fallback_span(call.span)
                     .hint("accepted: op => DESCRIPTOR(name), with a name that no column of the table has"));
             }
         }
         ChangelogDirection::From => {
-            let op_column = find_column(&input, &column).map_err(|error| error.or_at(call.span))?;
+            let op_column = find_column(&input, &column).map_err(|error| error.with_fallback_span(call.span))?;
             let index = input
                 .schema()
                 .index_of_column(&op_column)
@@ -53,7 +53,9 @@ pub fn plan_changelog_call(call: &TableCall, input: LogicalPlan) -> Result<Logic
             if ty != Some(DataType::String) {
                 let error =
                     PlannerError::new(format!("column `{}` is not a STRING", column.value), ident_span(&column));
-                return Err(error.or_at(call.span).hint("accepted: a column with operation names such as 'INSERT'"));
+                return Err(error
+                    .with_fallback_span(call.span)
+                    .hint("accepted: a column with operation names such as 'INSERT'"));
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Resolves the columns named in a table function's arguments.
 
 use crate::logical::nodes::TimeAttribute;
-use crate::logical::time::{TimeAttributeKind, attribute};
-use crate::text::error::{PlannerError, SqlSpan, near};
+use crate::logical::time::{TimeAttributeKind, column_time_attribute};
+use crate::text::error::{PlannerError, SqlSpan, suggest_similar_name};
 use crate::text::token::to_sql_span;
 use datafusion_common::{Column, Result};
 use datafusion_expr::LogicalPlan;
@@ -14,7 +14,7 @@ pub fn find_column(input: &LogicalPlan, ident: &Ident) -> Result<Column, Planner
     match columns.iter().filter(|column| column.name == ident.value).collect::<Vec<_>>().as_slice() {
         [column] => Ok((*column).clone()),
         [] => Err(PlannerError::new(format!("column `{}` does not exist", ident.value), ident_span(ident))
-            .hint(near(&ident.value, columns.iter().map(|column| column.name.as_str())))),
+            .hint(suggest_similar_name(&ident.value, columns.iter().map(|column| column.name.as_str())))),
         _ => Err(PlannerError::new(format!("column `{}` is ambiguous", ident.value), ident_span(ident))
             .hint("accepted: a subquery or view in which only one column has this name")),
     }
@@ -32,7 +32,7 @@ pub fn find_time_attribute(input: &LogicalPlan, ident: &Ident) -> Result<TimeAtt
         .index_of_column(&time)
         .map_err(|error| PlannerError::new(error.to_string(), ident_span(ident)))?;
 
-    match attribute(input, index) {
+    match column_time_attribute(input, index) {
         Ok(TimeAttributeKind::Event) => Ok(TimeAttribute::Event(time)),
         Ok(TimeAttributeKind::Processing) => Ok(TimeAttribute::Processing(time)),
         Err(reason) => {

@@ -9,7 +9,7 @@ use crate::logical::{lookup, opaque, udf, using, window_functions};
 use crate::optimize::OPTIONS;
 use crate::rewrite::name_spans::NameSpans;
 use crate::rewrite::table_call::TableCall;
-use crate::text::error::{PlannerError, near};
+use crate::text::error::{PlannerError, suggest_similar_name};
 use crate::text::types::FlinkTypes;
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use datafusion_common::config::ConfigOptions;
@@ -51,8 +51,8 @@ impl ContextProvider for StatementContext<'_> {
             return Ok(Arc::new(ViewSource { plan: view.plan.clone() }));
         }
         let known = self.catalog.tables.keys().chain(self.catalog.views.keys()).map(String::as_str);
-        let error = PlannerError::new(format!("table `{table}` does not exist"), self.name_spans.table(table));
-        Err(error.hint(near(table, known)).into())
+        let error = PlannerError::new(format!("table `{table}` does not exist"), self.name_spans.table_span(table));
+        Err(error.hint(suggest_similar_name(table, known)).into())
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {

@@ -34,24 +34,24 @@ pub fn bind_create_table(
     let mut columns = Vec::with_capacity(statement.columns.len());
     for column in statement.columns {
         let name = column.name;
-        let length_constraint = column.fit;
+        let length_constraint = column.length_constraint;
         columns.push(match column.kind {
             ColumnDefKind::Physical(mut field) => {
                 field.nullable &= !statement.primary_key.iter().any(|key| key.text == field.name);
-                CatalogColumn { field, fit: length_constraint, kind: ColumnKind::Physical }
+                CatalogColumn { field, length_constraint, kind: ColumnKind::Physical }
             }
             ColumnDefKind::Metadata { field, key, virtual_ } => {
                 check_metadata_column(&name, &key, &field, &statement.options.values)?;
-                CatalogColumn { field, fit: length_constraint, kind: ColumnKind::Metadata { key, virtual_ } }
+                CatalogColumn { field, length_constraint, kind: ColumnKind::Metadata { key, virtual_ } }
             }
             ColumnDefKind::Computed { expr, .. } if is_proctime_call(&expr) => {
                 let field = Field::new(&name.text, DataType::TimestampLtz(TimestampUnit::Milli), false);
-                CatalogColumn { field, fit: length_constraint, kind: ColumnKind::Proctime }
+                CatalogColumn { field, length_constraint, kind: ColumnKind::Proctime }
             }
             ColumnDefKind::Computed { expr, span } => {
                 let text = expr.to_string();
                 let (expr, field) = scope.bind_computed_column(&name, *expr, span)?;
-                CatalogColumn { field, fit: length_constraint, kind: ColumnKind::Computed { expr, text } }
+                CatalogColumn { field, length_constraint, kind: ColumnKind::Computed { expr, text } }
             }
         });
     }
@@ -68,7 +68,7 @@ pub fn bind_create_table(
         primary_key: statement.primary_key.into_iter().map(|name| name.text).collect(),
         partitioned_by: statement.partitioned_by.into_iter().map(|name| name.text).collect(),
         options: statement.options.values,
-        option_places: statement.options.places,
+        option_spans: statement.options.key_spans,
         span,
     })
 }
@@ -90,7 +90,7 @@ fn check_column_names(statement: &CreateTable) -> Result<(), PlannerError> {
     let watermark_column = statement.watermark.as_ref().map(|(column, ..)| column);
     for name in statement.primary_key.iter().chain(&statement.partitioned_by).chain(watermark_column) {
         if !names.contains(name.text.as_str()) {
-            return Err(name.unknown("column", names.iter().copied()));
+            return Err(name.not_found_error("column", names.iter().copied()));
         }
     }
     Ok(())
@@ -173,7 +173,7 @@ impl<'a> TableScope<'a> {
         let nullable = expr.nullable(&schema).map_err(convert_error)?;
         let written = cast_if_needed(expr, &actual_type, &ty);
         let expr = self.inline_computed_columns(written.clone()).map_err(convert_error)?;
-        size::check_expression_size(&expr, &written).map_err(|error| error.or_at(span))?;
+        size::check_expression_size(&expr, &written).map_err(|error| error.with_fallback_span(span))?;
 
         let field = Field::new(&name.text, ty, nullable);
         self.fields.push(field.clone());
@@ -189,7 +189,7 @@ impl<'a> TableScope<'a> {
         span: SqlSpan,
     ) -> Result<WatermarkClause, PlannerError> {
         let Some(column) = columns.iter().find(|column| column.field.name == name.text) else {
-            return Err(name.unknown("column", columns.iter().map(|column| column.field.name.as_str())));
+            return Err(name.not_found_error("column", columns.iter().map(|column| column.field.name.as_str())));
         };
 
         let ty = &column.field.ty;

@@ -33,7 +33,7 @@ pub(super) fn describe_table_or_view(catalog: &SqlCatalog, name: &SpannedName) -
         return Ok(format!("view `{}`: {}", name.text, columns.join(", ")));
     }
 
-    Err(name.unknown("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
+    Err(name.not_found_error("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
 }
 
 fn describe_column(field: &Field) -> String {

@@ -4,7 +4,7 @@
 //! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split
 //! groups, because a key has other values in each version of the table.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::rewrite::TableCall;
 use crate::text::build;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -48,7 +48,7 @@ pub fn annotate_group_key_counts(query: &mut ast::Query, calls: &mut [TableCall]
     let _ = query.visit(&mut KeyCounter);
     for call in calls {
         let _ = call.input.visit(&mut KeyCounter);
-        let _ = call.other.visit(&mut KeyCounter);
+        let _ = call.right_input.visit(&mut KeyCounter);
     }
 }
 
@@ -146,7 +146,10 @@ fn remove_unread_implied_keys(
 
     let remaining: Vec<Expr> =
         aggregate.group_expr.iter().filter(|key| required.contains(key) || !implied.contains(key)).cloned().collect();
-    if remaining.is_empty() || remaining.len() == aggregate.group_expr.len() || !since(PlannerEdition::Fourth) {
+    if remaining.is_empty()
+        || remaining.len() == aggregate.group_expr.len()
+        || !is_edition_at_least(PlannerEdition::Fourth)
+    {
         return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
     }
 

@@ -57,7 +57,7 @@ pub fn bind(
     vars: &BTreeMap<String, String>,
     inspector: &dyn ModelInspector,
 ) -> Result<BoundScript, PlannerError> {
-    parse_and_bind_script(sql, vars, inspector).map_err(|error| opaque::located(error, sql))
+    parse_and_bind_script(sql, vars, inspector).map_err(|error| opaque::prepare_error_for_display(error, sql))
 }
 
 fn parse_and_bind_script(
@@ -65,7 +65,7 @@ fn parse_and_bind_script(
     vars: &BTreeMap<String, String>,
     inspector: &dyn ModelInspector,
 ) -> Result<BoundScript, PlannerError> {
-    let source = vars::substitute(sql, vars)?;
+    let source = vars::substitute_variables(sql, vars)?;
     let (statements, ttls, notices) = statement::parse_script(&source)?;
     statement::width::check_list_lengths(&statements)?;
     statement::expansion::check_expanded_size(&statements)?;
@@ -73,16 +73,16 @@ fn parse_and_bind_script(
     let catalog = SqlCatalog { ttls, zone: find_session_time_zone(&statements), ..SqlCatalog::default() };
     let script = BoundScript { catalog, notices, ..BoundScript::default() };
     let mut binder =
-        Binder { models: inspector, bound: script, declared: BTreeMap::new(), sharing: ModelCallSharing::default() };
+        Binder { inspector, script, table_declarations: BTreeMap::new(), sharing: ModelCallSharing::default() };
 
     let count = statements.len();
     for (index, statement) in statements.into_iter().enumerate() {
         let span = statement.span;
-        binder.bind_statement(statement, index + 1 == count).map_err(|error| error.or_at(span))?;
+        binder.bind_statement(statement, index + 1 == count).map_err(|error| error.with_fallback_span(span))?;
     }
 
-    binder.sharing.finish(&mut binder.bound.inserts, binder.bound.catalog.zone.is_some())?;
-    Ok(binder.bound)
+    binder.sharing.reoptimize_with_shared_calls(&mut binder.script.inserts, binder.script.catalog.zone.is_some())?;
+    Ok(binder.script)
 }
 
 /// The session's time zone, from the file's last `SET 'table.local-time-zone'`. None: UTC, or an unknown zone, which is
@@ -101,20 +101,17 @@ fn find_session_time_zone(statements: &[ParsedStatement]) -> Option<String> {
 }
 
 struct Binder<'a> {
-    #[deprecated(note = "RENAME models inspector")]
-    models: &'a dyn ModelInspector,
-    #[deprecated(note = "RENAME bound script")]
-    bound: BoundScript,
+    inspector: &'a dyn ModelInspector,
+    script: BoundScript,
     /// The original table declarations, for `CREATE TABLE … LIKE`.
-    #[deprecated(note = "RENAME declared table_declarations")]
-    declared: BTreeMap<String, CreateTable>,
+    table_declarations: BTreeMap<String, CreateTable>,
     sharing: ModelCallSharing,
 }
 
 impl Binder<'_> {
     fn bind_statement(&mut self, statement: ParsedStatement, is_last: bool) -> Result<(), PlannerError> {
         let span = statement.span;
-        let catalog = &mut self.bound.catalog;
+        let catalog = &mut self.script.catalog;
         match statement.kind {
             StatementKind::CreateTable(table) => self.declare_table(*table, span)?,
             StatementKind::CreateView { name, columns, query, unless_exists } => {
@@ -126,28 +123,28 @@ impl Binder<'_> {
             StatementKind::CreateFunction { name, source, unless_exists } => {
                 self.declare_function(&name, &source, unless_exists)?
             }
-            StatementKind::Drop { what: target, name, if_exists } => {
+            StatementKind::Drop { target, name, if_exists } => {
                 drop_object(catalog, target, &name, if_exists)?;
                 if target == DropTarget::Table {
-                    self.declared.remove(&name.text);
+                    self.table_declarations.remove(&name.text);
                 }
             }
             StatementKind::Describe(name) => {
                 let text = describe_table_or_view(catalog, &name)?;
-                self.bound.notices.push(format!("line {}: {text}", span.line));
+                self.script.notices.push(format!("line {}: {text}", span.line));
             }
             StatementKind::Show(target) => {
                 let text = list_catalog_objects(catalog, target);
-                self.bound.notices.push(format!("line {}: {text}", span.line));
+                self.script.notices.push(format!("line {}: {text}", span.line));
             }
             StatementKind::Set { key, value } => {
-                self.bound.config.insert(key, SessionSetting { value, span });
+                self.script.config.insert(key, SessionSetting { value, span });
             }
             StatementKind::Reset { key: Some(key) } => {
-                self.bound.config.remove(&key);
+                self.script.config.remove(&key);
             }
-            StatementKind::Reset { key: None } => self.bound.config.clear(),
-            StatementKind::Insert { table, columns, query } => self.insert(table, columns, *query, span)?,
+            StatementKind::Reset { key: None } => self.script.config.clear(),
+            StatementKind::Insert { table, columns, query } => self.bind_insert(table, columns, *query, span)?,
             StatementKind::Query(query) => {
                 if !is_last {
                     return Err(PlannerError::new("a SELECT that is not the last statement", span)
@@ -158,8 +155,8 @@ impl Binder<'_> {
                     .and_then(rename_duplicate_columns)
                     .and_then(analyze)
                     .and_then(|plan| self.optimize_insert_plan(plan))
-                    .map_err(|error| name_spans.error(error, span))?;
-                self.bound.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
+                    .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+                self.script.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
             }
         }
         Ok(())
@@ -167,29 +164,29 @@ impl Binder<'_> {
 
     fn declare_table(&mut self, mut statement: CreateTable, span: SqlSpan) -> Result<(), PlannerError> {
         let name = statement.name.clone();
-        if should_skip_existing_name(&self.bound.catalog, &name, statement.unless_exists)? {
+        if should_skip_existing_name(&self.script.catalog, &name, statement.unless_exists)? {
             return Ok(());
         }
 
         let query = statement.query.take();
         if let Some(query) = &query {
-            let columns = self.columns(query, &statement, span)?;
+            let columns = self.derive_columns_from_query(query, &statement, span)?;
             statement.columns.splice(0..0, columns);
         }
         if let Some(like) = statement.like.take() {
-            let Some(base) = self.declared.get(&like.table.text) else {
-                return Err(like.table.unknown("table", self.declared.keys().map(String::as_str)));
+            let Some(base) = self.table_declarations.get(&like.table.text) else {
+                return Err(like.table.not_found_error("table", self.table_declarations.keys().map(String::as_str)));
             };
             statement = apply_like_clause(statement, &like, base)?;
         }
-        self.declared.insert(name.text.clone(), statement.clone());
+        self.table_declarations.insert(name.text.clone(), statement.clone());
 
-        let mut table = bind_create_table(&self.bound.catalog, statement, span)?;
-        embed_protobuf_descriptors(&mut table, self.models)?;
-        self.bound.catalog.tables.insert(table.name.clone(), Arc::new(table));
+        let mut table = bind_create_table(&self.script.catalog, statement, span)?;
+        embed_protobuf_descriptors(&mut table, self.inspector)?;
+        self.script.catalog.tables.insert(table.name.clone(), Arc::new(table));
 
         if let Some(query) = query {
-            self.insert(name, vec![], *query, span)?;
+            self.bind_insert(name, vec![], *query, span)?;
         }
         Ok(())
     }
@@ -202,27 +199,27 @@ impl Binder<'_> {
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
         let (plan, name_spans) = self.plan_query(query, span)?;
-        let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.or_at(name.span))?;
+        let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.with_fallback_span(name.span))?;
 
         // Analyse the view now, so that its errors point to this statement. It is planned again with each query that
         // reads it.
-        analyze(plan.clone()).map_err(|error| name_spans.error(error, span))?;
-        self.bound.catalog.views.insert(name.text, CatalogView { plan: Arc::new(plan) });
+        analyze(plan.clone()).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        self.script.catalog.views.insert(name.text, CatalogView { plan: Arc::new(plan) });
         Ok(())
     }
 
     fn declare_model(&mut self, statement: &CreateModel) -> Result<(), PlannerError> {
         let name = &statement.name;
-        if self.bound.catalog.models.contains_key(&name.text) {
+        if self.script.catalog.models.contains_key(&name.text) {
             if statement.unless_exists {
                 return Ok(());
             }
             return Err(PlannerError::new(format!("model `{}` already exists", name.text), name.span));
         }
 
-        let declared = model::bind_create_model(self.models, statement)?;
-        self.bound.notices.extend(model::learner::warn_of_fixed_baseline(statement, &declared));
-        self.bound.catalog.models.insert(name.text.clone(), Arc::new(declared));
+        let declared = model::bind_create_model(self.inspector, statement)?;
+        self.script.notices.extend(model::learner::warn_of_fixed_baseline(statement, &declared));
+        self.script.catalog.models.insert(name.text.clone(), Arc::new(declared));
         Ok(())
     }
 
@@ -233,22 +230,22 @@ impl Binder<'_> {
         unless_exists: bool,
     ) -> Result<(), PlannerError> {
         let key = name.text.to_lowercase();
-        if self.bound.catalog.functions.contains_key(&key) {
+        if self.script.catalog.functions.contains_key(&key) {
             if unless_exists {
                 return Ok(());
             }
             return Err(PlannerError::new(format!("function `{}` already exists", name.text), name.span));
         }
 
-        let function = udf::load_user_function(self.models, name, source)?;
-        self.bound.catalog.functions.insert(key, Arc::new(function));
+        let function = udf::load_user_function(self.inspector, name, source)?;
+        self.script.catalog.functions.insert(key, Arc::new(function));
         Ok(())
     }
 
     /// Optimises the analysed plan of the next INSERT.
     fn optimize_insert_plan(&mut self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-        self.sharing.add(self.bound.inserts.len(), &plan)?;
-        optimize(plan, self.bound.catalog.zone.is_some())
+        self.sharing.record_model_calls(self.script.inserts.len(), &plan)?;
+        optimize(plan, self.script.catalog.zone.is_some())
     }
 
     /// Plans a query, and tries again whenever an unknown column turns out to be the constant PI.
@@ -262,14 +259,14 @@ impl Binder<'_> {
     }
 
     fn plan_query_once(&self, original: &ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
-        let catalog = &self.bound.catalog;
+        let catalog = &self.script.catalog;
         let mut query = original.clone();
         let (calls, name_spans) = rewrite::rewrite_query(&mut query, catalog)?;
         let to_logical_plan = |query, calls| {
             SqlToRel::new(&StatementContext::new(catalog, calls, &name_spans))
                 .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
         };
-        let plan = to_logical_plan(query, calls).map_err(|error| name_spans.error(error, span))?;
+        let plan = to_logical_plan(query, calls).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         size::check_plan_size(&plan, span)?;
 
         let plan = implied_keys::mark_explicit_group_keys(plan, || {
@@ -278,20 +275,28 @@ impl Binder<'_> {
             implied_keys::annotate_group_key_counts(&mut query, &mut calls);
             to_logical_plan(query, calls)
         });
-        let plan =
-            plan.and_then(implied_keys::remove_implied_group_keys).map_err(|error| name_spans.error(error, span))?;
-        let plan = using::resolve_using_join_columns(plan).map_err(|error| name_spans.error(error, span))?;
-        let plan = array_subquery::resolve_array_subqueries(plan).map_err(|error| name_spans.error(error, span))?;
+        let plan = plan
+            .and_then(implied_keys::remove_implied_group_keys)
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        let plan = using::resolve_using_join_columns(plan)
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        let plan = array_subquery::resolve_array_subqueries(plan)
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         let plan = unnest::resolve_unnest_joins(lookup::resolve_system_time_joins(plan)?)?;
-        let plan = subquery::enforce_single_row_subqueries(plan).map_err(|error| name_spans.error(error, span))?;
-        let plan = name_values_columns(plan).map_err(|error| name_spans.error(error, span))?;
+        let plan = subquery::enforce_single_row_subqueries(plan)
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        let plan = name_values_columns(plan).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         check_order_by_is_streamable(&plan, &name_spans)?;
         Ok((plan, name_spans))
     }
 
     /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
-    #[deprecated(note = "RENAME columns derive_columns_from_query")]
-    fn columns(&self, query: &ast::Query, table: &CreateTable, span: SqlSpan) -> Result<Vec<ColumnDef>, PlannerError> {
+    fn derive_columns_from_query(
+        &self,
+        query: &ast::Query,
+        table: &CreateTable,
+        span: SqlSpan,
+    ) -> Result<Vec<ColumnDef>, PlannerError> {
         if let Some(column) = table.columns.first() {
             let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
             return Err(error.hint(
@@ -301,7 +306,9 @@ impl Binder<'_> {
         }
 
         let (plan, name_spans) = self.plan_query(query.clone(), span)?;
-        let plan = rename_duplicate_columns(plan).and_then(analyze).map_err(|error| name_spans.error(error, span))?;
+        let plan = rename_duplicate_columns(plan)
+            .and_then(analyze)
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         let mut columns = Vec::new();
         for field in plan.schema().fields() {
             let ty = from_arrow_type(field.data_type()).map_err(|error| convert_datafusion_error(error, span))?;
@@ -312,38 +319,37 @@ impl Binder<'_> {
             let name = SpannedName { text: field.name().clone(), span };
             columns.push(ColumnDef {
                 kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)),
-                fit: LengthConstraint::Any,
+                length_constraint: LengthConstraint::Any,
                 name,
             });
         }
         Ok(columns)
     }
 
-    #[deprecated(note = "RENAME insert bind_insert")]
-    fn insert(
+    fn bind_insert(
         &mut self,
         name: SpannedName,
         columns: Vec<SpannedName>,
         query: ast::Query,
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
-        let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
-            if self.bound.catalog.views.contains_key(&name.text) {
+        let Some(table) = self.script.catalog.tables.get(&name.text).cloned() else {
+            if self.script.catalog.views.contains_key(&name.text) {
                 let message = format!("`{}` is a view and cannot be written to", name.text);
                 return Err(PlannerError::new(message, name.span).hint("accepted: INSERT INTO a table"));
             }
-            return Err(name.unknown("table", self.bound.catalog.tables.keys().map(String::as_str)));
+            return Err(name.not_found_error("table", self.script.catalog.tables.keys().map(String::as_str)));
         };
 
         let (plan, name_spans) = self.plan_query(query, span)?;
         let plan = precision::truncate_timestamp_strings_to_precision(plan)
             .and_then(analyze)
-            .map_err(|error| name_spans.error(error, span))?;
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         let plan = cast_to_sink_schema(plan, &table, &name, &columns)?;
         let plan = analyze(plan)
             .and_then(|plan| self.optimize_insert_plan(plan))
-            .map_err(|error| name_spans.error(error, span))?;
-        self.bound.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        self.script.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
         Ok(())
     }
 }
@@ -352,7 +358,9 @@ impl Binder<'_> {
 fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
     match plan {
         LogicalPlan::Projection(projection) => check_order_by_is_streamable(&projection.input, name_spans),
-        LogicalPlan::Sort(sort) if time::order(sort).is_none() => Err(time::no_order(name_spans.order)),
+        LogicalPlan::Sort(sort) if time::sort_time_attribute(sort).is_none() => {
+            Err(time::unsupported_order_by_error(name_spans.order))
+        }
         _ => Ok(()),
     }
 }
@@ -367,8 +375,8 @@ fn embed_protobuf_descriptors(table: &mut CatalogTable, inspector: &dyn ModelIns
         // If the message name option is missing, skip the table: the protobuf format reports a better error later.
         let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
         let path = &table.options[&key];
-        let descriptor = inspector.descriptor(path, message).map_err(|error| {
-            let option_span = table.place_of(&key);
+        let descriptor = inspector.read_protobuf_descriptor(path, message).map_err(|error| {
+            let option_span = table.option_span(&key);
             PlannerError::new(format!("table `{}`: option '{key}': file '{path}': {error}", table.name), option_span)
         })?;
         table.options.insert(format!("{prefix}protobuf.descriptor"), descriptor);
@@ -422,5 +430,5 @@ fn drop_object(
     if was_removed || if_exists {
         return Ok(());
     }
-    Err(name.unknown(object_kind, remaining_names.iter().map(String::as_str)))
+    Err(name.not_found_error(object_kind, remaining_names.iter().map(String::as_str)))
 }

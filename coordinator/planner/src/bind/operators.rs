@@ -1,11 +1,11 @@
 //! Flink's rules for binary operators, field access and constructors, where DataFusion's differ.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::{LIBRARY, call_builtin};
 use crate::logical::precision;
 use crate::rewrite::call::{ADD_MILLIS, ADD_TIME};
-use crate::text::diagnose::span_of;
-use crate::text::error::{PlannerError, SqlSpan, near};
+use crate::text::diagnose::first_column_span;
+use crate::text::error::{PlannerError, SqlSpan, suggest_similar_name};
 use crate::text::types::from_arrow_type;
 use arrow_schema::{DataType as Arrow, Field, Fields, TimeUnit};
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, TableReference, plan_err};
@@ -169,7 +169,7 @@ fn hint_for_incompatible_operands(op: &BinaryOperator, left: &Arrow, right: &Arr
 }
 
 fn incompatible_operands_error(expr: &RawBinaryExpr, left_type: &Arrow, right_type: &Arrow) -> PlannerError {
-    let first_span = [&expr.left, &expr.right].map(span_of).into_iter().filter(SqlSpan::is_known).min();
+    let first_span = [&expr.left, &expr.right].map(first_column_span).into_iter().filter(SqlSpan::is_known).min();
     let message = format!(
         "`{}` between {} and {} is not supported",
         expr.op,
@@ -232,14 +232,15 @@ fn plan_arithmetic(
         }
         // In Flink a date plus an interval is a date, moved by whole days; but TIMESTAMPADD(HOUR, …) gives a timestamp.
         (Arrow::Date32, Arrow::Interval(_)) if is_plus_or_minus => {
-            let returns_timestamp = if since(PlannerEdition::Second) { adds_time } else { !is_whole_days(&right) };
+            let returns_timestamp =
+                if is_edition_at_least(PlannerEdition::Second) { adds_time } else { !is_whole_days(&right) };
             if !returns_timestamp {
                 return as_builtin(left, right);
             }
             left = cast_to(left, &Arrow::Timestamp(TimeUnit::Millisecond, None));
         }
         (Arrow::Interval(_), Arrow::Date32) if operator == Builtin::Plus => {
-            if since(PlannerEdition::Second) || is_whole_days(&left) {
+            if is_edition_at_least(PlannerEdition::Second) || is_whole_days(&left) {
                 return as_builtin(left, right);
             }
             right = cast_to(right, &Arrow::Timestamp(TimeUnit::Millisecond, None));
@@ -255,7 +256,7 @@ fn plan_arithmetic(
 fn find_field<'a>(row: &str, fields: &'a Fields, name: &str) -> Result<&'a Field> {
     fields.iter().find(|field| field.name() == name).map(AsRef::as_ref).ok_or_else(|| {
         let error = PlannerError::new(format!("`{row}` has no field `{name}`"), SqlSpan::UNKNOWN);
-        error.hint(near(name, fields.iter().map(|field| field.name().as_str()))).into()
+        error.hint(suggest_similar_name(name, fields.iter().map(|field| field.name().as_str()))).into()
     })
 }
 

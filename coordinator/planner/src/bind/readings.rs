@@ -14,30 +14,29 @@ use ef_proto::schema::{DataType, Field};
 #[derive(Debug)]
 struct ResampleTableFunction {
     resample: Resample,
-    #[deprecated(note = "RENAME keys key_count")]
-    keys: usize,
+    key_count: usize,
     age: Field,
 }
 
 impl TableOperator for ResampleTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "RESAMPLE"
     }
 
-    fn time_arg(&self) -> Option<usize> {
+    fn event_time_argument(&self) -> Option<usize> {
         Some(0)
     }
 
-    fn may_null(&self, arg: Option<usize>) -> bool {
-        arg.is_none_or(|arg| arg > self.keys)
+    fn may_set_column_to_null(&self, arg: Option<usize>) -> bool {
+        arg.is_none_or(|arg| arg > self.key_count)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         std::slice::from_ref(&self.age)
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
-        let (keys, linear) = args[1..].split_at(self.keys);
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+        let (keys, linear) = args[1..].split_at(self.key_count);
         OperatorKind::Resample(Resample {
             time: args[0],
             keys: keys.into(),
@@ -48,15 +47,15 @@ impl TableOperator for ResampleTableFunction {
 }
 
 impl TableOperator for SetEventTime {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "SET_EVENT_TIME"
     }
 
-    fn time_arg(&self) -> Option<usize> {
+    fn event_time_argument(&self) -> Option<usize> {
         Some(0)
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::SetEventTime(SetEventTime { column: args[0], delay_ms: self.delay_ms })
     }
 }
@@ -101,7 +100,7 @@ pub fn plan_resample(call: &TableCall, input: LogicalPlan, zone: Option<String>)
     let forget_ms = interval_argument_ms(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(default_forget_ms);
     let resample = Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] };
     let age = Field::new("age", DataType::Float64, false);
-    build_operator_node(call, input, ResampleTableFunction { resample, keys: call.partition_by.len(), age }, args)
+    build_operator_node(call, input, ResampleTableFunction { resample, key_count: call.partition_by.len(), age }, args)
 }
 
 pub fn plan_set_event_time(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {

@@ -118,7 +118,7 @@ fn bind_pattern_items(
         };
 
         bound.fields.push(ArrowField::new(format!("{ITEM}{number}"), ty, true));
-        bound.items.push(ReadItem { variable: item.variable, read: item.read, column, function });
+        bound.items.push(ReadItem { variable: item.variable, read: item.navigation, column, function });
     }
     Ok(bound)
 }
@@ -134,8 +134,8 @@ fn bind_conditions_and_measures(
         let condition =
             variable.condition.as_ref().map(|expr| bind_expression(expr, &item_schema, context)).transpose()?;
         variables.push(LogicalPatternVariable {
-            least: variable.least,
-            most: variable.most,
+            least: variable.min_rows,
+            most: variable.max_rows,
             greedy: variable.greedy,
             condition,
         });

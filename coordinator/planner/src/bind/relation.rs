@@ -12,7 +12,7 @@ use crate::rewrite::table_call::{ArgumentValue, TableCall, TableCallArgument};
 use crate::statement::table_functions::{TableFunction, TableFunctionOutput};
 use crate::statement::ttl::STATE_TTL;
 use crate::text::build::string_literal;
-use crate::text::error::{PlannerError, near};
+use crate::text::error::{PlannerError, suggest_similar_name};
 use crate::text::token::to_sql_span;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -70,7 +70,7 @@ impl RelationPlanner for TableCalls {
             return Ok(planned_relation(plan, alias));
         }
 
-        let Some(call) = TableCall::by_reference(name).and_then(|index| self.calls.get(index)) else {
+        let Some(call) = TableCall::index_from_placeholder_name(name).and_then(|index| self.calls.get(index)) else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
 
@@ -85,7 +85,7 @@ impl RelationPlanner for TableCalls {
                 _ => Err(PlannerError::new("a STATE_TTL hint without a duration is not allowed", call.span)),
             },
             EXCEPT_ALL | INTERSECT_ALL => {
-                let right = call.other.clone().map(|right| context.plan(right)).transpose()?;
+                let right = call.right_input.clone().map(|right| context.plan(right)).transpose()?;
                 let right = right.unwrap_or_else(|| input.clone());
                 let plan = multiset::plan_except_or_intersect_all(&call.function, input, right, call.span)?;
                 return Ok(planned_relation(plan, alias));
@@ -146,12 +146,12 @@ fn planned_relation(plan: LogicalPlan, alias: &Option<TableAlias>) -> RelationPl
 
 impl TableCalls {
     fn plan_table_function(&self, call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
-        let Some(function) = TableFunction::of(&call.function) else {
+        let Some(function) = TableFunction::by_name(&call.function) else {
             return Err(PlannerError::new(format!("table function `{}` does not exist", call.function), call.span));
         };
 
         let zone = self.zone.clone();
-        match function.gives {
+        match function.output {
             TableFunctionOutput::Windows(build_window) => {
                 plan_window_call(call, function.parameters, build_window, input, zone)
             }
@@ -173,7 +173,7 @@ impl TableCalls {
         let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
         self.tables
             .get(&ident.value)
-            .is_some_and(|table| connector_supports_lookup(table.connector()) && !table.is_snapshot())
+            .is_some_and(|table| connector_supports_lookup(table.connector_name()) && !table.has_snapshot_scan_mode())
     }
 
     /// Plans the right side of a lookup join.
@@ -185,10 +185,10 @@ impl TableCalls {
         };
         let Some(table) = self.tables.get(&table_name) else {
             let error = PlannerError::new(format!("`{table_name}` is not a table that can be looked up"), span);
-            return Err(error.hint(near(&table_name, self.tables.keys().map(String::as_str))).into());
+            return Err(error.hint(suggest_similar_name(&table_name, self.tables.keys().map(String::as_str))).into());
         };
 
-        let connector = table.connector();
+        let connector = table.connector_name();
         if !connector_supports_lookup(connector) {
             let known: Vec<String> =
                 ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();

@@ -7,7 +7,7 @@ use ef_proto::connector::parse_duration_ms;
 type Result<T> = std::result::Result<T, PlannerError>;
 
 fn setting_entries(call: &TableCall) -> impl Iterator<Item = &(String, String)> {
-    call.args.iter().flat_map(|arg| if let ArgumentValue::Words(pairs) = &arg.value { &pairs[..] } else { &[] })
+    call.args.iter().flat_map(|arg| if let ArgumentValue::StringMap(pairs) = &arg.value { &pairs[..] } else { &[] })
 }
 
 pub fn reject_unknown_settings(call: &TableCall, known: &[&str]) -> Result<()> {

@@ -86,7 +86,7 @@ fn resolve_target_indices(sink: &Schema, listed_columns: &[SpannedName]) -> Resu
     let mut targets = Vec::with_capacity(listed_columns.len());
     for column in listed_columns {
         let Some(target) = sink.index_of(&column.text) else {
-            return Err(column.unknown("column", sink.fields.iter().map(|field| field.name.as_str())));
+            return Err(column.not_found_error("column", sink.fields.iter().map(|field| field.name.as_str())));
         };
         if targets.contains(&target) {
             return Err(PlannerError::new(format!("column `{}` is listed twice", column.text), column.span));
@@ -128,9 +128,10 @@ fn cast_column_to_sink_field(
         _ => Expr::Cast(Cast::new(Box::new(column), to)),
     };
 
-    let constraint = match table.column(&field.name).map_or(LengthConstraint::Any, |column| column.fit) {
-        LengthConstraint::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => LengthConstraint::Any,
-        declared => declared,
-    };
+    let constraint =
+        match table.find_column(&field.name).map_or(LengthConstraint::Any, |column| column.length_constraint) {
+            LengthConstraint::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => LengthConstraint::Any,
+            declared => declared,
+        };
     Ok(apply_length_constraint(value, constraint))
 }

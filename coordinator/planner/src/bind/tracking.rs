@@ -29,15 +29,15 @@ struct TrackTableFunction {
 }
 
 impl TableOperator for TrackTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "TRACK"
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         &self.added
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Track(Track { time: args[0], objects: args[1], keys: args[2..].into(), settings: self.settings })
     }
 }
@@ -51,7 +51,7 @@ struct CrossingsTableFunction {
 }
 
 impl TableOperator for CrossingsTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "CROSSINGS"
     }
 
@@ -59,11 +59,11 @@ impl TableOperator for CrossingsTableFunction {
         matches!(arg, 1 | 2).then_some(&DataType::Float64)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         std::slice::from_ref(&self.direction)
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         let CrossingsTableFunction { margin, keep_ms, .. } = *self;
         OperatorKind::Crossings(Crossings {
             time: args[0],

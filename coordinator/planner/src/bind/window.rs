@@ -27,7 +27,10 @@ pub fn plan_window_call(
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
             ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
-            ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
+            ArgumentValue::Months(_)
+            | ArgumentValue::Model(_)
+            | ArgumentValue::StringMap(_)
+            | ArgumentValue::Text(_) => {}
         }
     }
 

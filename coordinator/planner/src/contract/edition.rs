@@ -73,23 +73,20 @@ thread_local! {
 }
 
 /// Sets the version (edition) of the translation rules that this thread plans with from now on.
-#[deprecated(note = "RENAME begin set_current_edition")]
-pub fn begin(edition: PlannerEdition) {
+pub fn set_current_edition(edition: PlannerEdition) {
     CURRENT_EDITION.set(edition);
     DEPENDS_ON_EDITION.set(false);
 }
 
 /// Whether the current planning run applies the bug fixes introduced in this version (edition) of the planner's rules.
 /// Call it only where the answer changes the plan: the call records that earlier editions plan this SQL differently.
-#[deprecated(note = "RENAME since is_edition_at_least")]
-pub fn since(edition: PlannerEdition) -> bool {
+pub fn is_edition_at_least(edition: PlannerEdition) -> bool {
     DEPENDS_ON_EDITION.set(true);
     CURRENT_EDITION.get() >= edition
 }
 
 /// Whether an earlier version (edition) of the planner's rules might plan the current SQL differently, because planning
 /// has called [`is_edition_at_least`].
-#[deprecated(note = "RENAME is_corrected plan_depends_on_edition")]
-pub fn is_corrected() -> bool {
+pub fn plan_depends_on_edition() -> bool {
     DEPENDS_ON_EDITION.get()
 }

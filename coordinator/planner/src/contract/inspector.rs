@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 pub trait ModelInspector: Sync {
     /// Opens the model file at `path`, checks it against the declared columns, and returns its description with the
     /// file's digest and the mapping of columns to model inputs and outputs.
-    #[deprecated(note = "RENAME inspect inspect_model")]
-    fn inspect(
+    fn inspect_model(
         &self,
         path: &str,
         inputs: &Schema,
@@ -21,26 +20,22 @@ pub trait ModelInspector: Sync {
 
     /// The WebAssembly module or the file of labels at `path`, at most [`ef_proto::function::module::MODULE_BYTES_MAX`]
     /// long.
-    #[deprecated(note = "RENAME module read_module")]
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
         Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }
 
     /// The descriptor of a protobuf message from the file at `path`, in the form of `protobuf::prune`.
-    #[deprecated(note = "RENAME descriptor read_protobuf_descriptor")]
-    fn descriptor(&self, path: &str, _message: &str) -> Result<String, String> {
+    fn read_protobuf_descriptor(&self, path: &str, _message: &str) -> Result<String, String> {
         Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }
 }
 
 /// The key for a protobuf message's descriptor among the files that are submitted with a job (`SubmitRequest::models`).
-#[deprecated(note = "RENAME descriptor_key descriptor_file_key")]
-pub fn descriptor_key(path: &str, message: &str) -> String {
+pub fn descriptor_file_key(path: &str, message: &str) -> String {
     format!("descriptor of {message} in {path}")
 }
 
 /// The key for a WebAssembly module among the files that are submitted with a job (`SubmitRequest::models`).
-#[deprecated(note = "RENAME module_key module_file_key")]
-pub fn module_key(path: &str) -> String {
+pub fn module_file_key(path: &str) -> String {
     format!("module {path}")
 }

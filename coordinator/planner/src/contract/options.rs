@@ -40,8 +40,7 @@ impl PlanOptions {
     }
 
     /// Whether the errors of this tier's operators reach a higher tier.
-    #[deprecated(note = "RENAME reports_upwards reports_errors_to_higher_tier")]
-    pub fn reports_upwards(&self, tier: Tier) -> bool {
+    pub fn reports_errors_to_higher_tier(&self, tier: Tier) -> bool {
         self.has_sites(tier) || self.has_remote_workers(tier)
     }
 }
@@ -74,8 +73,7 @@ pub struct JobPartSpec {
 
 impl JobPartSpec {
     /// Whether this is the part of the job that runs in the top tier, at the coordinator that the job was submitted to.
-    #[deprecated(note = "RENAME is_top is_top_tier")]
-    pub fn is_top(&self) -> bool {
+    pub fn is_top_tier(&self) -> bool {
         self.tiers.last() == Some(&self.here)
     }
 

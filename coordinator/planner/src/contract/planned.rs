@@ -57,16 +57,14 @@ impl PlannedJob {
 }
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
-#[deprecated(note = "RENAME heirs list_state_inheritances")]
-pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
-    meaning::heirs(&old.plan, &old.meanings, &new.plan, &new.meanings, StateOrigin::is_inheritance)
+pub fn list_state_inheritances(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
+    meaning::list_inheritances(&old.plan, &old.meanings, &new.plan, &new.meanings, StateOrigin::is_inheritance)
 }
 
 /// Like [`list_state_inheritances`], but with the operators whose stored rows or keys are migrated too. A plan's list
 /// of inheritances cannot describe that, so it only predicts what a site decides from its checkpoint.
-#[deprecated(note = "RENAME predict_heirs predict_state_inheritances")]
-pub fn predict_heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
-    meaning::heirs(&old.plan, &old.meanings, &new.plan, &new.meanings, |_| true)
+pub fn predict_state_inheritances(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
+    meaning::list_inheritances(&old.plan, &old.meanings, &new.plan, &new.meanings, |_| true)
 }
 
 fn parse_tier(name: &str) -> Result<Tier, Error> {

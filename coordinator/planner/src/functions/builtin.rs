@@ -50,8 +50,7 @@ impl BuiltinUdf {
         BuiltinUdf { builtin, signature }
     }
 
-    #[deprecated(note = "RENAME refuse argument_type_error")]
-    pub fn refuse(&self, accepted: &str, args: &[DataType]) -> DataFusionError {
+    pub fn argument_type_error(&self, accepted: &str, args: &[DataType]) -> DataFusionError {
         // The planner itself adds a first argument to these ML metric functions: the metric's name. The user did not
         // write it, so omit it from the error message.
         let is_metric = matches!(self.builtin, Builtin::MlLoss | Builtin::MlCell);
@@ -61,8 +60,7 @@ impl BuiltinUdf {
     }
 
     /// The types to which the arguments of this built-in function are cast, given their actual types.
-    #[deprecated(note = "RENAME accepted coerce_argument_types")]
-    pub fn accepted(&self, args: Vec<DataType>) -> Vec<DataType> {
+    pub fn coerce_argument_types(&self, args: Vec<DataType>) -> Vec<DataType> {
         if self.parameter_has_kind(0, kinds::SAME_TYPE) {
             return match common_supertype(self.builtin.kind(0), &args) {
                 Some(supertype) => vec![supertype; args.len()],

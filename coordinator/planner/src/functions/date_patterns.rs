@@ -1,7 +1,7 @@
 //! Decides how a call with a date pattern is planned. A call whose pattern has no time zone keeps the plan, and thus
 //! the operator ids, of the first planner edition.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use ef_connectors::time_pattern::pattern_letters;
 use ef_proto::schema::TimestampUnit;
 
@@ -11,13 +11,13 @@ const EARLY_LETTERS: &[(&str, usize)] =
 
 /// Whether a call gets the plan that handles time zones. `pattern` is `None` if it is not a literal. `is_misread` tests
 /// for a letter that the earlier plan accepts but handles incorrectly.
-#[deprecated(note = "RENAME needs_zoned_plan needs_time_zone_handling")]
-pub fn needs_zoned_plan(pattern: Option<&str>, is_misread: impl Fn(char) -> bool) -> bool {
-    let Some(pattern) = pattern else { return since(PlannerEdition::Third) };
+pub fn needs_time_zone_handling(pattern: Option<&str>, is_misread: impl Fn(char) -> bool) -> bool {
+    let Some(pattern) = pattern else { return is_edition_at_least(PlannerEdition::Third) };
 
     // No job of an earlier edition has state from a pattern that was rejected then.
     !pattern_letters(pattern).all(|(letter, count)| is_accepted_by_early_editions(letter, count))
-        || (pattern_letters(pattern).any(|(letter, _)| is_misread(letter)) && since(PlannerEdition::Third))
+        || (pattern_letters(pattern).any(|(letter, _)| is_misread(letter))
+            && is_edition_at_least(PlannerEdition::Third))
 }
 
 fn is_accepted_by_early_editions(letter: char, count: usize) -> bool {
@@ -28,7 +28,7 @@ fn is_accepted_by_early_editions(letter: char, count: usize) -> bool {
 /// `SSS`.
 pub fn timestamp_unit_for_pattern(pattern: &str) -> TimestampUnit {
     match pattern.len() - pattern.trim_end_matches('S').len() {
-        digits @ 4.. if since(PlannerEdition::Third) => TimestampUnit::of_precision(digits.min(9) as u8),
+        digits @ 4.. if is_edition_at_least(PlannerEdition::Third) => TimestampUnit::of_precision(digits.min(9) as u8),
         _ => TimestampUnit::Milli,
     }
 }

@@ -11,7 +11,7 @@ pub mod names;
 pub mod static_results;
 pub mod time_series;
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::types::{check_type_size, from_arrow_type};
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use builtin::BuiltinUdf;
@@ -91,17 +91,17 @@ impl ScalarUDFImpl for BuiltinUdf {
             check_type_size(&Arrow::Struct(args.iter().map(|ty| Field::new("", ty.clone(), true)).collect()))?;
         }
         let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
-        let coerced = self.accepted(args.clone());
-        self.builtin.result(&coerced).map_err(|expected| self.refuse(&expected, &args))?;
+        let coerced = self.coerce_argument_types(args.clone());
+        self.builtin.result(&coerced).map_err(|expected| self.argument_type_error(&expected, &args))?;
         Ok(coerced.iter().map(DataType::to_arrow).collect())
     }
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
-        let args = self.accepted(args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?);
-        let ty = self.builtin.result(&args).map_err(|expected| self.refuse(&expected, &args))?;
+        let args = self.coerce_argument_types(args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?);
+        let ty = self.builtin.result(&args).map_err(|expected| self.argument_type_error(&expected, &args))?;
         // The first version of the planner's rules gave SIGN its argument's type, although a DECIMAL(2, 2) cannot hold
         // 1. Keep that bug for jobs whose state was written under those rules.
-        if self.builtin == Builtin::Sign && ty != args[0] && !since(PlannerEdition::Second) {
+        if self.builtin == Builtin::Sign && ty != args[0] && !is_edition_at_least(PlannerEdition::Second) {
             return Ok(args[0].to_arrow());
         }
         Ok(ty.to_arrow())
@@ -161,8 +161,7 @@ impl FlinkAggregate {
         FlinkAggregate { function, name: function.sql().to_lowercase(), signature }
     }
 
-    #[deprecated(note = "RENAME result result_type")]
-    fn result(&self, args: &[DataType]) -> Result<DataType> {
+    fn result_type(&self, args: &[DataType]) -> Result<DataType> {
         let name = self.function.sql();
         let [arg] = args else {
             return Err(DataFusionError::Plan(format!("{name} takes one argument, found {}", args.len())));
@@ -184,13 +183,13 @@ impl AggregateUDFImpl for FlinkAggregate {
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
         let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
-        self.result(&args)?;
+        self.result_type(&args)?;
         Ok(args.iter().map(DataType::to_arrow).collect())
     }
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
         let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
-        Ok(self.result(&args)?.to_arrow())
+        Ok(self.result_type(&args)?.to_arrow())
     }
 
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {

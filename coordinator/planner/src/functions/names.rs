@@ -124,8 +124,7 @@ pub fn can_be_shadowed_by_udf(name: &str) -> bool {
 }
 
 /// All callable function names, for "did you mean" suggestions.
-#[deprecated(note = "RENAME known_names known_function_names")]
-pub fn known_names() -> BTreeSet<String> {
+pub fn known_function_names() -> BTreeSet<String> {
     let builtins = Builtin::ALL.iter().flat_map(|function| function.sql_names());
     let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());
     let datafusion = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);

@@ -90,7 +90,7 @@ fn object_result_fields(udf: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Vec<
 
 fn reject_arguments<T>(udf: &BuiltinUdf, args: &ReturnFieldArgs, accepted: &str) -> Result<T> {
     let types = args.arg_fields.iter().map(|field| from_arrow_type(field.data_type())).collect::<Result<Vec<_>>>()?;
-    Err(udf.refuse(accepted, &types))
+    Err(udf.argument_type_error(accepted, &types))
 }
 
 /// The result field of an aggregate. FIRST_VALUE and LAST_VALUE keep the Flink type of their argument.

@@ -42,10 +42,9 @@ impl AggregateUDFImpl for TimeSeriesUdaf {
 }
 
 /// The time-series aggregate that a call represents, and the call's arguments.
-#[deprecated(note = "RENAME time_series_call as_time_series_call")]
-pub fn time_series_call(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
+pub fn as_time_series_call(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFunctionParams)> {
     match call {
-        Expr::Alias(alias) => time_series_call(&alias.expr),
+        Expr::Alias(alias) => as_time_series_call(&alias.expr),
         Expr::AggregateFunction(call) if call.func.name() == TIME_SERIES_UDAF => {
             let text = call.params.args.get(2)?.as_literal()?.try_as_str()??;
             Some((serde_json::from_str(text).ok()?, &call.params))

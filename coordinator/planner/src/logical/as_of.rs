@@ -1,7 +1,7 @@
 //! Temporal joins: `FOR SYSTEM_TIME AS OF` on a versioned table.
 
 use super::temporal::{TemporalNode, TemporalVersion};
-use super::time::{TimeAttributeKind, attribute};
+use super::time::{TimeAttributeKind, column_time_attribute};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{Column, DFSchema, JoinType, Result};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
@@ -23,7 +23,7 @@ pub fn build_temporal_join(
         other => return reject_join(span, format!("a {other} join with FOR SYSTEM_TIME AS OF is not supported")),
     };
     let right_time = (0..join.right.schema().fields().len())
-        .find(|index| attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
+        .find(|index| column_time_attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
     let is_newest = left_time.is_none();
 
     let versions = match (left_time, right_time) {

@@ -44,8 +44,7 @@ pub struct CatalogTable {
     /// The position of the `CREATE TABLE` statement in the SQL file.
     pub span: SqlSpan,
     /// The position of each `WITH` option's key in the SQL file.
-    #[deprecated(note = "RENAME option_places option_spans")]
-    pub option_places: BTreeMap<String, SqlSpan>,
+    pub option_spans: BTreeMap<String, SqlSpan>,
 }
 
 /// A column of a table declared by `CREATE TABLE`.
@@ -53,8 +52,7 @@ pub struct CatalogTable {
 pub struct CatalogColumn {
     pub field: Field,
     /// How values written to this column are truncated or padded to its declared length, as in `VARCHAR(10)`.
-    #[deprecated(note = "RENAME fit length_constraint")]
-    pub fit: LengthConstraint,
+    pub length_constraint: LengthConstraint,
     pub kind: ColumnKind,
 }
 
@@ -85,8 +83,7 @@ pub struct WatermarkClause {
 }
 
 impl WatermarkClause {
-    #[deprecated(note = "RENAME reads reads_column")]
-    pub fn reads(&self, column: &str) -> bool {
+    pub fn reads_column(&self, column: &str) -> bool {
         self.column == column || self.expr.column_refs().iter().any(|read| read.name == column)
     }
 }
@@ -104,15 +101,13 @@ impl CatalogTable {
     }
 
     /// The columns that the format reads or writes.
-    #[deprecated(note = "RENAME physical physical_schema")]
-    pub fn physical(&self) -> Schema {
+    pub fn physical_schema(&self) -> Schema {
         let physical = self.columns.iter().filter(|column| matches!(column.kind, ColumnKind::Physical));
         Schema::new(physical.map(|column| column.field.clone()).collect())
     }
 
     /// Metadata columns with their keys, in declared order.
-    #[deprecated(note = "RENAME metadata metadata_columns")]
-    pub fn metadata(&self) -> Vec<(Field, String)> {
+    pub fn metadata_columns(&self) -> Vec<(Field, String)> {
         self.columns
             .iter()
             .filter_map(|column| match &column.kind {
@@ -132,24 +127,21 @@ impl CatalogTable {
 
     /// An error at the position of the option, or of the table if the option is missing.
     pub fn option_error(&self, error: OptionError) -> PlannerError {
-        PlannerError::new(error.message, self.place_of(&error.key))
+        PlannerError::new(error.message, self.option_span(&error.key))
     }
 
     /// The position of an option in the SQL, or of the table if it lacks the option.
-    #[deprecated(note = "RENAME place_of option_span")]
-    pub fn place_of(&self, option: &str) -> SqlSpan {
-        *self.option_places.get(option).unwrap_or(&self.span)
+    pub fn option_span(&self, option: &str) -> SqlSpan {
+        *self.option_spans.get(option).unwrap_or(&self.span)
     }
 
     /// The option 'connector'; empty if it is missing.
-    #[deprecated(note = "RENAME connector connector_name")]
-    pub fn connector(&self) -> &str {
+    pub fn connector_name(&self) -> &str {
         self.options.get("connector").map_or("", String::as_str)
     }
 
     /// Whether the job reads the table's changes by comparing snapshots, instead of looking rows up in it.
-    #[deprecated(note = "RENAME is_snapshot has_snapshot_scan_mode")]
-    pub fn is_snapshot(&self) -> bool {
+    pub fn has_snapshot_scan_mode(&self) -> bool {
         self.options.get("scan.mode").is_some_and(|mode| mode == "snapshot")
     }
 
@@ -158,15 +150,13 @@ impl CatalogTable {
     }
 
     /// Whether a site drops the table's oldest rows when its buffer is full.
-    #[deprecated(note = "RENAME drops_oldest drops_oldest_rows_when_full")]
-    pub fn drops_oldest(&self) -> bool {
+    pub fn drops_oldest_rows_when_full(&self) -> bool {
         UplinkOptions::parse(&mut TableOptions::new(&self.name, self.options.clone()))
             .is_ok_and(|uplink| uplink.drops_oldest)
     }
 
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.
-    #[deprecated(note = "RENAME notice ignored_clause_warning")]
-    pub fn notice(&self) -> Option<String> {
+    pub fn ignored_clause_warning(&self) -> Option<String> {
         let ignored: Vec<&str> = self
             .options
             .keys()
@@ -196,13 +186,11 @@ impl CatalogTable {
 
     /// Whether a column is the METADATA column that holds the name of the site reading the row. False in a table with
     /// the `bridge` connector, where that column names the sending site.
-    #[deprecated(note = "RENAME names_site is_local_site_name_column")]
-    pub fn names_site(&self, column: &CatalogColumn) -> bool {
-        self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
+    pub fn is_local_site_name_column(&self, column: &CatalogColumn) -> bool {
+        self.connector_name() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
     }
 
-    #[deprecated(note = "RENAME column find_column")]
-    pub fn column(&self, name: &str) -> Option<&CatalogColumn> {
+    pub fn find_column(&self, name: &str) -> Option<&CatalogColumn> {
         self.columns.iter().find(|column| column.field.name == name)
     }
 }
@@ -222,7 +210,7 @@ impl PlannerTable {
         // Mark TIMESTAMP(0) columns, because a timestamp cast to STRING must have as many fractional digits as its
         // column declares.
         let plain = table.schema().to_arrow();
-        let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.fit {
+        let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.length_constraint {
             LengthConstraint::Digits(0) => {
                 Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS.into(), String::new())].into()))
             }
@@ -240,8 +228,7 @@ impl TableSource for PlannerTable {
 }
 
 /// The table that `plan` reads as a stream, if it is a scan.
-#[deprecated(note = "RENAME scanned scanned_table")]
-pub fn scanned(plan: &LogicalPlan) -> Option<&CatalogTable> {
+pub fn scanned_table(plan: &LogicalPlan) -> Option<&CatalogTable> {
     let LogicalPlan::TableScan(scan) = plan else { return None };
     Some(&scan.source.downcast_ref::<PlannerTable>()?.table)
 }

@@ -28,8 +28,7 @@ pub struct ChangelogNode {
     pub column: String,
     /// Pairs of a row kind and the string that represents it in the `op` column. In FROM_CHANGELOG several strings may
     /// mean the same kind.
-    #[deprecated(note = "RENAME words op_mapping")]
-    pub words: Vec<(RowKind, String)>,
+    pub op_mapping: Vec<(RowKind, String)>,
     pub schema: DFSchemaRef,
     /// The position of the function call in the SQL file.
     pub span: SqlSpan,
@@ -52,7 +51,7 @@ impl ChangelogNode {
             ChangelogDirection::From => input_fields.filter(|(_, field)| *field.name() != column).collect(),
         };
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(ChangelogNode { input: Arc::new(input), direction, column, words: op_mapping, schema, span })
+        Ok(ChangelogNode { input: Arc::new(input), direction, column, op_mapping, schema, span })
     }
 }
 
@@ -81,7 +80,7 @@ impl UserDefinedLogicalNodeCore for ChangelogNode {
         let input = inputs.into_iter().next().ok_or_else(|| {
             DataFusionError::Internal("the TO_CHANGELOG or FROM_CHANGELOG plan node has no input".into())
         })?;
-        ChangelogNode::try_new(input, self.direction, self.column.clone(), self.words.clone(), self.span)
+        ChangelogNode::try_new(input, self.direction, self.column.clone(), self.op_mapping.clone(), self.span)
     }
 }
 

@@ -7,8 +7,8 @@
 //! source.
 
 use super::as_of;
-use super::catalog::{CatalogTable, scanned};
-use super::time::{TimeAttributeKind, attribute};
+use super::catalog::{CatalogTable, scanned_table};
+use super::time::{TimeAttributeKind, column_time_attribute};
 use crate::text::build;
 use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
@@ -138,14 +138,14 @@ fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, 
     };
 
     let index = join.left.schema().maybe_index_of_column(column);
-    let time_kind = index.map(|index| attribute(&join.left, index));
+    let time_kind = index.map(|index| column_time_attribute(&join.left, index));
     if let Some(Ok(TimeAttributeKind::Event)) = time_kind {
         return Ok(VersionColumns { event_time: Some(column.clone()), key: vec![], span });
     }
 
     let table = match join.right.as_ref() {
-        LogicalPlan::SubqueryAlias(alias) => scanned(&alias.input),
-        other => scanned(other),
+        LogicalPlan::SubqueryAlias(alias) => scanned_table(&alias.input),
+        other => scanned_table(other),
     };
     let key = match table {
         Some(table) => Some(primary_key_columns(table, join.right.schema()))
@@ -165,7 +165,7 @@ fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, 
 /// `table` is None for a view.
 fn cannot_be_looked_up_error(table: Option<&CatalogTable>, span: SqlSpan) -> PlannerError {
     let subject = match table {
-        Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector()),
+        Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector_name()),
         None => "a view".into(),
     };
     let connectors: Vec<String> =
@@ -183,7 +183,7 @@ fn cannot_be_looked_up_error(table: Option<&CatalogTable>, span: SqlSpan) -> Pla
 /// Whether the table is a bounded set of files. FOR SYSTEM_TIME AS OF accepts such a table without a primary key, and
 /// then joins all its rows.
 fn is_bounded_file_table(table: &CatalogTable) -> bool {
-    table.connector() == "filesystem" && !table.options.contains_key("source.monitor-interval")
+    table.connector_name() == "filesystem" && !table.options.contains_key("source.monitor-interval")
 }
 
 /// The primary key columns of a table that is scanned directly.
@@ -207,7 +207,7 @@ fn unique_key_indices(plan: &LogicalPlan) -> Option<Vec<usize>> {
             .map(|index| find_output_index(projection, index))
             .collect(),
         _ => {
-            let key = &scanned(plan)?.primary_key;
+            let key = &scanned_table(plan)?.primary_key;
             let columns = key.iter().map(|name| plan.schema().index_of_column_by_name(None, name));
             columns.collect::<Option<Vec<usize>>>().filter(|key| !key.is_empty())
         }
@@ -230,7 +230,7 @@ fn emits_retractions(plan: &LogicalPlan) -> bool {
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => {
             emits_retractions(plan.inputs()[0])
         }
-        _ => scanned(plan).is_some_and(CatalogTable::is_snapshot),
+        _ => scanned_table(plan).is_some_and(CatalogTable::has_snapshot_scan_mode),
     }
 }
 
@@ -249,7 +249,7 @@ fn check_lookup_uses_processing_time(join: &Join, marker: &Expr) -> Result<(), P
         return reject(format!("`{}`, which is not a column of the left side of the join", column.flat_name()));
     };
 
-    match attribute(&join.left, index) {
+    match column_time_attribute(&join.left, index) {
         Ok(TimeAttributeKind::Processing) => Ok(()),
         Ok(TimeAttributeKind::Event) => {
             reject(format!("`{}`, which is event time: a lookup join needs a processing-time attribute", column.name))

@@ -63,7 +63,7 @@ pub struct ChangeTableFunction {
 
 /// `ML_PREDICT` with a model file. It has one argument for each declared input.
 impl TableOperator for ModelSpec {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_PREDICT"
     }
 
@@ -71,17 +71,17 @@ impl TableOperator for ModelSpec {
         self.inputs.fields.get(arg).map(|field| &field.ty)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         &self.outputs.fields
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Predict(Predict { model: self.clone(), args })
     }
 }
 
 impl TableOperator for ScoreTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_PREDICT"
     }
 
@@ -89,11 +89,11 @@ impl TableOperator for ScoreTableFunction {
         self.score.model.arg_type(arg)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         &self.outputs
     }
 
-    fn make(&self, mut args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, mut args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         let keys = args.split_off(self.score.model.inputs.len());
         let split_keys = if keys.is_empty() { args.clone() } else { keys };
         OperatorKind::Score(Score { args, split_keys, ..self.score.clone() })
@@ -101,7 +101,7 @@ impl TableOperator for ScoreTableFunction {
 }
 
 impl TableOperator for LearnTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_LEARN"
     }
 
@@ -109,11 +109,11 @@ impl TableOperator for LearnTableFunction {
         self.learn.model.arg_type(arg)
     }
 
-    fn added(&self) -> &[Field] {
-        self.learn.model.added()
+    fn added_columns(&self) -> &[Field] {
+        self.learn.model.added_columns()
     }
 
-    fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.learn.model.inputs.len());
         // The optional columns that the call has precede the keys, in this order.
         let label = self.learn.label.map(|_| keys.remove(0));
@@ -127,7 +127,7 @@ impl TableOperator for LearnTableFunction {
         OperatorKind::Learn(Learn { args, label, time, reset, site, keys, ttl_ms, ..self.learn.clone() })
     }
 
-    fn federated_scoring(&self, args: &[usize]) -> Option<Score> {
+    fn build_federated_scoring_operator(&self, args: &[usize]) -> Option<Score> {
         let reference = self.learn.federation.as_ref()?.reference.clone();
         let model = self.learn.model.clone();
         let metadata = vec![String::new(); model.outputs.len()];
@@ -137,7 +137,7 @@ impl TableOperator for LearnTableFunction {
 }
 
 impl TableOperator for DriftBinsTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_DRIFT"
     }
 
@@ -145,17 +145,17 @@ impl TableOperator for DriftBinsTableFunction {
         Some(&DataType::Float64)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         &self.added
     }
 
-    fn make(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Bins(Bins { args, ..self.bins.clone() })
     }
 }
 
 impl TableOperator for ChangeTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_CHANGE"
     }
 
@@ -163,11 +163,11 @@ impl TableOperator for ChangeTableFunction {
         (arg == 0).then_some(&DataType::Float64)
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         std::slice::from_ref(&self.added)
     }
 
-    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Change(Change { value: args[0], keys: args[1..].to_vec(), ttl_ms, ..self.change.clone() })
     }
 }

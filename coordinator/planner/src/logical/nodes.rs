@@ -169,8 +169,7 @@ impl PartialOrd for WindowTvf {
 /// new event time.
 pub trait TableOperator: fmt::Debug + Send + Sync {
     /// The function's name in SQL.
-    #[deprecated(note = "RENAME function function_name")]
-    fn function(&self) -> &'static str;
+    fn function_name(&self) -> &'static str;
 
     /// The type to which an argument is cast. None: no cast.
     fn arg_type(&self, _arg: usize) -> Option<&DataType> {
@@ -178,32 +177,27 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
     }
 
     /// The argument that becomes the event time of the output. None: the input's time attributes are preserved.
-    #[deprecated(note = "RENAME time_arg event_time_argument")]
-    fn time_arg(&self) -> Option<usize> {
+    fn event_time_argument(&self) -> Option<usize> {
         None
     }
 
     /// Whether the operator may set a forwarded input column to NULL. `arg` is that column's index among the function's
     /// arguments, or None if it is not an argument.
-    #[deprecated(note = "RENAME may_null may_set_column_to_null")]
-    fn may_null(&self, _arg: Option<usize>) -> bool {
+    fn may_set_column_to_null(&self, _arg: Option<usize>) -> bool {
         false
     }
 
     /// The columns that the operator appends.
-    #[deprecated(note = "RENAME added added_columns")]
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         &[]
     }
 
     /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
-    #[deprecated(note = "RENAME make build_operator")]
-    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
+    fn build_operator(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
 
     /// For a federated learner, which emits only sums: the operator that appends the columns, with the published
     /// versions.
-    #[deprecated(note = "RENAME federated_scoring build_federated_scoring_operator")]
-    fn federated_scoring(&self, _args: &[usize]) -> Option<ef_proto::plan::Score> {
+    fn build_federated_scoring_operator(&self, _args: &[usize]) -> Option<ef_proto::plan::Score> {
         None
     }
 }
@@ -240,13 +234,12 @@ impl OperatorNode {
         args: Vec<Column>,
         span: SqlSpan,
     ) -> Result<OperatorNode> {
-        let added = operator.added().iter().map(|field| field.to_arrow()).collect();
-        OperatorNode::with_added(input, operator, args, span, added)
+        let added = operator.added_columns().iter().map(|field| field.to_arrow()).collect();
+        OperatorNode::with_added_columns(input, operator, args, span, added)
     }
 
     /// Creates a node whose operator appends the columns `added`.
-    #[deprecated(note = "RENAME with_added with_added_columns")]
-    fn with_added(
+    fn with_added_columns(
         input: LogicalPlan,
         operator: Arc<dyn TableOperator>,
         args: Vec<Column>,
@@ -255,7 +248,7 @@ impl OperatorNode {
     ) -> Result<OperatorNode> {
         let input_fields = input.schema().iter().map(|(qualifier, field)| {
             let arg = args.iter().position(|arg| arg.name == *field.name());
-            let is_nullable = field.is_nullable() || operator.may_null(arg);
+            let is_nullable = field.is_nullable() || operator.may_set_column_to_null(arg);
             (qualifier.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
         });
         let forwarded = DFSchema::new_with_metadata(input_fields.collect(), HashMap::new())?;
@@ -269,15 +262,14 @@ impl OperatorNode {
     }
 
     /// The operator with dummy argument positions, used to compare two calls.
-    #[deprecated(note = "RENAME kind operator_for_comparison")]
-    pub fn kind(&self) -> OperatorKind {
-        self.operator.make((0..self.args.len()).collect(), None)
+    pub fn operator_for_comparison(&self) -> OperatorKind {
+        self.operator.build_operator((0..self.args.len()).collect(), None)
     }
 }
 
 impl UserDefinedLogicalNodeCore for OperatorNode {
     fn name(&self) -> &str {
-        self.operator.function()
+        self.operator.function_name()
     }
 
     fn inputs(&self) -> Vec<&LogicalPlan> {
@@ -298,21 +290,24 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         // A stateful operator depends on all earlier rows, so no predicate may be pushed down past it.
-        let pushable_count =
-            if self.kind().has_state() || self.shared.is_some() { 0 } else { self.input.schema().fields().len() };
+        let pushable_count = if self.operator_for_comparison().has_state() || self.shared.is_some() {
+            0
+        } else {
+            self.input.schema().fields().len()
+        };
         self.schema.fields().iter().skip(pushable_count).map(|f| f.name().clone()).collect()
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let args: Vec<String> = self.args.iter().map(Column::to_string).collect();
-        write!(f, "{}: {}", self.operator.function(), args.join(", "))
+        write!(f, "{}: {}", self.operator.function_name(), args.join(", "))
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<OperatorNode> {
         let Some(input) = inputs.into_iter().next() else {
             return Err(DataFusionError::Internal(format!(
                 "the plan node of {} has no input",
-                self.operator.function()
+                self.operator.function_name()
             )));
         };
         // An added column keeps its suffix even if the optimizer has pruned the input column whose name it avoids.
@@ -323,7 +318,8 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
             .skip(self.input.schema().fields().len())
             .map(|field| field.as_ref().clone())
             .collect();
-        let node = OperatorNode::with_added(input, self.operator.clone(), expect_columns(exprs)?, self.span, added)?;
+        let node =
+            OperatorNode::with_added_columns(input, self.operator.clone(), expect_columns(exprs)?, self.span, added)?;
         Ok(OperatorNode { shared: self.shared.clone(), ..node })
     }
 
@@ -338,7 +334,8 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
 
 impl PartialEq for OperatorNode {
     fn eq(&self, other: &OperatorNode) -> bool {
-        (self.span, &self.args, &self.input) == (other.span, &other.args, &other.input) && self.kind() == other.kind()
+        (self.span, &self.args, &self.input) == (other.span, &other.args, &other.input)
+            && self.operator_for_comparison() == other.operator_for_comparison()
     }
 }
 
@@ -347,7 +344,7 @@ impl Eq for OperatorNode {}
 impl Hash for OperatorNode {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.input.hash(state);
-        self.operator.function().hash(state);
+        self.operator.function_name().hash(state);
         self.args.hash(state);
     }
 }

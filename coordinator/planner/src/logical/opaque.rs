@@ -56,8 +56,7 @@ pub enum OpaqueOperation {
 /// in the SQL.
 #[derive(Debug)]
 pub struct OpaqueUdf {
-    #[deprecated(note = "RENAME form operation")]
-    pub form: OpaqueOperation,
+    pub operation: OpaqueOperation,
     pub span: SqlSpan,
     /// The function name, which encodes the operation. It must match the name in the rewritten query exactly, or
     /// DataFusion would add a column alias.
@@ -67,7 +66,7 @@ pub struct OpaqueUdf {
 
 impl PartialEq for OpaqueUdf {
     fn eq(&self, other: &OpaqueUdf) -> bool {
-        self.form == other.form
+        self.operation == other.operation
     }
 }
 
@@ -75,7 +74,7 @@ impl Eq for OpaqueUdf {}
 
 impl Hash for OpaqueUdf {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.form.hash(state);
+        self.operation.hash(state);
     }
 }
 
@@ -104,7 +103,7 @@ fn encode_function_name(operation: &OpaqueOperation, span: SqlSpan) -> String {
 pub fn find_opaque_udf(name: &str) -> Option<Arc<ScalarUDF>> {
     let (operation, span, _) = decode_function_name(name.strip_prefix(PREFIX)?)?;
     let signature = Signature::user_defined(Volatility::Immutable);
-    Some(Arc::new(ScalarUDF::from(OpaqueUdf { form: operation, span, name: name.into(), signature })))
+    Some(Arc::new(ScalarUDF::from(OpaqueUdf { operation, span, name: name.into(), signature })))
 }
 
 /// Replaces DataFusion's implicit casts to and from TIMESTAMP_LTZ by calls that it cannot evaluate, because it assumes
@@ -220,8 +219,7 @@ impl OpaqueOperation {
 }
 
 /// Downcasts a function in a logical plan to an [`OpaqueUdf`], if it is one.
-#[deprecated(note = "RENAME of as_opaque_udf")]
-pub fn of(function: &ScalarUDF) -> Option<&OpaqueUdf> {
+pub fn as_opaque_udf(function: &ScalarUDF) -> Option<&OpaqueUdf> {
     function.inner().downcast_ref()
 }
 
@@ -232,16 +230,16 @@ impl ScalarUDFImpl for OpaqueUdf {
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let arg = |i: usize| args.get(i).map(|arg| arg.schema_name().to_string()).unwrap_or_default();
-        Ok(match &self.form {
+        Ok(match &self.operation {
             OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => {
-                format!("{}({} AS {to})", self.form.sql_keyword(), arg(0))
+                format!("{}({} AS {to})", self.operation.sql_keyword(), arg(0))
             }
             OpaqueOperation::Like { escape, .. } => {
                 let escape = escape.map(|escape| format!(" ESCAPE '{escape}'")).unwrap_or_default();
-                format!("{} {} {}{escape}", arg(0), self.form.sql_keyword(), arg(1))
+                format!("{} {} {}{escape}", arg(0), self.operation.sql_keyword(), arg(1))
             }
             OpaqueOperation::StartsWith | OpaqueOperation::NullIf => {
-                format!("{}({}, {})", self.form.sql_keyword(), arg(0), arg(1))
+                format!("{}({}, {})", self.operation.sql_keyword(), arg(0), arg(1))
             }
             OpaqueOperation::Overlaps => format!("({}, {}) OVERLAPS ({}, {})", arg(0), arg(1), arg(2), arg(3)),
         })
@@ -255,7 +253,7 @@ impl ScalarUDFImpl for OpaqueUdf {
     /// error has a SQL position.
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
         args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
-        Ok(match (&self.form, args) {
+        Ok(match (&self.operation, args) {
             // In NULLIF, an untyped NULL takes the type of the other argument. If the second argument coerces to the
             // first's type, it is cast here, so that a constant is folded.
             (OpaqueOperation::NullIf, [Arrow::Null, other]) => vec![other.clone(), other.clone()],
@@ -273,7 +271,7 @@ impl ScalarUDFImpl for OpaqueUdf {
     }
 
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
-        Ok(match &self.form {
+        Ok(match &self.operation {
             OpaqueOperation::Cast { to, .. } | OpaqueOperation::CastDigits { to, .. } => to.to_arrow(),
             OpaqueOperation::Like { .. } | OpaqueOperation::StartsWith | OpaqueOperation::Overlaps => Arrow::Boolean,
             OpaqueOperation::NullIf => args.first().cloned().unwrap_or(Arrow::Null),
@@ -282,19 +280,19 @@ impl ScalarUDFImpl for OpaqueUdf {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
         let may_produce_null = matches!(
-            self.form,
+            self.operation,
             OpaqueOperation::Cast { safe: true, .. }
                 | OpaqueOperation::CastDigits { safe: true, .. }
                 | OpaqueOperation::NullIf
         );
         let nullable = may_produce_null || args.arg_fields.iter().any(|arg| arg.is_nullable());
         let types: Vec<Arrow> = args.arg_fields.iter().map(|arg| arg.data_type().clone()).collect();
-        Ok(Arc::new(Field::new(self.form.sql_keyword(), self.return_type(&types)?, nullable)))
+        Ok(Arc::new(Field::new(self.operation.sql_keyword(), self.return_type(&types)?, nullable)))
     }
 
     /// Folds casts of NULL and of integers that fit the target type, because Flink and DataFusion agree on these.
     fn simplify(&self, args: Vec<Expr>, _info: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        let (OpaqueOperation::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.form, args.as_slice()) else {
+        let (OpaqueOperation::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.operation, args.as_slice()) else {
             return Ok(ExprSimplifyResult::Original(args));
         };
 
@@ -327,15 +325,14 @@ impl ScalarUDFImpl for OpaqueUdf {
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         Err(DataFusionError::NotImplemented(format!(
             "{} is evaluated by the worker, not by the planner",
-            self.form.sql_keyword()
+            self.operation.sql_keyword()
         )))
     }
 }
 
 /// Adds the SQL source line to an error, and replaces the planner's internal `__opaque` function names in its message
 /// by the SQL that they stand for.
-#[deprecated(note = "RENAME located prepare_error_for_display")]
-pub fn located(mut error: PlannerError, sql: &str) -> PlannerError {
+pub fn prepare_error_for_display(mut error: PlannerError, sql: &str) -> PlannerError {
     error.message = replace_encoded_names_with_sql(&error.message);
-    error.locate(sql)
+    error.with_source_line(sql)
 }

@@ -78,8 +78,7 @@ pub struct MatchNode {
 
 impl MatchNode {
     /// Whether a measure is the match's time attribute, which is the time of its last row.
-    #[deprecated(note = "RENAME is_time is_time_attribute_measure")]
-    pub fn is_time(&self, measure: usize) -> bool {
+    pub fn is_time_attribute_measure(&self, measure: usize) -> bool {
         let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
         let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
         let ReadItem { variable, read, column, .. } = &self.items[item];

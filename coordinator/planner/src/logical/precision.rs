@@ -5,10 +5,10 @@
 //! column. This must happen before the optimizer folds literals. Lowering handles the cases that it can see in one
 //! expression.
 
-use super::catalog::{ColumnKind, WHOLE_SECONDS, scanned};
+use super::catalog::{ColumnKind, WHOLE_SECONDS, scanned_table};
 use super::opaque::{self, OpaqueOperation};
 use super::pattern::MatchNode;
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::call_builtin;
 use crate::text::types::{LengthConstraint, from_arrow_type};
 use arrow_schema::{DataType as Arrow, TimeUnit};
@@ -28,16 +28,14 @@ const STEPS_MAX: usize = 10_000;
 struct Precision {
     digits: usize,
     /// Whether lowering finds the same number by itself.
-    #[deprecated(note = "RENAME is_lowered is_known_to_lowering")]
-    is_lowered: bool,
+    is_known_to_lowering: bool,
     /// Whether added milliseconds or a UNION have raised the number, which lowering cannot see.
     is_raised: bool,
 }
 
 impl Precision {
-    #[deprecated(note = "RENAME of from_digits")]
-    const fn of(digits: usize) -> Precision {
-        Precision { digits, is_lowered: false, is_raised: false }
+    const fn from_digits(digits: usize) -> Precision {
+        Precision { digits, is_known_to_lowering: false, is_raised: false }
     }
 }
 
@@ -120,8 +118,8 @@ impl CastCorrection {
         };
 
         let precision = PrecisionTracer { steps: 0, is_folded: false }.expr_precision(timestamp, node)?;
-        let needs_truncation = precision.digits < stored_digits && !precision.is_lowered;
-        let is_needed = (needs_truncation || precision.is_raised) && since(PlannerEdition::Third);
+        let needs_truncation = precision.digits < stored_digits && !precision.is_known_to_lowering;
+        let is_needed = (needs_truncation || precision.is_raised) && is_edition_at_least(PlannerEdition::Third);
         is_needed.then_some(CastCorrection { precision, needs_truncation, timestamp_type })
     }
 
@@ -146,7 +144,8 @@ impl CastCorrection {
 /// The operand, if the expression is an explicit cast to STRING.
 fn string_cast_operand(expr: &Expr) -> Option<&Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
-    let is_cast = matches!(opaque::of(&call.func)?.form, OpaqueOperation::Cast { to: DataType::String, .. });
+    let is_cast =
+        matches!(opaque::as_opaque_udf(&call.func)?.operation, OpaqueOperation::Cast { to: DataType::String, .. });
     if is_cast { call.args.first() } else { None }
 }
 
@@ -172,7 +171,7 @@ impl PrecisionTracer {
             Expr::Cast(cast) => match cast.expr.as_ref() {
                 Expr::Literal(ScalarValue::Utf8(Some(text)), _) => {
                     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
-                    Some(Precision::of(fraction.bytes().take_while(u8::is_ascii_digit).count()))
+                    Some(Precision::from_digits(fraction.bytes().take_while(u8::is_ascii_digit).count()))
                 }
                 widened => self.expr_precision(widened, node).map(mark_unknown_to_lowering),
             },
@@ -181,7 +180,7 @@ impl PrecisionTracer {
                     .expr_precision(&arithmetic.left, node)
                     .or_else(|| self.expr_precision(&arithmetic.right, node))?;
                 let is_raised = time.digits < 3 && is_millisecond_interval(&arithmetic.right, self.is_folded);
-                Some(if is_raised { Precision { is_raised, ..Precision::of(3) } } else { time })
+                Some(if is_raised { Precision { is_raised, ..Precision::from_digits(3) } } else { time })
             }
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
@@ -196,9 +195,10 @@ impl PrecisionTracer {
                 self.expr_precision(call.params.args.first()?, node).map(mark_unknown_to_lowering)
             }
             Expr::ScalarFunction(call) => {
-                match (opaque::of(&call.func).map(|udf| &udf.form), Builtin::by_name(call.func.name())) {
+                match (opaque::as_opaque_udf(&call.func).map(|udf| &udf.operation), Builtin::by_name(call.func.name()))
+                {
                     (Some(OpaqueOperation::CastDigits { digits, .. }), _) => {
-                        Some(Precision { is_lowered: true, ..Precision::of((*digits).into()) })
+                        Some(Precision { is_known_to_lowering: true, ..Precision::from_digits((*digits).into()) })
                     }
                     (Some(OpaqueOperation::NullIf), _) => self.expr_precision(call.args.first()?, node),
                     (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.expr_precision(call.args.get(1)?, node),
@@ -227,7 +227,7 @@ impl PrecisionTracer {
             node.inputs().into_iter().find_map(|input| Some((input, input.schema().maybe_index_of_column(column)?)))?;
         let is_marked = is_whole_seconds_column(input, index);
         self.output_column_precision(input, index)
-            .map(|precision| Precision { is_lowered: is_marked && precision.digits == 0, ..precision })
+            .map(|precision| Precision { is_known_to_lowering: is_marked && precision.digits == 0, ..precision })
     }
 
     /// The precision of the output column `index` of a plan.
@@ -250,14 +250,14 @@ impl PrecisionTracer {
                 if (1..union.inputs.len()).contains(&marked_inputs)
                     && greatest.is_none_or(|greatest| greatest.digits > 0)
                 {
-                    return Some(Precision { is_raised: true, ..greatest.unwrap_or(Precision::of(9)) });
+                    return Some(Precision { is_raised: true, ..greatest.unwrap_or(Precision::from_digits(9)) });
                 }
                 greatest
             }
             LogicalPlan::TableScan(_) => {
-                let declared = scanned(plan)?.column(&column.name)?;
-                match (declared.fit, &declared.kind) {
-                    (LengthConstraint::Digits(digits), _) => Some(Precision::of(digits.into())),
+                let declared = scanned_table(plan)?.find_column(&column.name)?;
+                match (declared.length_constraint, &declared.kind) {
+                    (LengthConstraint::Digits(digits), _) => Some(Precision::from_digits(digits.into())),
                     (_, ColumnKind::Computed { expr, .. }) => {
                         let was_folded = std::mem::replace(&mut self.is_folded, true);
                         let precision = self.expr_precision(expr, plan);
@@ -281,7 +281,7 @@ fn is_whole_seconds_column(plan: &LogicalPlan, index: usize) -> bool {
 }
 
 fn mark_unknown_to_lowering(precision: Precision) -> Precision {
-    Precision { is_lowered: false, ..precision }
+    Precision { is_known_to_lowering: false, ..precision }
 }
 
 fn greatest_precision(mut precisions: impl Iterator<Item = Option<Precision>>) -> Option<Precision> {
@@ -290,7 +290,7 @@ fn greatest_precision(mut precisions: impl Iterator<Item = Option<Precision>>) -
         let other = other?;
         Some(Precision {
             digits: greatest.digits.max(other.digits),
-            is_lowered: greatest.is_lowered && other.is_lowered,
+            is_known_to_lowering: greatest.is_known_to_lowering && other.is_known_to_lowering,
             is_raised: greatest.is_raised || other.is_raised,
         })
     })

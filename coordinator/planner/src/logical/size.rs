@@ -1,11 +1,12 @@
 //! Limits for the size of a plan: views, WITH, and expressions that repeat their arguments multiply it.
 
 use super::opaque::{self, OpaqueOperation};
-use crate::contract::edition::{PlannerEdition, since};
-use crate::text::diagnose::{convert_datafusion_error, span_of};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::text::diagnose::{convert_datafusion_error, first_column_span};
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits::{
-    MERGED_DEPTH_MAX, PARTS_MAX, PLAN_DEPTH_MAX, PLAN_NODES_MAX, too_deep, too_large_error, too_many_operators_error,
+    MERGED_DEPTH_MAX, PARTS_MAX, PLAN_DEPTH_MAX, PLAN_NODES_MAX, too_deep_error, too_large_error,
+    too_many_operators_error,
 };
 use crate::text::types;
 use datafusion_common::Column;
@@ -21,7 +22,7 @@ const INLINED_PARTS_MAX: usize = 50_000;
 /// Rejects an expression that expands to many more nodes than its `written` form has.
 pub fn check_expression_size(expr: &Expr, written: &Expr) -> Result<(), PlannerError> {
     let nodes_max = PARTS_MAX.max(count_nodes(written).written.saturating_mul(16));
-    if count_nodes(expr).expanded > nodes_max { Err(too_large_error(span_of(expr))) } else { Ok(()) }
+    if count_nodes(expr).expanded > nodes_max { Err(too_large_error(first_column_span(expr))) } else { Ok(()) }
 }
 
 /// The number of nodes of an expression.
@@ -50,7 +51,7 @@ fn argument_copy_count(expr: &Expr, index: usize) -> usize {
     match expr {
         Expr::Between(_) if index == 0 => 2,
         Expr::Case(case) if case.expr.is_some() && index == 0 => case.when_then_expr.len(),
-        Expr::ScalarFunction(call) => match opaque::of(&call.func).map(|opaque| &opaque.form) {
+        Expr::ScalarFunction(call) => match opaque::as_opaque_udf(&call.func).map(|opaque| &opaque.operation) {
             Some(OpaqueOperation::NullIf) if index == 0 => 2,
             Some(OpaqueOperation::Overlaps) => 8,
             Some(OpaqueOperation::CastDigits { to: DataType::Time, .. }) => 3,
@@ -97,16 +98,17 @@ pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), Pla
         })?;
         Ok(if result.is_ok() { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     });
-    result.and_then(|()| check_size_after_merging(plan, &[], 0, &mut 0)).map_err(|error| error.or_at(statement))
+    result
+        .and_then(|()| check_size_after_merging(plan, &[], 0, &mut 0))
+        .map_err(|error| error.with_fallback_span(statement))
 }
 
 /// The depth of an expression, or any greater number than `depth_max` if it is deeper.
-#[deprecated(note = "RENAME depth capped_expression_depth")]
-pub fn depth(expr: &Expr, depth_max: usize) -> usize {
+pub fn capped_expression_depth(expr: &Expr, depth_max: usize) -> usize {
     let mut deepest = 0;
     if depth_max > 0 {
         let _ = expr.apply_children(|child| {
-            deepest = deepest.max(depth(child, depth_max - 1));
+            deepest = deepest.max(capped_expression_depth(child, depth_max - 1));
             Ok(TreeNodeRecursion::Continue)
         });
     }
@@ -143,14 +145,15 @@ fn check_size_after_merging(
         }
     }
 
-    let node_depth = outputs.iter().chain(conditions).map(|expr| depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
+    let node_depth =
+        outputs.iter().chain(conditions).map(|expr| capped_expression_depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
     let parent_depth = if matches!(plan, LogicalPlan::Aggregate(_)) { node_depth } else { parent_depth + node_depth };
-    if *added_nodes > INLINED_PARTS_MAX && !since(PlannerEdition::Third) {
+    if *added_nodes > INLINED_PARTS_MAX && !is_edition_at_least(PlannerEdition::Third) {
         let error = PlannerError::new("a condition has too many parts once its columns are expanded", SqlSpan::UNKNOWN);
         return Err(error.hint("accepted: fewer views or subqueries that each use a computed column several times"));
     }
     if parent_depth > MERGED_DEPTH_MAX {
-        return Err(too_deep(SqlSpan::UNKNOWN));
+        return Err(too_deep_error(SqlSpan::UNKNOWN));
     }
 
     // Nodes that compute no columns pass those of their inputs through, in order.

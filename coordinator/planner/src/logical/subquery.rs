@@ -22,7 +22,7 @@ pub fn enforce_single_row_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     let enforced = plan.transform_up_with_subqueries(|node| {
         let resolved = node.map_expressions(|expr| {
             expr.transform_up(|expr| match expr {
-                Expr::ScalarSubquery(subquery) if !has_one_row(&subquery.subquery) => {
+                Expr::ScalarSubquery(subquery) if !has_at_most_one_row(&subquery.subquery) => {
                     Ok(Transformed::yes(Expr::ScalarSubquery(wrap_in_only_row_aggregate(subquery)?)))
                 }
                 other => Ok(Transformed::no(other)),
@@ -34,8 +34,7 @@ pub fn enforce_single_row_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Whether the plan returns at most one row for any input.
-#[deprecated(note = "RENAME has_one_row has_at_most_one_row")]
-pub fn has_one_row(plan: &LogicalPlan) -> bool {
+pub fn has_at_most_one_row(plan: &LogicalPlan) -> bool {
     plan.max_rows().is_some_and(|rows| rows <= 1)
 }
 
@@ -56,8 +55,7 @@ fn wrap_in_only_row_aggregate(subquery: Subquery) -> Result<Subquery> {
 
 /// If this is the internal aggregate that limits a scalar subquery to one row, returns the subquery's selected
 /// expression.
-#[deprecated(note = "RENAME value only_row_aggregate_argument")]
-pub fn value(aggregate: &Aggregate) -> Option<&Expr> {
+pub fn only_row_aggregate_argument(aggregate: &Aggregate) -> Option<&Expr> {
     fn only_row_call_argument(expr: &Expr) -> Option<&Expr> {
         match expr {
             Expr::Alias(alias) => only_row_call_argument(&alias.expr),

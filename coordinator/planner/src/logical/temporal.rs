@@ -2,7 +2,7 @@
 //! because no predicate may be pushed down past it.
 
 use super::nodes;
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::error::SqlSpan;
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, FunctionalDependencies, JoinType, Result};
 use datafusion_expr::{Expr, LogicalPlan, UserDefinedLogicalNodeCore, build_join_schema};
@@ -107,7 +107,7 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
 
         // A key of the table does not determine its other columns here: they differ between versions.
         let mut right_schema = DFSchema::clone(right.schema());
-        if !right_schema.functional_dependencies().is_empty() && since(PlannerEdition::Fourth) {
+        if !right_schema.functional_dependencies().is_empty() && is_edition_at_least(PlannerEdition::Fourth) {
             right_schema = right_schema.with_functional_dependencies(FunctionalDependencies::empty())?;
         }
 

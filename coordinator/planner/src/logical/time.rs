@@ -35,20 +35,19 @@ impl From<&TimeAttribute> for TimeAttributeKind {
 const WINDOW_TIME_OFFSET: usize = 2;
 
 /// The time attribute of the column at `index` of `plan`, or the reason why it has none.
-#[deprecated(note = "RENAME attribute column_time_attribute")]
-pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, String> {
+pub fn column_time_attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, String> {
     let name = plan.schema().field(index).name().clone();
     match plan {
         LogicalPlan::TableScan(scan) => scanned_column_time_attribute(scan, index, &name),
         LogicalPlan::Projection(projection) => expr_time_attribute(&projection.expr[index], &projection.input),
-        LogicalPlan::SubqueryAlias(alias) => attribute(&alias.input, index),
-        LogicalPlan::Filter(filter) => attribute(&filter.input, index),
-        LogicalPlan::Sort(sort) => attribute(&sort.input, index),
-        LogicalPlan::Limit(limit) => attribute(&limit.input, index),
-        LogicalPlan::Repartition(repartition) => attribute(&repartition.input, index),
-        LogicalPlan::Subquery(subquery) => attribute(&subquery.subquery, index),
+        LogicalPlan::SubqueryAlias(alias) => column_time_attribute(&alias.input, index),
+        LogicalPlan::Filter(filter) => column_time_attribute(&filter.input, index),
+        LogicalPlan::Sort(sort) => column_time_attribute(&sort.input, index),
+        LogicalPlan::Limit(limit) => column_time_attribute(&limit.input, index),
+        LogicalPlan::Repartition(repartition) => column_time_attribute(&repartition.input, index),
+        LogicalPlan::Subquery(subquery) => column_time_attribute(&subquery.subquery, index),
         LogicalPlan::Union(union) => {
-            let mut input_kinds = union.inputs.iter().map(|input| attribute(input, index));
+            let mut input_kinds = union.inputs.iter().map(|input| column_time_attribute(input, index));
             let first = input_kinds.next().unwrap_or_else(|| Err("an empty UNION".into()))?;
             for other in input_kinds {
                 if other? != first {
@@ -63,14 +62,16 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
             let left_width = join.left.schema().fields().len();
             if plan.schema().fields().len() < left_width {
                 // The join outputs only its right side, as a right semi join does.
-                attribute(&join.right, index)
+                column_time_attribute(&join.right, index)
             } else if index < left_width {
-                attribute(&join.left, index)
+                column_time_attribute(&join.left, index)
             } else {
-                attribute(&join.right, index - left_width)
+                column_time_attribute(&join.right, index - left_width)
             }
         }
-        LogicalPlan::Window(window) if index < window.input.schema().fields().len() => attribute(&window.input, index),
+        LogicalPlan::Window(window) if index < window.input.schema().fields().len() => {
+            column_time_attribute(&window.input, index)
+        }
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr.get(index) {
             Some(group) if is_window_time(group, &aggregate.input) => expr_time_attribute(group, &aggregate.input),
             Some(_) => Err(format!(
@@ -84,7 +85,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                 return result;
             }
             match forwarded_input_columns(extension.node.as_any()) {
-                Some((input, forwarded_count)) if index < forwarded_count => attribute(input, index),
+                Some((input, forwarded_count)) if index < forwarded_count => column_time_attribute(input, index),
                 _ => Err(format!("`{name}` is not a time attribute")),
             }
         }
@@ -128,7 +129,7 @@ fn time_attribute_set_by_node(node: &dyn Any, index: usize, name: &str) -> Optio
 
     if let Some(node) = node.downcast_ref::<MatchNode>() {
         let measure = index.checked_sub(node.partition_by.len());
-        if measure.is_some_and(|measure| node.is_time(measure)) {
+        if measure.is_some_and(|measure| node.is_time_attribute_measure(measure)) {
             return Some(Ok(TimeAttributeKind::from(&node.time)));
         }
         return Some(Err(format!(
@@ -138,18 +139,17 @@ fn time_attribute_set_by_node(node: &dyn Any, index: usize, name: &str) -> Optio
     }
 
     let node = node.downcast_ref::<OperatorNode>()?;
-    let time_column = &node.args[node.operator.time_arg()?].name;
+    let time_column = &node.args[node.operator.event_time_argument()?].name;
     if name == time_column {
         return Some(Ok(TimeAttributeKind::Event));
     }
-    let function = node.operator.function();
+    let function = node.operator.function_name();
     Some(Err(format!("in the result of {function}, use the time attribute `{time_column}`, not `{name}`")))
 }
 
 /// The time attribute that a sort orders by first, which is the only order a stream supports. Further sort keys may
 /// break ties.
-#[deprecated(note = "RENAME order sort_time_attribute")]
-pub fn order(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
+pub fn sort_time_attribute(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
     let (first_key, other_keys) = sort.expr.split_first()?;
     let Expr::Column(column) = &first_key.expr else { return None };
     if !first_key.asc {
@@ -157,13 +157,12 @@ pub fn order(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
     }
 
     let index = sort.input.schema().maybe_index_of_column(column)?;
-    let time = attribute(&sort.input, index).ok()?;
+    let time = column_time_attribute(&sort.input, index).ok()?;
     (other_keys.is_empty() || time == TimeAttributeKind::Event).then_some((index, time))
 }
 
 /// The error for an ORDER BY that does not start with a time attribute.
-#[deprecated(note = "RENAME no_order unsupported_order_by_error")]
-pub fn no_order(span: SqlSpan) -> PlannerError {
+pub fn unsupported_order_by_error(span: SqlSpan) -> PlannerError {
     let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER \
                 BY … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
     PlannerError::new("ORDER BY without LIMIT is not supported", span).hint(hint)
@@ -172,7 +171,7 @@ pub fn no_order(span: SqlSpan) -> PlannerError {
 /// For a node that forwards input columns, returns its input and the number of forwarded columns.
 fn forwarded_input_columns(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
     if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
-        return Some((&unnest.input, unnest.passed()));
+        return Some((&unnest.input, unnest.forwarded_column_count()));
     }
 
     let input = if let Some(operator) = node.downcast_ref::<OperatorNode>() {
@@ -188,7 +187,7 @@ fn forwarded_input_columns(node: &dyn Any) -> Option<(&LogicalPlan, usize)> {
 fn expr_time_attribute(expr: &Expr, input: &LogicalPlan) -> Result<TimeAttributeKind, String> {
     match expr {
         Expr::Column(column) => match input.schema().index_of_column(column) {
-            Ok(index) => attribute(input, index),
+            Ok(index) => column_time_attribute(input, index),
             Err(_) => Err(format!("`{}` is not a time attribute", column.name)),
         },
         Expr::Alias(alias) => expr_time_attribute(&alias.expr, input),

@@ -59,7 +59,7 @@ pub fn load_user_function(
     };
     let module_error =
         |error: &dyn Display| PlannerError::new(format!("function `{}`: '{path}': {error}", name.text), source.span);
-    let bytes = inspector.module(path).map_err(|error| module_error(&error))?;
+    let bytes = inspector.read_module(path).map_err(|error| module_error(&error))?;
     let declarations = module::read(&bytes).map_err(|error| module_error(&error))?;
 
     let wanted = exported_name.unwrap_or(&name.text);
@@ -96,7 +96,7 @@ pub fn load_user_function(
 
 fn check_name_is_not_builtin(name: &SpannedName) -> Result<(), PlannerError> {
     let uppercase = name.text.to_uppercase();
-    if names::known_names().contains(&uppercase) && !names::can_be_shadowed_by_udf(&uppercase) {
+    if names::known_function_names().contains(&uppercase) && !names::can_be_shadowed_by_udf(&uppercase) {
         let error = PlannerError::new(format!("function `{}` already exists", name.text), name.span);
         return Err(error.hint("accepted: a name that no built-in function has"));
     }
@@ -175,13 +175,11 @@ pub fn find_aggregate_udf(name: &str, functions: &UserFunctionMap) -> Option<Arc
 }
 
 /// The user-defined function behind a call in a logical plan, if any.
-#[deprecated(note = "RENAME of_scalar as_user_scalar_function")]
-pub fn of_scalar(function: &ScalarUDF) -> Option<&CatalogFunction> {
+pub fn as_user_scalar_function(function: &ScalarUDF) -> Option<&CatalogFunction> {
     function.inner().downcast_ref::<UserFunctionAdapter>().map(|adapter| adapter.function.as_ref())
 }
 
-#[deprecated(note = "RENAME of_aggregate as_user_aggregate_function")]
-pub fn of_aggregate(function: &AggregateUDF) -> Option<&CatalogFunction> {
+pub fn as_user_aggregate_function(function: &AggregateUDF) -> Option<&CatalogFunction> {
     function.inner().downcast_ref::<UserFunctionAdapter>().map(|adapter| adapter.function.as_ref())
 }
 

@@ -35,8 +35,7 @@ const ACCEPTED: &str = "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item),
 pub struct UnnestSource {
     /// The array or map to unnest, as an expression over the tables to the left.
     pub array: Expr,
-    #[deprecated(note = "RENAME numbered with_ordinality")]
-    pub numbered: bool,
+    pub with_ordinality: bool,
     schema: SchemaRef,
     pub span: SqlSpan,
 }
@@ -57,8 +56,7 @@ pub fn build_unnest_placeholder_scan(array: Expr, with_ordinality: bool, span: S
         fields.push(Field::new("ORDINALITY", DataType::Int32, false));
     }
     let schema = Schema::new(fields).to_arrow();
-    LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, numbered: with_ordinality, schema, span }), None)?
-        .build()
+    LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, with_ordinality, schema, span }), None)?.build()
 }
 
 /// Projects `columns` and repeats each row `times` times.
@@ -132,7 +130,7 @@ fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     };
 
     let array = outer_references_to_columns(source.array.clone())?;
-    let with_ordinality = source.numbered;
+    let with_ordinality = source.with_ordinality;
     let span = source.span;
     let left_width = left.schema().fields().len();
     let added = schema.iter().skip(left_width).map(|(table, field)| (table.cloned(), field.clone())).collect();
@@ -159,8 +157,7 @@ pub struct UnnestNode {
     /// LEFT JOIN: a row without items is emitted once, with NULLs.
     pub outer: bool,
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
-    #[deprecated(note = "RENAME numbered with_ordinality")]
-    pub numbered: bool,
+    pub with_ordinality: bool,
     /// If set, each row is emitted once, with aggregates of its items.
     pub aggregation: Option<Arc<ItemAggregation>>,
     pub schema: DFSchemaRef,
@@ -173,8 +170,7 @@ pub struct ItemAggregation {
     /// How many input columns before the array hold values that the subquery reads from its row.
     pub outer_columns: usize,
     /// Those columns, and then the item's.
-    #[deprecated(note = "RENAME scope schema")]
-    pub scope: DFSchemaRef,
+    pub schema: DFSchemaRef,
     pub filter: Option<Expr>,
     pub calls: Vec<Expr>,
 }
@@ -201,21 +197,11 @@ impl UnnestNode {
         let fields = input.schema().iter().take(forwarded_count).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(UnnestNode {
-            input: Arc::new(input),
-            array,
-            added,
-            outer,
-            numbered: with_ordinality,
-            aggregation,
-            schema,
-            span,
-        })
+        Ok(UnnestNode { input: Arc::new(input), array, added, outer, with_ordinality, aggregation, schema, span })
     }
 
     /// The number of input columns that are passed on.
-    #[deprecated(note = "RENAME passed forwarded_column_count")]
-    pub fn passed(&self) -> usize {
+    pub fn forwarded_column_count(&self) -> usize {
         self.schema.fields().len() - self.added.len()
     }
 }
@@ -264,7 +250,7 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
             array,
             self.added.clone(),
             self.outer,
-            self.numbered,
+            self.with_ordinality,
             self.aggregation.clone(),
             self.span,
         )
@@ -273,8 +259,8 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
         Some(vec![required_input_columns(
             output_columns,
-            (self.passed()..self.input.schema().fields().len()).collect(),
-            self.passed(),
+            (self.forwarded_column_count()..self.input.schema().fields().len()).collect(),
+            self.forwarded_column_count(),
         )])
     }
 }

@@ -4,7 +4,7 @@
 //! A qualified common column still means the column of that table. The rewrite of the syntax tree marks qualified names
 //! by a call that only this module knows.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::build;
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -72,7 +72,7 @@ fn resolve_using_columns_in_node(node: LogicalPlan) -> Result<LogicalPlan> {
 
     if let LogicalPlan::Join(join) = &node
         && is_right_or_full_using_join(&node)
-        && since(PlannerEdition::Second)
+        && is_edition_at_least(PlannerEdition::Second)
     {
         return project_merged_using_columns(join, &node);
     }

@@ -32,40 +32,39 @@ const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
 
 /// Each SET key with its validator and a description of the accepted values, except the keys that `job_config` parses.
 const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
-    (RUNTIME_MODE, is_mode, MODE),
-    (ef_proto::plan::IGNORE_UNCLAIMED_STATE, is_flag, "true or false"),
-    ("parallelism.default", is_count, COUNT),
+    (RUNTIME_MODE, is_runtime_mode, MODE),
+    (ef_proto::plan::IGNORE_UNCLAIMED_STATE, is_boolean_ignoring_case, "true or false"),
+    ("parallelism.default", is_positive_integer, COUNT),
     ("pipeline.max-parallelism", is_max_parallelism, "an integer from 1 to 32768"),
-    ("pipeline.name", is_text, "a name"),
-    ("state.backend", is_backend, "'memory' or 'rocksdb'"),
-    (options::ACCESS_KEY, is_reference, REFERENCE),
-    (options::ACCOUNT, is_text, "the name of a storage account"),
+    ("pipeline.name", is_not_empty, "a name"),
+    ("state.backend", is_state_backend, "'memory' or 'rocksdb'"),
+    (options::ACCESS_KEY, is_secret_reference, REFERENCE),
+    (options::ACCOUNT, is_not_empty, "the name of a storage account"),
     (options::ALLOW_HTTP, is_boolean, "true or false"),
-    (options::ENDPOINT, is_text, "a URL like https://host:port"),
-    (options::REGION, is_text, "the name of a region"),
+    (options::ENDPOINT, is_not_empty, "a URL like https://host:port"),
+    (options::REGION, is_not_empty, "the name of a region"),
     (options::REQUEST_TIMEOUT, is_duration, DURATION),
     (options::RETRY_TIMEOUT, is_duration, DURATION),
-    (options::SECRET_KEY, is_reference, REFERENCE),
-    ("table.exec.async-lookup.buffer-capacity", is_capacity, "an integer from 1 to 100000"),
+    (options::SECRET_KEY, is_secret_reference, REFERENCE),
+    ("table.exec.async-lookup.buffer-capacity", is_lookup_capacity, "an integer from 1 to 100000"),
     (
         "table.exec.async-lookup.output-mode",
         is_output_mode,
         "'ORDERED', or 'ALLOW_UNORDERED', which is accepted but also keeps the row order",
     ),
     ("table.exec.async-lookup.timeout", is_duration, DURATION),
-    ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
+    ("table.exec.sink.not-null-enforcer", is_not_null_enforcer, "'ERROR' or 'DROP'"),
     (UPSERT_MATERIALIZE, |text| UpsertMaterialize::parse(text).is_some(), "'AUTO', 'NONE' or 'FORCE'"),
-    (EVENTS_DUPLICATE, is_flag, "true or false"),
+    (EVENTS_DUPLICATE, is_boolean_ignoring_case, "true or false"),
     ("table.exec.source.idle-timeout", is_duration, DURATION),
     ("table.exec.state.ttl", is_duration, DURATION),
-    ("table.local-time-zone", is_zone, "a name like 'Europe/Berlin', or 'GMT+01:00'"),
-    ("worker.memory", is_memory, MEMORY_ACCEPTED),
+    ("table.local-time-zone", is_time_zone, "a name like 'Europe/Berlin', or 'GMT+01:00'"),
+    ("worker.memory", is_memory_size, MEMORY_ACCEPTED),
 ];
 
 /// Validates a memory size in a SET option. Sizes that are too small pass, because existing cluster jobs may set them
 /// without effect; `efctl run` rejects them later.
-#[deprecated(note = "RENAME is_memory is_memory_size")]
-fn is_memory(value: &str) -> bool {
+fn is_memory_size(value: &str) -> bool {
     parse_state_memory(value, 0).is_some() || parse_memory_bytes(value).is_some()
 }
 
@@ -74,8 +73,7 @@ fn is_memory(value: &str) -> bool {
 pub struct PlannerSettings {
     pub name: String,
     /// Whether the plan is for a child site, which runs some of the operators of a job that is divided among tiers.
-    #[deprecated(note = "RENAME at_site is_at_site")]
-    pub at_site: bool,
+    pub is_at_site: bool,
     pub parallelism: u32,
     pub max_parallelism: u16,
     pub state_ttl_ms: Option<u64>,
@@ -106,18 +104,18 @@ impl PlannerSettings {
 
         // The parallelism that the caller requests applies only to the job's operators in the top tier, not to those at
         // sites.
-        let is_at_site = options.cut.as_ref().is_some_and(|part| !part.is_top());
+        let is_at_site = options.cut.as_ref().is_some_and(|part| !part.is_top_tier());
         let requested_parallelism = if is_at_site { None } else { options.parallelism };
         let file_parallelism: Option<u32> = get_number(config, "parallelism.default");
 
         let settings = PlannerSettings {
             name: get_trimmed_value(config, "pipeline.name").unwrap_or(&options.name).to_string(),
-            at_site: is_at_site,
+            is_at_site,
             parallelism: requested_parallelism.or(file_parallelism).unwrap_or(1).max(1),
             max_parallelism: get_number(config, "pipeline.max-parallelism").unwrap_or(MAX_PARALLELISM_DEFAULT),
             state_ttl_ms: get_positive_duration_ms(config, "table.exec.state.ttl"),
             idle_timeout_ms: get_positive_duration_ms(config, "table.exec.source.idle-timeout"),
-            progress: get_trimmed_value(config, RUNTIME_MODE).and_then(mode).flatten(),
+            progress: get_trimmed_value(config, RUNTIME_MODE).and_then(parse_runtime_mode).flatten(),
             events_duplicate: get_trimmed_value(config, EVENTS_DUPLICATE)
                 .is_some_and(|value| value.eq_ignore_ascii_case("true")),
             upsert_materialize: get_trimmed_value(config, UPSERT_MATERIALIZE)
@@ -198,15 +196,13 @@ fn check_parallelism_limit(parallelism: u32, max: u16, span: SqlSpan) -> Result<
 }
 
 /// The SET keys that have an effect.
-#[deprecated(note = "RENAME known known_setting_keys")]
-pub fn known() -> impl Iterator<Item = &'static str> {
+pub fn known_setting_keys() -> impl Iterator<Item = &'static str> {
     KEYS.iter().map(|(known, ..)| *known).chain(job_config::KEYS.iter().copied())
 }
 
 /// A warning for each unknown SET option, suggesting the closest known key. Values are not shown: one may be a secret
 /// with a misspelt key.
-#[deprecated(note = "RENAME notices list_unknown_key_notices")]
-pub fn notices(config: &BTreeMap<String, SessionSetting>) -> Vec<String> {
+pub fn list_unknown_key_notices(config: &BTreeMap<String, SessionSetting>) -> Vec<String> {
     let mut notices = Vec::new();
     for (key, setting) in config.iter().filter(|(key, _)| !is_known_key(key)) {
         let suggestion =
@@ -217,20 +213,19 @@ pub fn notices(config: &BTreeMap<String, SessionSetting>) -> Vec<String> {
 }
 
 fn is_known_key(key: &str) -> bool {
-    known().any(|known_key| known_key == key)
+    known_setting_keys().any(|known_key| known_key == key)
 }
 
 fn find_similar_key(key: &str) -> Option<&'static str> {
     let lowercase = key.to_lowercase();
     let max_distance = (key.chars().count() / 6).max(2);
 
-    let closest = known().min_by_key(|known_key| edit_distance(known_key, &lowercase))?;
+    let closest = known_setting_keys().min_by_key(|known_key| edit_distance(known_key, &lowercase))?;
     (edit_distance(closest, &lowercase) <= max_distance).then_some(closest)
 }
 
 /// Warnings about how disabling periodic checkpoints affects this plan.
-#[deprecated(note = "RENAME without_checkpoints list_disabled_checkpoint_notices")]
-pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
+pub fn list_disabled_checkpoint_notices(plan: &Plan) -> Vec<String> {
     let interval_ms = plan.config.get(job_config::INTERVAL).and_then(|value| parse_duration_ms(value));
     if interval_ms != Some(0) {
         return Vec::new();
@@ -263,13 +258,11 @@ fn is_duration(value: &str) -> bool {
     parse_duration_ms(value).is_some()
 }
 
-#[deprecated(note = "RENAME is_count is_positive_integer")]
-fn is_count(value: &str) -> bool {
+fn is_positive_integer(value: &str) -> bool {
     value.parse::<u32>().is_ok_and(|n| n > 0)
 }
 
-#[deprecated(note = "RENAME is_capacity is_lookup_capacity")]
-fn is_capacity(value: &str) -> bool {
+fn is_lookup_capacity(value: &str) -> bool {
     value.parse::<u32>().is_ok_and(|n| (1..=100_000).contains(&n))
 }
 
@@ -277,15 +270,13 @@ fn is_output_mode(value: &str) -> bool {
     matches!(value.to_ascii_uppercase().as_str(), "ORDERED" | "ALLOW_UNORDERED")
 }
 
-#[deprecated(note = "RENAME is_mode is_runtime_mode")]
-fn is_mode(value: &str) -> bool {
-    mode(value).is_some()
+fn is_runtime_mode(value: &str) -> bool {
+    parse_runtime_mode(value).is_some()
 }
 
 /// How watermarks advance in this `'execution.runtime-mode'`. `Some(None)`: each table's default. None: the mode is
 /// unknown.
-#[deprecated(note = "RENAME mode parse_runtime_mode")]
-fn mode(value: &str) -> Option<Option<WatermarkProgress>> {
+fn parse_runtime_mode(value: &str) -> Option<Option<WatermarkProgress>> {
     match value.to_ascii_lowercase().as_str() {
         "streaming" => Some(Some(WatermarkProgress::ByRow)),
         "batch" => Some(Some(WatermarkProgress::AtEnd)),
@@ -298,8 +289,7 @@ fn is_max_parallelism(value: &str) -> bool {
     value.parse::<u32>().is_ok_and(|n| (1..=1 << 15).contains(&n))
 }
 
-#[deprecated(note = "RENAME is_text is_not_empty")]
-fn is_text(value: &str) -> bool {
+fn is_not_empty(value: &str) -> bool {
     !value.is_empty()
 }
 
@@ -307,36 +297,30 @@ fn is_boolean(value: &str) -> bool {
     value.parse::<bool>().is_ok()
 }
 
-#[deprecated(note = "RENAME is_flag is_boolean_ignoring_case")]
-fn is_flag(value: &str) -> bool {
+fn is_boolean_ignoring_case(value: &str) -> bool {
     value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false")
 }
 
-#[deprecated(note = "RENAME is_reference is_secret_reference")]
-fn is_reference(value: &str) -> bool {
+fn is_secret_reference(value: &str) -> bool {
     CredentialSource::parse("", value).is_ok()
 }
 
-#[deprecated(note = "RENAME is_backend is_state_backend")]
-fn is_backend(value: &str) -> bool {
+fn is_state_backend(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "memory" | "hashmap" | "rocksdb")
 }
 
-#[deprecated(note = "RENAME is_enforcer is_not_null_enforcer")]
-fn is_enforcer(value: &str) -> bool {
+fn is_not_null_enforcer(value: &str) -> bool {
     matches!(value.to_ascii_uppercase().as_str(), "ERROR" | "DROP")
 }
 
-#[deprecated(note = "RENAME is_zone is_time_zone")]
-fn is_zone(value: &str) -> bool {
+fn is_time_zone(value: &str) -> bool {
     ZoneRules::parse(value).is_ok()
 }
 
 /// Applies default settings to jobs that send rows between tiers. During a network outage a full send buffer blocks the
 /// job and its checkpoints, which must not fail the job. At a site, the job also restarts without limit, because no
 /// user is there to restart it, and stores its checkpoints locally.
-#[deprecated(note = "RENAME for_sites apply_site_defaults")]
-pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], is_at_site: bool) {
+pub fn apply_site_defaults(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], is_at_site: bool) {
     if is_at_site {
         config.retain(|key, _| !job_config::is_for_the_top(key));
         if !config.contains_key(job_config::RETAINED) {
@@ -354,8 +338,7 @@ pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperato
 }
 
 /// A live camera cannot be replayed, so its job takes a checkpoint every second unless it sets another interval.
-#[deprecated(note = "RENAME for_cameras apply_camera_defaults")]
-pub fn for_cameras(config: &mut BTreeMap<String, String>, operators: &[PlanOperator]) {
+pub fn apply_camera_defaults(config: &mut BTreeMap<String, String>, operators: &[PlanOperator]) {
     let reads_camera = operators
         .iter()
         .any(|operator| matches!(&operator.kind, OperatorKind::Source(source) if source.connector.name() == CAMERA));
@@ -365,8 +348,7 @@ pub fn for_cameras(config: &mut BTreeMap<String, String>, operators: &[PlanOpera
 }
 
 /// The known SET options as the coordinator and workers read them: trimmed, with one canonical spelling for each value.
-#[deprecated(note = "RENAME normalised normalize_settings")]
-pub fn normalised(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
+pub fn normalize_settings(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
     config
         .into_iter()
         .filter(|(key, _)| is_known_key(key))

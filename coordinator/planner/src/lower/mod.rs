@@ -16,7 +16,7 @@ use crate::bind::bound::{BoundScript, InsertTarget};
 use crate::contract::options::PlanOptions;
 use crate::replace::bridges::PlannedBridges;
 use crate::replace::meaning::StateMeanings;
-use crate::text::error::{PlannerError, SqlSpan, internal};
+use crate::text::error::{PlannerError, SqlSpan, internal_error};
 use crate::text::limits;
 use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::DEPTH_MAX;
@@ -44,34 +44,33 @@ pub struct LoweredPlan {
     pub notices: Vec<String>,
 }
 
-#[deprecated(note = "RENAME lower lower_script")]
-pub fn lower(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
+pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
     let settings = config::PlannerSettings::parse(&script.config, options)?;
     let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans } =
         build_job_graph(&script, &settings, options)?;
 
-    let ids = id::ids(&graph);
-    let notices = labels::notices(&graph);
-    let deferred_by_node = std::mem::take(&mut graph.given);
+    let ids = id::compute_operator_ids(&graph);
+    let notices = labels::list_unbounded_label_join_notices(&graph);
+    let deferred_by_node = std::mem::take(&mut graph.deferred_options);
 
     let null_enforcer = script.config.get("table.exec.sink.not-null-enforcer");
     let rules = place::PlacementRules {
         options,
         catalog: &script.catalog,
         tables: &table_constraints,
-        site_keys: &sources.site_keys(),
-        residency: &sources.residency(),
-        max_holds_ms: &sources.max_holds_ms(),
-        max_behinds_ms: &sources.max_behinds_ms(),
-        job: settings.tier,
+        site_keys: &sources.site_key_columns(),
+        residency: &sources.residency_rules(),
+        max_holds_ms: &sources.offline_max_holds_ms(),
+        max_behinds_ms: &sources.watermark_max_behinds_ms(),
+        job_tier: settings.tier,
         merge_tier: settings.merge_tier,
         drops_nulls: null_enforcer.is_some_and(|setting| setting.value.eq_ignore_ascii_case("DROP")),
         inserts: &script.inserts,
-        statements: &statement_spans,
+        statement_spans: &statement_spans,
     };
     let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
-    let mut part = cut::part(graph, ids.clone(), &rules, options.cut.as_ref())?;
-    narrow::narrow(&mut part.graph);
+    let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
+    narrow::prune_unread_row_fields(&mut part.graph);
 
     let mut overrides = options.overrides.clone();
     for (node, parallelism) in table_parallelisms {
@@ -81,7 +80,8 @@ pub fn lower(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, 
     // Drop the parallelism overrides of operators that run in other tiers or sites; they are applied when the job is
     // planned there.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
-    let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
+    let (operators, edges) =
+        spread::parallelize_graph(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
 
     let deferred_options = deferred_by_node
         .into_iter()
@@ -90,13 +90,13 @@ pub fn lower(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, 
         .collect();
     let mut plan = assemble_plan(script, &settings, operators, edges, deferred_options);
     for reports in &withheld_reports {
-        reports.add_to(&mut plan);
+        reports.add_to_plan(&mut plan);
     }
 
     if plan.operators.iter().any(|operator| has_too_deep_expression(&operator.kind)) {
-        return Err(limits::too_deep(SqlSpan::UNKNOWN));
+        return Err(limits::too_deep_error(SqlSpan::UNKNOWN));
     }
-    plan.validate().map_err(internal)?;
+    plan.validate().map_err(internal_error)?;
 
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
     plan.state_description = graph::description::describe_state(&plan, &meanings);
@@ -132,35 +132,37 @@ fn build_job_graph(
         lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
         lowering.needs_labels = match &insert.target {
             InsertTarget::Table(name) => {
-                catalog.tables.get(name).is_some_and(|table| table.connector() == Guard::CONNECTOR)
+                catalog.tables.get(name).is_some_and(|table| table.connector_name() == Guard::CONNECTOR)
             }
             InsertTarget::Stdout => false,
         };
 
-        let relation = lowering.plan(&insert.plan).map_err(|error| error.or_at(insert.span))?;
-        sinks.add(insert, relation, &mut lowering.graph).map_err(|error| error.or_at(insert.span))?;
+        let relation = lowering.lower_plan(&insert.plan).map_err(|error| error.with_fallback_span(insert.span))?;
+        sinks
+            .add_insert(insert, relation, &mut lowering.graph)
+            .map_err(|error| error.with_fallback_span(insert.span))?;
         statement_spans.resize(lowering.graph.nodes.len(), insert.span);
     }
 
     let RelationLowering { mut graph, sources, .. } = lowering;
-    lowering.sides.connect(&sources, catalog, &mut graph, &mut sinks)?;
-    let sink_options = sinks.finish(catalog, settings, &mut graph)?;
+    lowering.side_outputs.connect_to_side_tables(&sources, catalog, &mut graph, &mut sinks)?;
+    let sink_options = sinks.add_sink_operators(catalog, settings, &mut graph)?;
 
-    let mut table_constraints = sources.constraints();
-    table_constraints.extend(lowering.places);
+    let mut table_constraints = sources.placement_constraints();
+    table_constraints.extend(lowering.lookup_constraints);
     table_constraints.extend(sink_options.iter().map(|(node, common)| (*node, common.constraint.clone())));
-    adapt::move_operators(&mut graph, &mut table_constraints, catalog, settings.tier, options)?;
+    adapt::move_image_operators_to_sites(&mut graph, &mut table_constraints, catalog, settings.tier, options)?;
     statement_spans.resize(graph.nodes.len(), SqlSpan::UNKNOWN);
 
     if let Some(zone) = &catalog.zone {
-        time_zone::localize(&mut graph, zone)?;
+        time_zone::apply_session_time_zone(&mut graph, zone)?;
     }
-    graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
+    graph::normalize::extend_normalizer_ttls(&mut graph, &sources.normalizers);
 
     let table_parallelisms = sink_options
         .iter()
         .filter_map(|(node, common)| Some((*node, common.sink_parallelism?)))
-        .chain(sources.parallelisms())
+        .chain(sources.declared_parallelisms())
         .collect();
     Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans })
 }
@@ -180,9 +182,9 @@ fn assemble_plan(
     edges: Vec<PlanEdge>,
     deferred_options: Vec<DeferredOptions>,
 ) -> Plan {
-    let mut config = config::normalised(script.config);
-    config::for_sites(&mut config, &operators, settings.at_site);
-    config::for_cameras(&mut config, &operators);
+    let mut config = config::normalize_settings(script.config);
+    config::apply_site_defaults(&mut config, &operators, settings.is_at_site);
+    config::apply_camera_defaults(&mut config, &operators);
 
     let modules = script
         .catalog

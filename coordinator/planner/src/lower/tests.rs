@@ -99,7 +99,13 @@ ON p.id = a.seller AND p.window_start = a.window_start AND p.window_end = a.wind
 struct NoModels;
 
 impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
+    fn inspect_model(
+        &self,
+        _: &str,
+        _: &Schema,
+        _: &Schema,
+        _: &BTreeMap<String, String>,
+    ) -> Result<ModelSpec, String> {
         Err("no models in these tests".into())
     }
 }

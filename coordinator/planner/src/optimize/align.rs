@@ -2,7 +2,7 @@
 //! DataFusion would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals mixed
 //! with doubles to doubles, where DataFusion would choose a decimal, which lacks their range.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, Result};
@@ -73,7 +73,7 @@ fn comparison_operands(expr: &mut Expr) -> Vec<&mut Expr> {
         },
         Expr::BinaryExpr(comparison)
             if matches!(comparison.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom)
-                && since(PlannerEdition::Second) =>
+                && is_edition_at_least(PlannerEdition::Second) =>
         {
             vec![&mut comparison.left, &mut comparison.right]
         }
@@ -101,7 +101,7 @@ fn cast_mixed_decimals_to_double(operands: Vec<&mut Expr>, schema: &DFSchema) ->
 fn requires_common_argument_type(function: &str) -> bool {
     match function {
         "coalesce" | "ef_greatest" | "ef_least" => true,
-        "ef_make_array" | "ef_between_symmetric" => since(PlannerEdition::Second),
+        "ef_make_array" | "ef_between_symmetric" => is_edition_at_least(PlannerEdition::Second),
         _ => false,
     }
 }

@@ -9,7 +9,7 @@
 
 use super::correlation_domain::{CorrelationDomain, project_first_column_as};
 use super::subquery_predicates;
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::nodes::WindowTvf;
 use crate::logical::size;
 use crate::text::error::SqlSpan;
@@ -189,7 +189,7 @@ pub fn is_fully_decorrelated(before: &LogicalPlan, after: &LogicalPlan) -> Resul
                 let lacks_rows = join.null_aware
                     && has_correlated_not_in
                     && !joins_windowed_inputs(join)
-                    && since(PlannerEdition::Second);
+                    && is_edition_at_least(PlannerEdition::Second);
                 !is_mark_join && !lacks_rows
             }
             _ => true,

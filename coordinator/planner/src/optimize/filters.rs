@@ -3,7 +3,7 @@
 //! Below a projection, a condition repeats the expression of each column that it reads. Over views that each use a
 //! computed column twice, it would double with every view.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
@@ -28,7 +28,7 @@ impl OptimizerRule for PushDownSmallFilter {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        if count_nodes_repeated_by_pushdown(&plan) > REPEATED_PARTS_MAX && since(PlannerEdition::Third) {
+        if count_nodes_repeated_by_pushdown(&plan) > REPEATED_PARTS_MAX && is_edition_at_least(PlannerEdition::Third) {
             return Ok(Transformed::no(plan));
         }
         self.0.rewrite(plan, config)

@@ -6,7 +6,7 @@
 
 use super::divisors;
 use super::subquery_predicates::{self, negate_if};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::opaque::{self, OpaqueOperation};
 use crate::logical::{size, subquery};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -58,8 +58,13 @@ fn join_aggregates_with_prefix(plan: LogicalPlan, prefix: &str) -> Result<Transf
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let columns = node.schema().columns();
-        let mut outer =
-            OuterQuery { schema, prefix, first: aggregate_count, aggregates: Vec::new(), counts: &mut count_columns };
+        let mut outer = OuterQuery {
+            schema,
+            prefix,
+            first_aggregate_number: aggregate_count,
+            aggregates: Vec::new(),
+            count_columns: &mut count_columns,
+        };
         let replaced = node.map_expressions(|expr| {
             let name = names.save(&expr);
             let replaced = outer.replace_subqueries(expr)?;
@@ -97,8 +102,7 @@ struct GlobalSubquery {
 }
 
 impl GlobalSubquery {
-    #[deprecated(note = "RENAME of from_plan")]
-    fn of(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
+    fn from_plan(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
         let mut chain = Vec::new();
         let mut node = subquery;
         while keeps_single_row(node) {
@@ -121,7 +125,9 @@ impl GlobalSubquery {
         for node in chain {
             let exprs = match node {
                 LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
-                LogicalPlan::Aggregate(only_row) => subquery::value(only_row).into_iter().cloned().collect(),
+                LogicalPlan::Aggregate(only_row) => {
+                    subquery::only_row_aggregate_argument(only_row).into_iter().cloned().collect()
+                }
                 _ => node.inputs()[0].schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
             };
             value = substitute_columns(value, node.schema(), &exprs)?;
@@ -134,7 +140,7 @@ impl GlobalSubquery {
             if let Err(error) =
                 condition.iter().chain([&value]).try_for_each(|expr| size::check_expression_size(expr, &lit(1)))
             {
-                return if since(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
+                return if is_edition_at_least(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
             }
         }
         Ok(Some(GlobalSubquery { aggregate, value, condition }))
@@ -169,7 +175,9 @@ fn keeps_single_row(node: &LogicalPlan) -> bool {
         // A nested subquery that reads this node's input cannot move to the outer query.
         LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => !node.expressions().iter().any(has_correlated_subquery),
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::All(_)) => true,
-        LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty() && subquery::value(aggregate).is_some(),
+        LogicalPlan::Aggregate(aggregate) => {
+            aggregate.group_expr.is_empty() && subquery::only_row_aggregate_argument(aggregate).is_some()
+        }
         LogicalPlan::Limit(limit) => {
             limit.skip.as_deref().is_none_or(|skip| as_integer_literal(skip) == Some(0))
                 && limit.fetch.as_deref().is_none_or(|fetch| as_integer_literal(fetch) > Some(0))
@@ -216,7 +224,7 @@ fn is_null_given_null_columns(expr: &Expr, null_columns: &HashSet<Column>) -> bo
                 || is_null_given_null_columns(&binary.right, null_columns)
         }
         Expr::ScalarFunction(call) => {
-            let operation = opaque::of(&call.func).map(|opaque| &opaque.form);
+            let operation = opaque::as_opaque_udf(&call.func).map(|opaque| &opaque.operation);
             let is_cast = matches!(operation, Some(OpaqueOperation::Cast { .. } | OpaqueOperation::CastDigits { .. }));
             let is_arithmetic = matches!(
                 Builtin::by_name(call.func.name()),
@@ -243,12 +251,10 @@ struct OuterQuery<'a> {
     schema: DFSchema,
     prefix: &'a str,
     /// The number of aggregates that other nodes have joined, which makes the column names unique.
-    #[deprecated(note = "RENAME first first_aggregate_number")]
-    first: usize,
+    first_aggregate_number: usize,
     aggregates: Vec<Aggregate>,
     /// Collects the names of the joined columns that are 0 until the aggregate has emitted a row.
-    #[deprecated(note = "RENAME counts count_columns")]
-    counts: &'a mut HashSet<String>,
+    count_columns: &'a mut HashSet<String>,
 }
 
 impl OuterQuery<'_> {
@@ -259,13 +265,13 @@ impl OuterQuery<'_> {
                 return Ok(Transformed::no(expr));
             };
 
-            let Some(global) = GlobalSubquery::of(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
+            let Some(global) = GlobalSubquery::from_plan(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
             let equals_missing_row = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
-            if equals_missing_row || !since(PlannerEdition::Third) {
+            if equals_missing_row || !is_edition_at_least(PlannerEdition::Third) {
                 return Ok(Transformed::no(expr));
             }
 
-            let columns = self.columns(&global)?;
+            let columns = self.register_aggregate_columns(&global)?;
             let GlobalSubquery { aggregate, value, condition } = global;
             let value = self.move_expr_to_outer_query(value, &aggregate, &columns)?;
             let has_row = condition
@@ -291,8 +297,7 @@ impl OuterQuery<'_> {
     }
 
     /// The expressions for the columns of a subquery's aggregate after the join.
-    #[deprecated(note = "RENAME columns register_aggregate_columns")]
-    fn columns(&mut self, global: &GlobalSubquery) -> Result<Vec<Expr>> {
+    fn register_aggregate_columns(&mut self, global: &GlobalSubquery) -> Result<Vec<Expr>> {
         let existing = self.aggregates.iter().position(|known| *known == global.aggregate);
         let aggregate_index = existing.unwrap_or(self.aggregates.len());
         if existing.is_none() {
@@ -306,7 +311,7 @@ impl OuterQuery<'_> {
             if default.is_null() {
                 columns.push(value);
             } else {
-                self.counts.insert(name);
+                self.count_columns.insert(name);
                 columns.push(when(value.clone().is_null(), lit(default)).otherwise(value)?);
             }
         }
@@ -314,7 +319,7 @@ impl OuterQuery<'_> {
     }
 
     fn joined_column_name(&self, aggregate: usize, column: usize) -> String {
-        format!("{}_{}_{column}", self.prefix, self.first + aggregate)
+        format!("{}_{}_{column}", self.prefix, self.first_aggregate_number + aggregate)
     }
 
     /// Rewrites an expression of a subquery for the outer query. `columns` stand for those of the subquery's aggregate.

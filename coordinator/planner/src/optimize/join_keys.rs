@@ -4,7 +4,7 @@
 //! add keys and reorder joins, so that `=` would match NULLs, or `IS NOT DISTINCT FROM` would not. Therefore `IS NOT
 //! DISTINCT FROM` keys are extracted last, after all other rules have run.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{NullEquality, Result};
 use datafusion_expr::LogicalPlan;
@@ -36,7 +36,7 @@ impl OptimizerRule for ExtractEqual {
             LogicalPlan::Join(join) => join.null_equality == NullEquality::NullEqualsNull,
             _ => false,
         };
-        if extracted.transformed && matches_nulls && since(PlannerEdition::Second) {
+        if extracted.transformed && matches_nulls && is_edition_at_least(PlannerEdition::Second) {
             return Ok(Transformed::no(plan));
         }
         Ok(extracted)

@@ -1,6 +1,6 @@
 //! Rewrites `EXISTS`, `IN`, `ANY` and `ALL` to scalar subqueries, with SQL's three-valued logic.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::LIBRARY;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, ExprSchema, Result, ScalarValue, Spans, not_impl_err};
@@ -48,7 +48,7 @@ pub fn is_predicate_over_correlated_aggregate(expr: &Expr) -> bool {
         LogicalPlan::Aggregate(aggregate) => Ok(aggregate.group_expr.is_empty() && is_correlated(&aggregate.input)),
         _ => Ok(false),
     });
-    has_aggregate.unwrap_or(false) && since(PlannerEdition::Second)
+    has_aggregate.unwrap_or(false) && is_edition_at_least(PlannerEdition::Second)
 }
 
 /// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `is_scalar_only`, subqueries that are top-level

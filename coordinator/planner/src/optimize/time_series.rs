@@ -1,8 +1,8 @@
 //! Keeps the time-series aggregates that no outer query reads. They can give a window without rows a result, so
 //! removing one as an unused column would remove rows.
 
-use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::time_series::time_series_call;
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::functions::time_series::as_time_series_call;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
@@ -20,7 +20,7 @@ pub fn optimize_keeping_time_series_aggregates(
     }
 
     let optimized = optimize(plan.clone())?;
-    if count_gap_filling_calls_in_plan(&optimized)? >= calls || !since(PlannerEdition::Fourth) {
+    if count_gap_filling_calls_in_plan(&optimized)? >= calls || !is_edition_at_least(PlannerEdition::Fourth) {
         return Ok(optimized);
     }
 
@@ -51,7 +51,7 @@ fn count_gap_filling_calls_in_plan(plan: &LogicalPlan) -> Result<usize> {
 /// The number of a node's aggregates that can give a window without rows a result.
 fn count_gap_filling_calls(node: &LogicalPlan) -> usize {
     let LogicalPlan::Aggregate(aggregate) = node else { return 0 };
-    let calls = aggregate.aggr_expr.iter().filter_map(time_series_call);
+    let calls = aggregate.aggr_expr.iter().filter_map(as_time_series_call);
     calls.filter(|(call, _)| call.measure.holds() || call.measure.is_counter()).count()
 }
 

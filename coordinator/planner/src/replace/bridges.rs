@@ -71,8 +71,7 @@ fn count_overlapping_bridges(bridges: &PlannedBridges, bridge: &PlannedBridge) -
 
 /// The bridges (streams between tiers) of the job's old revision, with operator ids replaced by those of the new
 /// operators that inherit their state.
-#[deprecated(note = "RENAME inherited replace_inherited_operator_ids")]
-pub fn inherited(mut old: PlannedBridges, inheritances: &[StateInheritance]) -> PlannedBridges {
+pub fn replace_inherited_operator_ids(mut old: PlannedBridges, inheritances: &[StateInheritance]) -> PlannedBridges {
     for bridge in old.values_mut() {
         bridge.from = bridge.from.iter().map(|origin| replace_ids_in_origin(origin.clone(), inheritances)).collect();
     }
@@ -88,8 +87,7 @@ fn replace_ids_in_origin(mut origin: String, inheritances: &[StateInheritance]) 
 
 /// Finds the bridges (streams between tiers) of a job's new revision that take over an old bridge's buffered rows but
 /// have another id. Maps each new id to the old one.
-#[deprecated(note = "RENAME continued map_new_bridge_ids_to_old")]
-pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
+pub fn map_new_bridge_ids_to_old(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
     let mut new_to_old = new
         .iter()
         .filter_map(|(new_id, bridge)| Some((*new_id, find_predecessor_id(old, new, *new_id, bridge)?)))
@@ -188,8 +186,7 @@ fn keeps_origins_and_tables(old: &PlannedBridge, new: &PlannedBridge) -> bool {
 }
 
 /// Finds an old bridge whose buffered rows would reach only some of their tables through the new bridge with its id.
-#[deprecated(note = "RENAME find_split find_split_bridge")]
-pub fn find_split<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Option<&'a PlannedBridge> {
+pub fn find_split_bridge<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Option<&'a PlannedBridge> {
     for (id, old_bridge) in old {
         let Some(new_bridge) = new.get(id) else { continue };
 

@@ -15,8 +15,7 @@ pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
 /// Only the origins that `is_usable` accepts count.
-#[deprecated(note = "RENAME heirs list_inheritances")]
-pub fn heirs(
+pub fn list_inheritances(
     old_plan: &Plan,
     old_meanings: &StateMeanings,
     new_plan: &Plan,
@@ -63,30 +62,28 @@ pub fn inherit_state(
     for StateOrigin { inheritance, key_order, .. } in &origins {
         let old_meaning = &old[&inheritance.old];
         let new_meaning = &new[&inheritance.new];
-        let old_names = names.get(&inheritance.old).cloned().unwrap_or_else(|| number_columns(old_meaning));
+        let old_names = names.get(&inheritance.old).cloned().unwrap_or_else(|| default_column_names(old_meaning));
         let mut new_names = if old_meaning.outputs.is_empty() || old_meaning.outputs == new_meaning.outputs {
-            name_by_position(inheritance, old_meaning, new_meaning, &old_names)
+            inherit_names_by_position(inheritance, old_meaning, new_meaning, &old_names)
         } else {
-            name_by_lineage(inheritance, old_meaning, new_meaning, &old_names)
+            inherit_names_by_lineage(inheritance, old_meaning, new_meaning, &old_names)
         };
         for (name, old_key) in new_names.iter_mut().zip(key_order) {
             name.clone_from(&old_names[*old_key]);
         }
 
-        if new_names != number_columns(new_meaning) {
+        if new_names != default_column_names(new_meaning) {
             names_by_operator.insert(inheritance.new, new_names);
         }
     }
     (inheritances, names_by_operator)
 }
 
-#[deprecated(note = "RENAME number_columns default_column_names")]
-fn number_columns(meaning: &StateMeaning) -> Vec<String> {
+fn default_column_names(meaning: &StateMeaning) -> Vec<String> {
     (0..meaning.columns).map(|column| format!("c{column}")).collect()
 }
 
-#[deprecated(note = "RENAME name_by_position inherit_names_by_position")]
-fn name_by_position(
+fn inherit_names_by_position(
     inheritance: &StateInheritance,
     old: &StateMeaning,
     new: &StateMeaning,
@@ -95,18 +92,18 @@ fn name_by_position(
     let mut names = old_names[..old.keys].to_vec();
     for (index, (aggregate, old_number)) in new.parts.iter().zip(&inheritance.from).enumerate() {
         match old_number.checked_sub(1) {
-            Some(old_index) => names.extend_from_slice(&old_names[locate_aggregate(old, old_index)]),
+            Some(old_index) => names.extend_from_slice(&old_names[aggregate_column_range(old, old_index)]),
             None => names.extend(
-                (0..count_columns(new, aggregate)).map(|column| format!("{}.{index}.{column}", inheritance.new)),
+                (0..count_aggregate_columns(new, aggregate))
+                    .map(|column| format!("{}.{index}.{column}", inheritance.new)),
             ),
         }
     }
-    names.extend_from_slice(&old_names[locate_aggregate(old, old.parts.len()).start..]);
+    names.extend_from_slice(&old_names[aggregate_column_range(old, old.parts.len()).start..]);
     names
 }
 
-#[deprecated(note = "RENAME name_by_lineage inherit_names_by_lineage")]
-fn name_by_lineage(
+fn inherit_names_by_lineage(
     inheritance: &StateInheritance,
     old: &StateMeaning,
     new: &StateMeaning,
@@ -126,17 +123,15 @@ fn name_by_lineage(
     names
 }
 
-#[deprecated(note = "RENAME count_columns count_aggregate_columns")]
-fn count_columns(meaning: &StateMeaning, aggregate: &AggregateMeaning) -> usize {
+fn count_aggregate_columns(meaning: &StateMeaning, aggregate: &AggregateMeaning) -> usize {
     if meaning.is_partial { aggregate.call.state_types().len() } else { 1 }
 }
 
 /// The output columns of the aggregate call at `index`.
-#[deprecated(note = "RENAME locate_aggregate aggregate_column_range")]
-fn locate_aggregate(meaning: &StateMeaning, index: usize) -> Range<usize> {
+fn aggregate_column_range(meaning: &StateMeaning, index: usize) -> Range<usize> {
     let preceding_columns: usize =
-        meaning.parts[..index].iter().map(|aggregate| count_columns(meaning, aggregate)).sum();
+        meaning.parts[..index].iter().map(|aggregate| count_aggregate_columns(meaning, aggregate)).sum();
     let start = meaning.keys + preceding_columns;
-    let width = meaning.parts.get(index).map_or(0, |aggregate| count_columns(meaning, aggregate));
+    let width = meaning.parts.get(index).map_or(0, |aggregate| count_aggregate_columns(meaning, aggregate));
     start..start + width
 }

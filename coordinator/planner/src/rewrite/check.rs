@@ -4,7 +4,7 @@
 use super::named_windows::unknown_window_error;
 use crate::functions::LIBRARY;
 use crate::functions::names::is_aggregate;
-use crate::logical::time::no_order;
+use crate::logical::time::unsupported_order_by_error;
 use crate::statement::table_functions::TABLE_FUNCTIONS;
 use crate::text::build::number_literal;
 use crate::text::error::PlannerError;
@@ -28,7 +28,7 @@ pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), Pl
         && query.limit_clause.is_none()
         && !(is_top_level && starts_with_ascending_column(order))
     {
-        return Err(no_order(to_sql_span(order.span())));
+        return Err(unsupported_order_by_error(to_sql_span(order.span())));
     }
 
     if let Some(limit) = &query.limit_clause

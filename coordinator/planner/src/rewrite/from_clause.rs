@@ -51,10 +51,10 @@ impl QueryRewriter<'_> {
                 }
 
                 if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
-                    self.places.tables.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
+                    self.name_spans.tables.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
                     // An OPTIONS hint replaces a table by a renamed copy. Alias the copy with the original name, so
                     // that `t.column` still resolves.
-                    if let Some(original_name) = name::written_name(&ident.value)
+                    if let Some(original_name) = name::strip_options_hint(&ident.value)
                         && alias.is_none()
                     {
                         let name = Ident::with_quote('`', original_name);
@@ -63,7 +63,7 @@ impl QueryRewriter<'_> {
                 }
 
                 // Reject a user-written table name that looks like the internal placeholder of a table function call.
-                if TableCall::by_reference(name).is_some() && alias.is_none() && self.calls.is_empty() {
+                if TableCall::index_from_placeholder_name(name).is_some() && alias.is_none() && self.calls.is_empty() {
                     return Err(PlannerError::new(format!("table `{name}` does not exist"), to_sql_span(span)));
                 }
                 Ok(())
@@ -89,15 +89,15 @@ impl QueryRewriter<'_> {
                     list.args = std::mem::take(&mut args.args);
                 }
 
-                let call = self.table_call(&expr)?;
+                let call = self.parse_table_call(&expr)?;
                 let alias = alias.take();
-                *factor = self.replace(call, alias);
+                *factor = self.register_table_call(call, alias);
                 Ok(())
             }
             TableFactor::TableFunction { expr, alias } => {
-                let call = self.table_call(expr)?;
+                let call = self.parse_table_call(expr)?;
                 let alias = alias.take();
-                *factor = self.replace(call, alias);
+                *factor = self.register_table_call(call, alias);
                 Ok(())
             }
             TableFactor::Derived { sample: None, .. } | TableFactor::NestedJoin { .. } => Ok(()),
@@ -118,7 +118,7 @@ impl QueryRewriter<'_> {
                 try_visit(&mut input, self)?;
                 let recognize = Some(Box::new(recognize));
                 let call = TableCall { recognize, ..TableCall::new("MATCH_RECOGNIZE", input, to_sql_span(span)) };
-                *factor = self.replace(call, alias);
+                *factor = self.register_table_call(call, alias);
                 Ok(())
             }
             TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => Err(unsupported("PIVOT", span, "")),
@@ -150,7 +150,7 @@ impl QueryRewriter<'_> {
             let args =
                 vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
             let call = TableCall { args, ..TableCall::new(STATE_TTL, input, ttl.span) };
-            *factor = self.replace(call, Some(alias));
+            *factor = self.register_table_call(call, Some(alias));
         }
         Ok(())
     }
@@ -159,7 +159,9 @@ impl QueryRewriter<'_> {
     /// FROM.
     fn as_user_table_function_call(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let Expr::Function(function) = expr else { return Ok(None) };
-        let Some(user_function) = self.own.get(&function.name.to_string().to_lowercase()) else { return Ok(None) };
+        let Some(user_function) = self.user_functions.get(&function.name.to_string().to_lowercase()) else {
+            return Ok(None);
+        };
         if user_function.form != module::UdfKind::Table {
             return Err(udf::misplaced_function_error(user_function, to_sql_span(function.span())));
         }

@@ -3,7 +3,7 @@
 
 use super::normalizer::ExprNormalizer;
 use super::scope::{FromTables, RelationScope};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::names::is_aggregate;
 use crate::text::build::{self, as_unnamed_argument, cast_to};
 use crate::text::error::PlannerError;
@@ -39,7 +39,7 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
     };
 
     let normalizer = ExprNormalizer::new(select);
-    let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.of(expr)).collect();
+    let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.normalize(expr)).collect();
     let selects =
         sets.iter().map(|set| build_select_for_set(select, set, &sets, &keys_of_all_sets, &normalizer, scope));
     if let Some(union) = selects.reduce(union_all) {
@@ -133,26 +133,29 @@ fn build_select_for_set(
         }
     }
 
-    let keys_of_this_set = set.iter().map(|expr| normalizer.of(expr)).collect();
+    let keys_of_this_set = set.iter().map(|expr| normalizer.normalize(expr)).collect();
     let keys_as_written: HashSet<&Expr> = set.iter().collect();
     let other_keys_as_written = sets.iter().flatten().filter(|expr| !keys_as_written.contains(expr)).collect();
     let mut visitor = UngroupedToNull {
         normalizer,
-        all: keys_of_all_sets,
-        grouped: keys_of_this_set,
-        written: other_keys_as_written,
+        keys_of_all_sets,
+        keys_of_this_set,
+        other_keys_as_written,
         scope,
         tables: vec![],
-        subqueries: 0,
-        within: 0,
-        aggregates: false,
-        inner_aggregates: false,
+        subquery_depth: 0,
+        protected_depth: 0,
+        has_aggregate: false,
+        has_subquery_aggregate: false,
     };
 
     let _ = select.projection.visit(&mut visitor);
     let _ = select.having.visit(&mut visitor);
     // Earlier planner editions mistook an aggregate in a subquery for one of this SELECT.
-    if set.is_empty() && !visitor.aggregates && (!visitor.inner_aggregates || since(PlannerEdition::Third)) {
+    if set.is_empty()
+        && !visitor.has_aggregate
+        && (!visitor.has_subquery_aggregate || is_edition_at_least(PlannerEdition::Third))
+    {
         // The empty grouping set must give one row. Without an aggregate the SELECT would emit one per input row, so
         // make it DISTINCT.
         select.distinct = Some(Distinct::Distinct);
@@ -165,45 +168,38 @@ fn build_select_for_set(
 struct UngroupedToNull<'a, 'c> {
     normalizer: &'a ExprNormalizer,
     /// The normalized expressions of all grouping sets. The next field has those of this grouping set.
-    #[deprecated(note = "RENAME all keys_of_all_sets")]
-    all: &'a HashSet<Expr>,
-    #[deprecated(note = "RENAME grouped keys_of_this_set")]
-    grouped: HashSet<Expr>,
+    keys_of_all_sets: &'a HashSet<Expr>,
+    keys_of_this_set: HashSet<Expr>,
     /// The other grouping sets' expressions as written, which earlier planner editions replace in any subquery.
-    #[deprecated(note = "RENAME written other_keys_as_written")]
-    written: HashSet<&'a Expr>,
+    other_keys_as_written: HashSet<&'a Expr>,
     scope: &'a mut RelationScope<'c>,
     /// The tables of the subqueries' SELECTs around the visited expression.
     tables: Vec<FromTables>,
-    #[deprecated(note = "RENAME subqueries subquery_depth")]
-    subqueries: usize,
+    subquery_depth: usize,
     /// The visitor's depth inside an aggregate call or another expression whose columns must not be replaced by NULL.
-    #[deprecated(note = "RENAME within protected_depth")]
-    within: usize,
+    protected_depth: usize,
     /// Whether the SELECT has an aggregate of its own, and whether one of its subqueries has one.
-    #[deprecated(note = "RENAME aggregates has_aggregate")]
-    aggregates: bool,
-    #[deprecated(note = "RENAME inner_aggregates has_subquery_aggregate")]
-    inner_aggregates: bool,
+    has_aggregate: bool,
+    has_subquery_aggregate: bool,
 }
 
 impl VisitorMut for UngroupedToNull<'_, '_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        self.scope.enter(query);
-        self.subqueries += 1;
+        self.scope.push_with_queries(query);
+        self.subquery_depth += 1;
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        self.scope.leave(query);
-        self.subqueries -= 1;
+        self.scope.pop_with_queries(query);
+        self.subquery_depth -= 1;
         ControlFlow::Continue(())
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        self.tables.push(self.scope.tables(select));
+        self.tables.push(self.scope.resolve_from_tables(select));
         ControlFlow::Continue(())
     }
 
@@ -216,44 +212,45 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
         match classify_call(expr) {
             // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own
             // sets.
-            Some(call) if self.subqueries > 0 && self.within == 0 => {
+            Some(call) if self.subquery_depth > 0 && self.protected_depth == 0 => {
                 let is_aggregate = matches!(call, ProtectedCall::Aggregate);
-                self.inner_aggregates |= is_aggregate;
-                if (is_aggregate || !self.reads_only_outer_columns(expr)) && since(PlannerEdition::Third) {
+                self.has_subquery_aggregate |= is_aggregate;
+                if (is_aggregate || !self.reads_only_outer_columns(expr)) && is_edition_at_least(PlannerEdition::Third)
+                {
                     return ControlFlow::Continue(());
                 }
                 if !is_aggregate {
                     *expr = bigint_literal(self.evaluate_grouping_call(expr));
                 }
             }
-            Some(ProtectedCall::Aggregate) => self.aggregates = true,
+            Some(ProtectedCall::Aggregate) => self.has_aggregate = true,
             Some(ProtectedCall::Grouping) => *expr = bigint_literal(self.evaluate_grouping_call(expr)),
-            None if self.within > 0 => {}
+            None if self.protected_depth > 0 => {}
             None if self.is_grouped_only_by_other_sets(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
-            None if self.grouped.contains(&self.normalizer.of(expr)) => {}
+            None if self.keys_of_this_set.contains(&self.normalizer.normalize(expr)) => {}
             None => return ControlFlow::Continue(()),
         }
 
-        self.within += 1;
+        self.protected_depth += 1;
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<()> {
-        self.within = self.within.saturating_sub(1);
+        self.protected_depth = self.protected_depth.saturating_sub(1);
         ControlFlow::Continue(())
     }
 }
 
 impl UngroupedToNull<'_, '_> {
     fn is_grouped_only_by_other_sets(&self, expr: &Expr) -> bool {
-        let normalized = self.normalizer.of(expr);
-        let is_missing = self.all.contains(&normalized) && !self.grouped.contains(&normalized);
-        if self.subqueries == 0 {
+        let normalized = self.normalizer.normalize(expr);
+        let is_missing = self.keys_of_all_sets.contains(&normalized) && !self.keys_of_this_set.contains(&normalized);
+        if self.subquery_depth == 0 {
             return is_missing;
         }
-        let legacy_result = self.written.contains(expr);
+        let legacy_result = self.other_keys_as_written.contains(expr);
         let result = is_missing && self.reads_only_outer_columns(expr);
-        if legacy_result == result || since(PlannerEdition::Third) { result } else { legacy_result }
+        if legacy_result == result || is_edition_at_least(PlannerEdition::Third) { result } else { legacy_result }
     }
 
     /// Whether an expression inside a subquery has columns, and none of them belongs to a table of a subquery.
@@ -266,7 +263,7 @@ impl UngroupedToNull<'_, '_> {
                 _ => return ControlFlow::Continue(()),
             };
             has_columns = true;
-            if self.tables.iter().any(|tables| tables.may_have(parts)) {
+            if self.tables.iter().any(|tables| tables.may_have_column(parts)) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
@@ -303,7 +300,7 @@ fn classify_call(expr: &Expr) -> Option<ProtectedCall> {
     let name = function.name.to_string().to_lowercase();
     match name.as_str() {
         "grouping" | "grouping_id" => Some(ProtectedCall::Grouping),
-        "listagg" if !since(PlannerEdition::Second) => None,
+        "listagg" if !is_edition_at_least(PlannerEdition::Second) => None,
         _ => is_aggregate(&name).then_some(ProtectedCall::Aggregate),
     }
 }

@@ -49,13 +49,13 @@ pub use table_call::TableCall;
 /// Rewrites a query. Returns its table function calls and the positions of its names.
 pub fn rewrite_query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<TableCall>, NameSpans), PlannerError> {
     let mut rewriter = QueryRewriter {
-        own: catalog.functions.clone(),
+        user_functions: catalog.functions.clone(),
         ttls: catalog.ttls.clone(),
         scope: RelationScope::new(catalog),
         ..QueryRewriter::default()
     };
     try_visit(query, &mut rewriter)?;
-    Ok((rewriter.calls, rewriter.places))
+    Ok((rewriter.calls, rewriter.name_spans))
 }
 
 /// If `error` reports `PI` as an unknown column, replaces `PI` in the query by the call `PI()`.
@@ -77,7 +77,8 @@ pub fn replace_unresolved_pi_with_call(query: &mut Query, error: &PlannerError) 
 
 /// Rewrites an expression of a DDL statement: no subqueries, no aggregates.
 pub fn rewrite_ddl_expression(expr: &mut Expr, catalog: &SqlCatalog) -> Result<(), PlannerError> {
-    let mut rewriter = QueryRewriter { own: catalog.functions.clone(), scalar_only: true, ..QueryRewriter::default() };
+    let mut rewriter =
+        QueryRewriter { user_functions: catalog.functions.clone(), scalar_only: true, ..QueryRewriter::default() };
     try_visit(expr, &mut rewriter)
 }
 
@@ -102,11 +103,11 @@ impl VisitorMut for QueryRewriter<'_> {
             order.iter_mut().for_each(call::sort_nulls_lowest_by_default);
         }
         check::replace_fetch_with_limit(query);
-        let is_top_level = !std::mem::replace(&mut self.is_inside, true);
+        let is_top_level = !std::mem::replace(&mut self.is_inside_query, true);
         if is_top_level && let Some(order) = &query.order_by {
-            self.places.order = to_sql_span(order.span());
+            self.name_spans.order = to_sql_span(order.span());
         }
-        self.scope.enter(query);
+        self.scope.push_with_queries(query);
 
         break_on_error(
             check::check_query_supported(query, is_top_level)
@@ -116,7 +117,7 @@ impl VisitorMut for QueryRewriter<'_> {
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> Flow {
-        self.scope.leave(query);
+        self.scope.pop_with_queries(query);
         using::mark_qualified_order_by_columns(query);
         if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &mut query.order_by {
             order.iter_mut().for_each(call::strip_cast_from_ordinal);
@@ -126,7 +127,7 @@ impl VisitorMut for QueryRewriter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
         break_on_error(check_and_desugar_select(select))?;
-        self.names.push(output_column_names(&select.projection));
+        self.output_names.push(output_column_names(&select.projection));
         break_on_error(self.apply_state_ttl_hints(select))
     }
 
@@ -134,7 +135,7 @@ impl VisitorMut for QueryRewriter<'_> {
         version::add_as_of_markers(select);
         using::mark_qualified_columns(select);
         using::qualify_shared_using_columns(select);
-        let names = self.names.pop().unwrap_or_default();
+        let names = self.output_names.pop().unwrap_or_default();
 
         for (item, name) in select.projection.iter_mut().zip(names) {
             let Some(name) = name else { continue };
@@ -169,10 +170,10 @@ impl VisitorMut for QueryRewriter<'_> {
         let may_grow = matches!(expr, Expr::Function(_)) || call::is_or_of_two_not_ins(expr);
         let nodes_before = may_grow.then(|| limits::count_nodes(expr));
 
-        break_on_error(call::translate_flink_expr(expr, &self.own))?;
+        break_on_error(call::translate_flink_expr(expr, &self.user_functions))?;
         break_on_error(make_cast_or_like_opaque(expr))?;
         if let Some(nodes_before) = nodes_before {
-            break_on_error(self.count_growth(nodes_before, expr))?;
+            break_on_error(self.check_expression_growth(nodes_before, expr))?;
         }
         ControlFlow::Continue(())
     }
@@ -327,17 +328,17 @@ impl QueryRewriter<'_> {
             }
             Expr::Convert { .. } => Err(unsupported("CONVERT", span, "accepted: CAST(x AS type), TRY_CAST(x AS type)")),
             Expr::Function(function) => {
-                self.places
+                self.name_spans
                     .functions
                     .entry(function.name.to_string().to_uppercase())
                     .and_modify(|call_span| *call_span = None)
                     .or_insert(Some(to_sql_span(span)));
-                let is_user_defined = self.own.contains_key(&function.name.to_string().to_lowercase());
+                let is_user_defined = self.user_functions.contains_key(&function.name.to_string().to_lowercase());
                 check::check_call_supported(function, self.scalar_only, is_user_defined)
             }
             Expr::CompoundIdentifier(parts) => {
                 for part in parts.iter().skip(1) {
-                    self.places.fields.entry(part.value.clone()).or_insert(to_sql_span(part.span));
+                    self.name_spans.fields.entry(part.value.clone()).or_insert(to_sql_span(part.span));
                 }
                 Ok(())
             }
@@ -363,7 +364,7 @@ impl QueryRewriter<'_> {
                 }
                 AccessExpr::Subscript(_) => is_dotted_name = false,
                 AccessExpr::Dot(Expr::Identifier(ident)) if !is_dotted_name => {
-                    self.places.fields.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
+                    self.name_spans.fields.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
                     let name = Value::SingleQuotedString(ident.value.clone());
                     *access = AccessExpr::Dot(Expr::Value(name.with_empty_span()));
                 }

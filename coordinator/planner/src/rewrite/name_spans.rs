@@ -18,15 +18,13 @@ pub struct NameSpans {
 }
 
 impl NameSpans {
-    #[deprecated(note = "RENAME table table_span")]
-    pub fn table(&self, name: &str) -> SqlSpan {
+    pub fn table_span(&self, name: &str) -> SqlSpan {
         self.tables.get(name).copied().unwrap_or(SqlSpan::UNKNOWN)
     }
 
     /// Converts a DataFusion error and gives it a SQL position: that of the field or function that its message names,
     /// if unambiguous, or else that of the statement.
-    #[deprecated(note = "RENAME error convert_and_locate_error")]
-    pub fn error(&self, error: DataFusionError, statement_span: SqlSpan) -> PlannerError {
+    pub fn convert_and_locate_error(&self, error: DataFusionError, statement_span: SqlSpan) -> PlannerError {
         let error = convert_datafusion_error(error, SqlSpan::UNKNOWN);
         let message = error.message.to_uppercase();
         let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -37,6 +35,6 @@ impl NameSpans {
             .and_then(|(_, rest)| rest.split_once('`'))
             .and_then(|(name, _)| self.fields.get(name))
             .copied();
-        error.or_at(field_span.or(call_span).unwrap_or(statement_span))
+        error.with_fallback_span(field_span.or(call_span).unwrap_or(statement_span))
     }
 }

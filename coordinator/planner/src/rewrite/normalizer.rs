@@ -37,8 +37,7 @@ impl ExprNormalizer {
     }
 
     /// Normalizes an expression. The result is only for comparisons.
-    #[deprecated(note = "RENAME of normalize")]
-    pub fn of(&self, expr: &Expr) -> Expr {
+    pub fn normalize(&self, expr: &Expr) -> Expr {
         let mut normalized = expr.clone();
         let _ = visit_expressions_mut(&mut normalized, |part| {
             match part {

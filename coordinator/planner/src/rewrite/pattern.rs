@@ -35,10 +35,8 @@ pub struct ParsedTieBreak {
 #[derive(Clone, Debug)]
 pub struct ParsedPatternVariable {
     pub name: String,
-    #[deprecated(note = "RENAME least min_rows")]
-    pub least: u32,
-    #[deprecated(note = "RENAME most max_rows")]
-    pub most: Option<u32>,
+    pub min_rows: u32,
+    pub max_rows: Option<u32>,
     pub greedy: bool,
     /// The DEFINE condition, as an expression over the pattern items (the values read from matched rows).
     pub condition: Option<Expr>,
@@ -49,8 +47,7 @@ pub struct ParsedPatternVariable {
 pub struct ParsedPatternItem {
     /// The index of the pattern variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
-    #[deprecated(note = "RENAME read navigation")]
-    pub read: PatternNavigation,
+    pub navigation: PatternNavigation,
     /// The value to read from the matched rows: an expression over the table's columns, or an aggregate call.
     pub expr: Expr,
 }

@@ -29,8 +29,7 @@ pub(super) struct PatternItemCollector<'a> {
     pub order_by: &'a Ident,
     pub items: Vec<ParsedPatternItem>,
     /// Whether the next identifier is the time unit of TIMESTAMPDIFF or TIMESTAMPADD rather than a column.
-    #[deprecated(note = "RENAME is_unit expects_time_unit")]
-    pub is_unit: bool,
+    pub expects_time_unit: bool,
 }
 
 impl PatternItemCollector<'_> {
@@ -40,9 +39,9 @@ impl PatternItemCollector<'_> {
         let existing = self
             .items
             .iter()
-            .position(|item| item.variable == variable && item.read == navigation && item.expr == expr);
+            .position(|item| item.variable == variable && item.navigation == navigation && item.expr == expr);
         let number = existing.unwrap_or_else(|| {
-            self.items.push(ParsedPatternItem { variable, read: navigation, expr });
+            self.items.push(ParsedPatternItem { variable, navigation, expr });
             self.items.len() - 1
         });
         Expr::Identifier(Ident::with_span(span, format!("{ITEM}{number}")))
@@ -86,7 +85,7 @@ impl PatternItemCollector<'_> {
         let span = expr.span();
         let function = match expr {
             Expr::Identifier(ident) if ident.value.starts_with(ITEM) => return Ok(None),
-            Expr::Identifier(_) if std::mem::take(&mut self.is_unit) => return Ok(None),
+            Expr::Identifier(_) if std::mem::take(&mut self.expects_time_unit) => return Ok(None),
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
                 let mut column = expr.clone();
                 let variable = self.strip_pattern_variable(&mut column)?;
@@ -98,7 +97,7 @@ impl PatternItemCollector<'_> {
 
         let name = function.name.to_string().to_uppercase();
         let args = unnamed_arguments(function);
-        self.is_unit = matches!(name.as_str(), "TIMESTAMPDIFF" | "TIMESTAMPADD");
+        self.expects_time_unit = matches!(name.as_str(), "TIMESTAMPDIFF" | "TIMESTAMPADD");
         Ok(match name.as_str() {
             "FIRST" | "LAST" => {
                 let Some((mut value, offset)) = args.as_deref().and_then(parse_value_and_offset) else {

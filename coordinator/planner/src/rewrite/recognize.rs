@@ -7,7 +7,7 @@ use super::pattern::{MatchRecognizeClause, ParsedPatternVariable, ParsedTieBreak
 use super::pattern_items::PatternItemCollector;
 use super::rewriter::{QueryRewriter, try_visit};
 use crate::statement::tokens::{INPUT, WITHIN};
-use crate::text::error::{PlannerError, near};
+use crate::text::error::{PlannerError, suggest_similar_name};
 use crate::text::interval;
 use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
@@ -63,7 +63,7 @@ pub fn parse_match_recognize(
 
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
     let mut collector =
-        PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), is_unit: false };
+        PatternItemCollector { variables: &names, order_by: &order_by, items: Vec::new(), expects_time_unit: false };
     let mut within_ms = None;
     let mut table = *table;
 
@@ -149,7 +149,7 @@ fn check_quantifiers(variables: &[ParsedPatternVariable], span: TokenSpan) -> Re
         return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
     }
 
-    if variables.iter().all(|variable| variable.least == 0) {
+    if variables.iter().all(|variable| variable.min_rows == 0) {
         let message = "every variable of the pattern may be left out, so the pattern could match zero rows";
         let hint = "accepted: at least one variable that must match a row, as in PATTERN (a b?)";
         return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
@@ -172,7 +172,7 @@ fn resolve_skip_strategy(
         Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(find_variable_index(name, variables)?)),
     };
 
-    if variable == Some(0) && (strategy == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
+    if variable == Some(0) && (strategy == MatchSkipStrategy::ToFirst || variables[0].max_rows == Some(1)) {
         let message = "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly";
         let hint = "accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable";
         return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
@@ -184,7 +184,7 @@ fn find_variable_index(name: &Ident, variables: &[ParsedPatternVariable]) -> Res
     variables.iter().position(|variable| variable.name == name.value).ok_or_else(|| {
         let known = variables.iter().map(|variable| variable.name.as_str());
         PlannerError::new(format!("`{}` is not a variable of the pattern", name.value), to_sql_span(name.span))
-            .hint(near(&name.value, known))
+            .hint(suggest_similar_name(&name.value, known))
     })
 }
 
@@ -249,13 +249,7 @@ fn add_variable(
 
     // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
     let greedy = greedy && max_rows != Some(min_rows) && (min_rows, max_rows) != (0, Some(1));
-    variables.push(ParsedPatternVariable {
-        name: name.value.clone(),
-        least: min_rows,
-        most: max_rows,
-        greedy,
-        condition: None,
-    });
+    variables.push(ParsedPatternVariable { name: name.value.clone(), min_rows, max_rows, greedy, condition: None });
     Ok(())
 }
 

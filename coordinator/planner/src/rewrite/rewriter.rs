@@ -14,19 +14,15 @@ use datafusion_sql::sqlparser::ast::{Expr, Spanned, TableAlias, TableFactor, Vis
 #[derive(Default)]
 pub struct QueryRewriter<'a> {
     pub calls: Vec<TableCall>,
-    #[deprecated(note = "RENAME places name_spans")]
-    pub places: NameSpans,
+    pub name_spans: NameSpans,
     /// Whether subqueries and aggregates are rejected, as in a column definition.
     pub scalar_only: bool,
-    #[deprecated(note = "RENAME own user_functions")]
-    pub own: UserFunctionMap,
+    pub user_functions: UserFunctionMap,
     pub ttls: StateTtlHints,
     /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
-    #[deprecated(note = "RENAME is_inside is_inside_query")]
-    pub is_inside: bool,
+    pub is_inside_query: bool,
     /// Output column names of the enclosing SELECTs, one list per SELECT. None: the column keeps its name.
-    #[deprecated(note = "RENAME names output_names")]
-    pub names: Vec<Vec<Option<String>>>,
+    pub output_names: Vec<Vec<Option<String>>>,
     pub scope: RelationScope<'a>,
     /// The number of expression nodes that rewriting has added by repeating arguments.
     pub repeated_parts: usize,
@@ -36,8 +32,7 @@ pub struct QueryRewriter<'a> {
 
 impl QueryRewriter<'_> {
     /// Counts the growth of an expression that had `nodes_before`. Nested calls such as RANK double it at each level.
-    #[deprecated(note = "RENAME count_growth check_expression_growth")]
-    pub fn count_growth(&mut self, nodes_before: usize, rewritten: &Expr) -> Result<(), PlannerError> {
+    pub fn check_expression_growth(&mut self, nodes_before: usize, rewritten: &Expr) -> Result<(), PlannerError> {
         // A few nodes are the rewritten call itself, not a repetition.
         self.repeated_parts += limits::count_nodes(rewritten).saturating_sub(nodes_before + 16);
         if self.repeated_parts > 2 * limits::PARTS_MAX {
@@ -48,9 +43,8 @@ impl QueryRewriter<'_> {
     }
 
     /// Records a table function call and returns the placeholder table that refers to it.
-    #[deprecated(note = "RENAME replace register_table_call")]
-    pub fn replace(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
-        let name = TableCall::reference(self.calls.len());
+    pub fn register_table_call(&mut self, call: TableCall, alias: Option<TableAlias>) -> TableFactor {
+        let name = TableCall::placeholder_name(self.calls.len());
         self.calls.push(call);
         table_factor_from_name(name, alias)
     }

@@ -17,8 +17,7 @@ type Columns = Option<BTreeSet<String>>;
 pub struct RelationScope<'a> {
     catalog: Option<&'a SqlCatalog>,
     /// The WITH queries in scope, innermost last.
-    #[deprecated(note = "RENAME named with_queries")]
-    named: Vec<(String, Columns)>,
+    with_queries: Vec<(String, Columns)>,
 }
 
 /// The tables in the FROM clause of one SELECT, each with the name that qualifies its columns.
@@ -26,8 +25,7 @@ pub struct FromTables(Vec<(Option<String>, Columns)>);
 
 impl FromTables {
     /// Whether a name such as `k`, `t.k` or `row.field` may refer to these tables.
-    #[deprecated(note = "RENAME may_have may_have_column")]
-    pub fn may_have(&self, parts: &[Ident]) -> bool {
+    pub fn may_have_column(&self, parts: &[Ident]) -> bool {
         let Some(Ident { value: first, .. }) = parts.first() else { return false };
         self.0.iter().any(|(table, columns)| match columns {
             _ if parts.len() > 1 && table.as_ref() == Some(first) => true,
@@ -51,25 +49,23 @@ fn apply_column_aliases(alias: Option<&TableAlias>, columns: impl FnOnce() -> Co
 
 impl<'a> RelationScope<'a> {
     pub fn new(catalog: &'a SqlCatalog) -> RelationScope<'a> {
-        RelationScope { catalog: Some(catalog), named: Vec::new() }
+        RelationScope { catalog: Some(catalog), with_queries: Vec::new() }
     }
 
     /// Brings the WITH queries of `query` into scope, until [`Self::pop_with_queries`] is called for it.
-    #[deprecated(note = "RENAME enter push_with_queries")]
-    pub fn enter(&mut self, query: &Query) {
+    pub fn push_with_queries(&mut self, query: &Query) {
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
             let columns = apply_column_aliases(Some(&cte.alias), || self.query_columns(&cte.query));
-            self.named.push((cte.alias.name.value.clone(), columns));
+            self.with_queries.push((cte.alias.name.value.clone(), columns));
         }
     }
 
-    #[deprecated(note = "RENAME leave pop_with_queries")]
-    pub fn leave(&mut self, query: &Query) {
-        self.named.truncate(self.named.len() - query.with.as_ref().map_or(0, |with| with.cte_tables.len()));
+    pub fn pop_with_queries(&mut self, query: &Query) {
+        self.with_queries
+            .truncate(self.with_queries.len() - query.with.as_ref().map_or(0, |with| with.cte_tables.len()));
     }
 
-    #[deprecated(note = "RENAME tables resolve_from_tables")]
-    pub fn tables(&mut self, select: &Select) -> FromTables {
+    pub fn resolve_from_tables(&mut self, select: &Select) -> FromTables {
         let mut tables = FromTables(Vec::new());
         select.from.iter().for_each(|from| self.collect_tables(from, &mut tables));
         tables
@@ -103,7 +99,7 @@ impl<'a> RelationScope<'a> {
     }
 
     fn relation_columns(&self, name: &str) -> Columns {
-        if let Some((_, columns)) = self.named.iter().rfind(|(known, _)| known == name) {
+        if let Some((_, columns)) = self.with_queries.iter().rfind(|(known, _)| known == name) {
             return columns.clone();
         }
         let catalog = self.catalog?;
@@ -116,9 +112,9 @@ impl<'a> RelationScope<'a> {
     }
 
     fn query_columns(&mut self, query: &Query) -> Columns {
-        self.enter(query);
+        self.push_with_queries(query);
         let columns = self.query_body_columns(&query.body);
-        self.leave(query);
+        self.pop_with_queries(query);
         columns
     }
 
@@ -152,7 +148,7 @@ impl<'a> RelationScope<'a> {
                 _ => continue,
             };
 
-            let FromTables(tables) = tables.get_or_insert_with(|| self.tables(select));
+            let FromTables(tables) = tables.get_or_insert_with(|| self.resolve_from_tables(select));
             for (_, table_columns) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
                 columns.extend(table_columns.clone()?);
             }

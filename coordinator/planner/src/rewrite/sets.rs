@@ -26,8 +26,8 @@ pub fn rewrite_except_and_intersect_all(body: &mut SetExpr, rewriter: &mut Query
 
     let left = take_operand_as_subquery(left, rewriter)?;
     let right = take_operand_as_subquery(right, rewriter)?;
-    let call = TableCall { other: Some(right), ..TableCall::new(function, left, span) };
-    let placeholder = rewriter.replace(call, None);
+    let call = TableCall { right_input: Some(right), ..TableCall::new(function, left, span) };
+    let placeholder = rewriter.register_table_call(call, None);
 
     let query = Parser::new(&FlinkDialect::default())
         .try_with_sql(&format!("SELECT * FROM {placeholder}"))

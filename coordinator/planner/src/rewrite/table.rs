@@ -14,8 +14,7 @@ use datafusion_sql::sqlparser::ast::{
 
 impl QueryRewriter<'_> {
     /// Parses `f(TABLE t, …)` with positional or named arguments.
-    #[deprecated(note = "RENAME table_call parse_table_call")]
-    pub fn table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
+    pub fn parse_table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
         let span = to_sql_span(expr.span());
         let accepted = format!("accepted: TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
         let Expr::Function(function) = expr else {
@@ -24,7 +23,7 @@ impl QueryRewriter<'_> {
         };
 
         let name = function.name.to_string().to_uppercase();
-        let Some(signature) = TableFunction::of(&name) else {
+        let Some(signature) = TableFunction::by_name(&name) else {
             let message = format!("table function `{}` does not exist", function.name);
             return Err(PlannerError::new(message, span).hint(accepted));
         };
@@ -126,8 +125,8 @@ fn parse_argument_value(function: &str, kind: ParameterKind, value: &Expr) -> Re
             .map(ArgumentValue::Text)
             .or_else(|| parse_descriptor(value).map(ArgumentValue::Descriptor))
             .ok_or_else(|| format!("`{value}` is neither a string in single quotes nor a DESCRIPTOR")),
-        ParameterKind::OptionalWords => parse_string_map(value)
-            .map(ArgumentValue::Words)
+        ParameterKind::OptionalStringMap => parse_string_map(value)
+            .map(ArgumentValue::StringMap)
             .ok_or_else(|| format!("`{value}` is not a MAP of strings")),
         ParameterKind::Number(parse) | ParameterKind::OptionalNumber(parse) => match parse(value) {
             Ok(number) => Ok(ArgumentValue::Number(number)),

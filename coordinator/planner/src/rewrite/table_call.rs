@@ -13,8 +13,7 @@ pub struct TableCall {
     pub function: String,
     pub input: TableFactor,
     /// The right side of a set operation.
-    #[deprecated(note = "RENAME other right_input")]
-    pub other: Option<TableFactor>,
+    pub right_input: Option<TableFactor>,
     pub recognize: Option<Box<MatchRecognizeClause>>,
     pub partition_by: Vec<Ident>,
     /// The table function's arguments after its input table.
@@ -26,17 +25,15 @@ impl TableCall {
     /// A call of `function` with the table `input` as its only argument.
     pub fn new(function: &str, input: TableFactor, span: SqlSpan) -> TableCall {
         let function = function.into();
-        TableCall { function, input, other: None, recognize: None, partition_by: vec![], args: vec![], span }
+        TableCall { function, input, right_input: None, recognize: None, partition_by: vec![], args: vec![], span }
     }
 
     /// The name of the placeholder table that stands for the n-th table function call of a query.
-    #[deprecated(note = "RENAME reference placeholder_name")]
-    pub fn reference(call_index: usize) -> ObjectName {
+    pub fn placeholder_name(call_index: usize) -> ObjectName {
         Ident::new(format!("{PLACEHOLDER_PREFIX}{call_index}")).into()
     }
 
-    #[deprecated(note = "RENAME by_reference index_from_placeholder_name")]
-    pub fn by_reference(name: &ObjectName) -> Option<usize> {
+    pub fn index_from_placeholder_name(name: &ObjectName) -> Option<usize> {
         match name.0.as_slice() {
             [ObjectNamePart::Identifier(ident)] => ident.value.strip_prefix(PLACEHOLDER_PREFIX)?.parse().ok(),
             _ => None,
@@ -62,8 +59,7 @@ pub enum ArgumentValue {
     /// A year-month INTERVAL, which only the windows TUMBLE, HOP and CUMULATE take.
     Months(i64),
     /// A MAP of strings.
-    #[deprecated(note = "RENAME Words StringMap")]
-    Words(Vec<(String, String)>),
+    StringMap(Vec<(String, String)>),
     Text(String),
     Model(String),
 }

@@ -38,7 +38,7 @@ pub fn alias_or_table_name(factor: &TableFactor) -> Option<TableAlias> {
         TableFactor::Table { name, args: None, .. } => {
             let name = name.0.last().and_then(ObjectNamePart::as_ident)?;
             // An OPTIONS hint renames its table internally, but the query still refers to it by the original name.
-            let original_name = name::written_name(&name.value).unwrap_or(&name.value);
+            let original_name = name::strip_options_hint(&name.value).unwrap_or(&name.value);
             let name = Ident { value: original_name.into(), quote_style: Some('`'), span: name.span };
             Some(TableAlias { explicit: false, name, columns: vec![], at: None })
         }

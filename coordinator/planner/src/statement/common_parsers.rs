@@ -103,7 +103,7 @@ pub fn parse_options(parser: &mut Parser) -> Result<WithOptions, ParserError> {
         let key = parse_string_literal(parser)?;
         parser.expect_token(&Token::Eq)?;
         let value = parse_string_literal(parser)?;
-        options.places.insert(key.clone(), to_sql_span(key_token.span));
+        options.key_spans.insert(key.clone(), to_sql_span(key_token.span));
         if options.values.insert(key, value).is_some() {
             return parser.expected("each option once", key_token);
         }
@@ -120,6 +120,5 @@ pub fn parse_options(parser: &mut Parser) -> Result<WithOptions, ParserError> {
 #[derive(Clone, Debug, Default)]
 pub struct WithOptions {
     pub values: BTreeMap<String, String>,
-    #[deprecated(note = "RENAME places key_spans")]
-    pub places: BTreeMap<String, SqlSpan>,
+    pub key_spans: BTreeMap<String, SqlSpan>,
 }

@@ -1,7 +1,7 @@
 //! Flink's lexical rules, and the expressions that only Flink has.
 
 use super::{expression, json};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::build::{build_call, string_literal};
 use crate::text::limits;
 use crate::text::token::to_sql_span;
@@ -26,8 +26,7 @@ pub struct FlinkDialect {
 
 impl FlinkDialect {
     /// The dialect for a file of `count` tokens. It fails once the parser has read the file several times over.
-    #[deprecated(note = "RENAME for_tokens with_budget_for_tokens")]
-    pub fn for_tokens(count: usize) -> FlinkDialect {
+    pub fn with_budget_for_tokens(count: usize) -> FlinkDialect {
         FlinkDialect {
             operands_left: Some(Cell::new(5_000 + 2 * count)),
             copies_left: Some(Cell::new(20_000 + 2 * count)),
@@ -160,7 +159,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     };
     parser.expect_token(&Token::RParen)?;
 
-    let digits = if digits.is_some() && since(PlannerEdition::Second) { digits } else { None };
+    let digits = if digits.is_some() && is_edition_at_least(PlannerEdition::Second) { digits } else { None };
     let data_type = types::explicit_cast_type(&ty, digits, span);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
     Ok(apply_length_constraint(cast, constraint))

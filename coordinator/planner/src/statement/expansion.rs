@@ -94,12 +94,12 @@ pub fn check_expanded_size(statements: &[ParsedStatement]) -> Result<(), Planner
 /// Checks the largest query so far, and the total sizes of all `inserts` and all `views`.
 fn check_size_limits(estimator: &Estimator, inserts: Size, views: Size, span: SqlSpan) -> Result<(), PlannerError> {
     let largest = estimator.largest;
-    let parts_max = PARTS_ADDED_MAX + PARTS_PER_WRITTEN_MAX * estimator.written;
+    let parts_max = PARTS_ADDED_MAX + PARTS_PER_WRITTEN_MAX * estimator.written_parts;
     if largest.operators > PLAN_NODES_MAX || largest.depth > PLAN_DEPTH_MAX {
         return Err(limits::too_many_operators_error(span));
     }
     if largest.nesting > limits::MERGED_DEPTH_MAX {
-        return Err(limits::too_deep(span));
+        return Err(limits::too_deep_error(span));
     }
     if inserts.operators.max(views.operators / VIEWS_FACTOR) > SCRIPT_OPERATORS_MAX {
         let message = format!("a job of more than {SCRIPT_OPERATORS_MAX} operators is not supported");
@@ -123,16 +123,13 @@ struct Estimator {
     /// The tables and views that have been declared.
     relations: HashMap<String, Size>,
     /// The WITH queries in scope, by name. An inner definition is pushed onto those that it hides.
-    #[deprecated(note = "RENAME named with_queries")]
-    named: HashMap<String, Vec<Size>>,
+    with_queries: HashMap<String, Vec<Size>>,
     /// The queries and SELECTs around the visited node, outermost first.
-    #[deprecated(note = "RENAME open open_queries")]
-    open: Vec<OpenQuery>,
+    open_queries: Vec<OpenQuery>,
     /// The greatest value of each measure in any query so far.
     largest: Size,
     /// The number of expression nodes and columns as written.
-    #[deprecated(note = "RENAME written written_parts")]
-    written: usize,
+    written_parts: usize,
 }
 
 /// A query or SELECT whose children are being visited.
@@ -140,20 +137,15 @@ struct Estimator {
 struct OpenQuery {
     size: Size,
     /// The names of the WITH queries that have not been visited yet, last first. They precede all other children.
-    #[deprecated(note = "RENAME undefined pending_with_names")]
-    undefined: Vec<String>,
+    pending_with_names: Vec<String>,
     /// The number of expressions that enclose the visited node.
-    #[deprecated(note = "RENAME expressions expression_depth")]
-    expressions: usize,
+    expression_depth: usize,
     /// The depth of the deepest expression.
-    #[deprecated(note = "RENAME deepest expression_depth_max")]
-    deepest: usize,
+    expression_depth_max: usize,
     /// The number of calls with OVER.
-    #[deprecated(note = "RENAME windows over_calls")]
-    windows: usize,
+    over_calls: usize,
     /// The sizes of the SELECT's expressions by their aliases.
-    #[deprecated(note = "RENAME aliases alias_sizes")]
-    aliases: HashMap<String, usize>,
+    alias_sizes: HashMap<String, usize>,
 }
 
 /// The number of expression nodes in `node`, where a name in `sizes` counts as the expression that it stands for.
@@ -187,7 +179,7 @@ fn count_set_operations(body: &SetExpr) -> usize {
 
 impl Estimator {
     fn estimate_query(&mut self, query: &Query) -> Size {
-        self.open.push(OpenQuery::default());
+        self.open_queries.push(OpenQuery::default());
         let _ = query.visit(self);
         self.pop_query().size
     }
@@ -199,11 +191,11 @@ impl Estimator {
         for column in &table.columns {
             let mut parts = 1;
             if let ColumnDefKind::Computed { expr, .. } = &column.kind {
-                self.written += count_expanded_nodes(expr, &HashMap::new());
+                self.written_parts += count_expanded_nodes(expr, &HashMap::new());
                 parts = count_expanded_nodes(expr, &computed);
                 computed.insert(column.name.text.clone(), parts);
             }
-            self.written += 1;
+            self.written_parts += 1;
             size.columns += 1;
             size.parts = size.parts.saturating_add(parts);
         }
@@ -211,16 +203,17 @@ impl Estimator {
     }
 
     fn innermost_query(&mut self) -> &mut OpenQuery {
-        self.open.last_mut().expect("`query` has opened one")
+        self.open_queries.last_mut().expect("`query` has opened one")
     }
 
     fn pop_query(&mut self) -> OpenQuery {
-        self.open.pop().expect("each query is opened before it is closed")
+        self.open_queries.pop().expect("each query is opened before it is closed")
     }
 
     /// Counts one use of a table, view or WITH query. Other names, such as those of columns, have no effect.
     fn count_relation_use(&mut self, name: &str) {
-        let with_query = self.named.get(name).and_then(|sizes| sizes.last()).map(|size| size.with_operators_on_top(1));
+        let with_query =
+            self.with_queries.get(name).and_then(|sizes| sizes.last()).map(|size| size.with_operators_on_top(1));
         let Some(size) = with_query.or_else(|| self.relations.get(name).copied()) else { return };
         let reader = &mut self.innermost_query().size;
         reader.add_input(size);
@@ -234,14 +227,14 @@ impl Visitor for Estimator {
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
         let with_queries = query.with.iter().flat_map(|with| &with.cte_tables);
         let pending_with_names = with_queries.rev().map(|cte| cte.alias.name.value.clone()).collect();
-        self.open.push(OpenQuery { undefined: pending_with_names, ..OpenQuery::default() });
+        self.open_queries.push(OpenQuery { pending_with_names, ..OpenQuery::default() });
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
-        let OpenQuery { mut size, aliases, .. } = self.pop_query();
+        let OpenQuery { mut size, alias_sizes: aliases, .. } = self.pop_query();
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            self.named.get_mut(&cte.alias.name.value).and_then(Vec::pop);
+            self.with_queries.get_mut(&cte.alias.name.value).and_then(Vec::pop);
         }
 
         let operations = count_set_operations(&query.body);
@@ -260,9 +253,9 @@ impl Visitor for Estimator {
         };
 
         let outer = self.innermost_query();
-        if let Some(name) = outer.undefined.pop() {
-            self.named.entry(name).or_default().push(size);
-        } else if outer.expressions > 0 {
+        if let Some(name) = outer.pending_with_names.pop() {
+            self.with_queries.entry(name).or_default().push(size);
+        } else if outer.expression_depth > 0 {
             // The optimizer's work doubles with each level of subqueries inside expressions.
             outer.size.add_input(Size { parts: size.parts.saturating_mul(2), ..size });
         } else {
@@ -273,12 +266,12 @@ impl Visitor for Estimator {
     }
 
     fn pre_visit_select(&mut self, _: &Select) -> ControlFlow<()> {
-        self.open.push(OpenQuery::default());
+        self.open_queries.push(OpenQuery::default());
         ControlFlow::Continue(())
     }
 
     fn post_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
-        let OpenQuery { mut size, windows: over_calls, deepest: expression_depth_max, .. } = self.pop_query();
+        let OpenQuery { mut size, over_calls, expression_depth_max, .. } = self.pop_query();
         size.nesting += expression_depth_max;
         let mut aliases = HashMap::new();
         let mut columns = 0usize;
@@ -319,7 +312,7 @@ impl Visitor for Estimator {
         let query = self.innermost_query();
         query.size.add_input(size);
         query.size.columns = query.size.columns.saturating_add(columns);
-        query.aliases = aliases;
+        query.alias_sizes = aliases;
         ControlFlow::Continue(())
     }
 
@@ -338,15 +331,15 @@ impl Visitor for Estimator {
             Expr::Value(_) => as_string_literal(expr).map_or(0, str::len),
             _ => 0,
         };
-        self.written += 1 + bytes / BYTES_PER_PART;
+        self.written_parts += 1 + bytes / BYTES_PER_PART;
 
         let query = self.innermost_query();
-        query.expressions += 1;
-        query.deepest = query.deepest.max(query.expressions);
+        query.expression_depth += 1;
+        query.expression_depth_max = query.expression_depth_max.max(query.expression_depth);
         query.size.parts = query.size.parts.saturating_add(1 + bytes / BYTES_PER_PART);
 
         if let Expr::Function(function) = expr {
-            query.windows += usize::from(function.over.is_some());
+            query.over_calls += usize::from(function.over.is_some());
             if function.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == TABLE_ARGUMENT)
                 && let FunctionArguments::List(list) = &function.args
                 && let Some(Expr::Identifier(table)) = list.args.first().and_then(as_unnamed_argument)
@@ -358,7 +351,7 @@ impl Visitor for Estimator {
     }
 
     fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
-        self.innermost_query().expressions -= 1;
+        self.innermost_query().expression_depth -= 1;
         ControlFlow::Continue(())
     }
 }

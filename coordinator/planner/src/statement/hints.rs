@@ -9,7 +9,7 @@ use super::tree::{CreateTable, LikeClause};
 use super::ttl::{self, STATE_TTL, StateTtlHints};
 use crate::text::diagnose::convert_parser_error;
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::name::{BEHIND_NAME, SpannedName};
+use crate::text::name::{OPTIONS_HINT_SEPARATOR, SpannedName};
 use crate::text::token::{consume_word, to_sql_span};
 use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
@@ -71,7 +71,7 @@ impl SqlHints {
         let key_spans = values.keys().map(|key| (key.clone(), span)).collect();
         match previous_token {
             Some(TokenWithSpan { token: Token::Word(table), span: table_span }) if table.keyword != Keyword::SELECT => {
-                self.replace_with_hinted_copy(table, *table_span, WithOptions { values, places: key_spans });
+                self.replace_with_hinted_copy(table, *table_span, WithOptions { values, key_spans });
                 Ok(())
             }
             _ => {
@@ -82,10 +82,9 @@ impl SqlHints {
     }
 
     /// Applies the LOOKUP hints to their tables. Called when all tokens are known.
-    #[deprecated(note = "RENAME place_lookups apply_lookup_hints")]
-    pub fn place_lookups(&mut self, tokens: &mut [TokenWithSpan]) -> Result<(), PlannerError> {
+    pub fn apply_lookup_hints(&mut self, tokens: &mut [TokenWithSpan]) -> Result<(), PlannerError> {
         for hint in std::mem::take(&mut self.lookups) {
-            let (table_index, options) = hint.place(tokens)?;
+            let (table_index, options) = hint.find_hinted_table(tokens)?;
             let TokenWithSpan { token: Token::Word(table), span } = &mut tokens[table_index] else { continue };
             if !options.values.is_empty() {
                 self.replace_with_hinted_copy(table, *span, options);
@@ -104,7 +103,7 @@ impl SqlHints {
         *table = Word { value: copy_name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
 
         let empty = CreateTable::new(SpannedName { text: copy_name, span }, true);
-        self.tables.push(CreateTable { options, like: Some(LikeClause::all_of(original)), ..empty });
+        self.tables.push(CreateTable { options, like: Some(LikeClause::including_all(original)), ..empty });
     }
 
     /// The name of a table's copy. It contains the option keys but not the values: names are shown, logged and identify
@@ -114,7 +113,7 @@ impl SqlHints {
         let mut number = 1;
         loop {
             let suffix = if number == 1 { String::new() } else { format!(" {number}") };
-            let name = format!("{table}{}{}) */{suffix}", BEHIND_NAME, keys.join(", "));
+            let name = format!("{table}{}{}) */{suffix}", OPTIONS_HINT_SEPARATOR, keys.join(", "));
             let is_taken =
                 self.tables.iter().any(|copy| copy.name.text == name && copy.options.values != options.values);
             if !is_taken {

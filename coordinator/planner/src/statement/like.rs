@@ -12,7 +12,7 @@ use datafusion_sql::sqlparser::tokenizer::Token;
 
 /// Parses the clause after the word LIKE.
 pub fn parse_like_clause(parser: &mut Parser) -> Result<LikeClause, ParserError> {
-    let LikeClause { table, mut rules } = LikeClause::all_of(parse_name(parser)?);
+    let LikeClause { table, mut rules } = LikeClause::including_all(parse_name(parser)?);
     if parser.consume_token(&Token::LParen) {
         while !parser.consume_token(&Token::RParen) {
             let rule = if consume_word(parser, "EXCLUDING") {

@@ -3,7 +3,7 @@
 
 use super::common_parsers::WithOptions;
 use crate::text::error::{PlannerError, SqlSpan};
-use crate::text::name::written_name;
+use crate::text::name::strip_options_hint;
 use crate::text::token::{is_any_word, is_word};
 use datafusion_sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use std::collections::BTreeMap;
@@ -75,8 +75,7 @@ impl LookupHint {
     }
 
     /// Finds the hinted table. Returns the index of its name among the tokens, and the options to apply.
-    #[deprecated(note = "RENAME place find_hinted_table")]
-    pub fn place(self, tokens: &[TokenWithSpan]) -> Result<(usize, WithOptions), PlannerError> {
+    pub fn find_hinted_table(self, tokens: &[TokenWithSpan]) -> Result<(usize, WithOptions), PlannerError> {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
         let mut depth = 0;
         let mut lookup_tables = Vec::new();
@@ -89,12 +88,12 @@ impl LookupHint {
                 _ if depth > 0 => {}
                 _ if is_any_word(token, &["UNION", "EXCEPT", "INTERSECT"]) => break,
                 Token::Word(name) if starts_with_system_time_clause(&tokens[index + 1..]) => {
-                    let name = written_name(&name.value).unwrap_or(&name.value);
+                    let name = strip_options_hint(&name.value).unwrap_or(&name.value);
                     // Skip the name and the four words of FOR SYSTEM_TIME AS OF.
                     let alias = find_table_alias(&tokens[index + 5..]);
                     if name == self.table || alias == Some(self.table.as_str()) {
                         let key_spans = self.values.keys().map(|key| (key.clone(), self.span)).collect();
-                        return Ok((index, WithOptions { values: self.values, places: key_spans }));
+                        return Ok((index, WithOptions { values: self.values, key_spans }));
                     }
                     lookup_tables.push(format!("'{}'", alias.unwrap_or(name)));
                 }

@@ -42,7 +42,7 @@ pub fn parse_script(
 ) -> Result<(Vec<ParsedStatement>, StateTtlHints, Vec<String>), PlannerError> {
     let (tokens, hints) = tokens::tokenize(source)?;
     let mut hinted_tables = hints.tables.into_iter().peekable();
-    let dialect = FlinkDialect::for_tokens(tokens.len());
+    let dialect = FlinkDialect::with_budget_for_tokens(tokens.len());
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut statements = Vec::new();
 
@@ -261,7 +261,7 @@ fn parse_drop(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     if if_exists {
         expect_word(parser, "EXISTS")?;
     }
-    Ok(StatementKind::Drop { what: target, name: parse_name(parser)?, if_exists })
+    Ok(StatementKind::Drop { target, name: parse_name(parser)?, if_exists })
 }
 
 /// Parses `SET 'key' = 'value'`, or the older `SET key = value` of Flink's SQL client.

@@ -95,7 +95,7 @@ fn parse_column(parser: &mut Parser, table: &mut CreateTable, span: SqlSpan) -> 
         skip_comment_clause(parser).map_err(syntax_error)?;
         table.columns.push(ColumnDef {
             name: column,
-            fit: LengthConstraint::Any,
+            length_constraint: LengthConstraint::Any,
             kind: ColumnDefKind::Computed { expr: Box::new(expr), span: expr_span },
         });
         return Ok(());
@@ -113,7 +113,7 @@ fn parse_column(parser: &mut Parser, table: &mut CreateTable, span: SqlSpan) -> 
         skip_comment_clause(parser).map_err(syntax_error)?;
         table.columns.push(ColumnDef {
             name: column,
-            fit: length_constraint,
+            length_constraint,
             kind: ColumnDefKind::Metadata { field, key, virtual_ },
         });
         return Ok(());
@@ -135,7 +135,7 @@ fn parse_column(parser: &mut Parser, table: &mut CreateTable, span: SqlSpan) -> 
         return Err(PlannerError::new("DEFAULT is not supported", next_token_span(parser)));
     }
 
-    table.columns.push(ColumnDef { name: column, fit: length_constraint, kind: ColumnDefKind::Physical(field) });
+    table.columns.push(ColumnDef { name: column, length_constraint, kind: ColumnDefKind::Physical(field) });
     Ok(())
 }
 

@@ -19,15 +19,14 @@ const INTERVAL: ParameterKind = Number(interval::parse_interval_millis);
 const INPUT: TableFunctionParameter = ("INPUT", Table);
 const MODEL: TableFunctionParameter = ("MODEL", Model);
 const ARGS: TableFunctionParameter = ("ARGS", Descriptor);
-const CONFIG: TableFunctionParameter = ("CONFIG", OptionalWords);
+const CONFIG: TableFunctionParameter = ("CONFIG", OptionalStringMap);
 
 /// The signature of a built-in table function, such as TUMBLE or ML_PREDICT.
 pub struct TableFunction {
     pub name: &'static str,
     pub parameters: &'static [TableFunctionParameter],
     pub usage: &'static str,
-    #[deprecated(note = "RENAME gives output")]
-    pub gives: TableFunctionOutput,
+    pub output: TableFunctionOutput,
 }
 
 /// The kind of result that a table function produces.
@@ -68,8 +67,7 @@ pub enum ParameterKind {
     Number(LiteralParser),
     OptionalNumber(LiteralParser),
     OptionalDescriptor,
-    #[deprecated(note = "RENAME OptionalWords OptionalStringMap")]
-    OptionalWords,
+    OptionalStringMap,
     OptionalText,
     /// A string literal, or a DESCRIPTOR of the column that has the string.
     TextOrDescriptor,
@@ -78,7 +76,7 @@ pub enum ParameterKind {
 
 impl ParameterKind {
     pub const fn is_optional(self) -> bool {
-        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalWords | OptionalText)
+        matches!(self, OptionalNumber(_) | OptionalDescriptor | OptionalStringMap | OptionalText)
     }
 }
 
@@ -87,14 +85,14 @@ const ALL: &[TableFunction] = &[
         name: "TUMBLE",
         parameters: &[DATA, TIMECOL, ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND [, offset])",
-        gives: TableFunctionOutput::Windows(|[size_ms, offset_ms, _]| WindowKind::Tumble { size_ms, offset_ms }),
+        output: TableFunctionOutput::Windows(|[size_ms, offset_ms, _]| WindowKind::Tumble { size_ms, offset_ms }),
     },
     TableFunction {
         name: "HOP",
         parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, \
                 offset])",
-        gives: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop {
+        output: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop {
             size_ms,
             slide_ms,
             offset_ms,
@@ -105,7 +103,7 @@ const ALL: &[TableFunction] = &[
         parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) \
                 [, offset])",
-        gives: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate {
+        output: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate {
             max_ms,
             step_ms,
             offset_ms,
@@ -115,7 +113,7 @@ const ALL: &[TableFunction] = &[
         name: "SESSION",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("GAP", INTERVAL)],
         usage: "accepted: SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '5' MINUTE (gap))",
-        gives: TableFunctionOutput::Windows(|[gap_ms, ..]| WindowKind::Session { gap_ms }),
+        output: TableFunctionOutput::Windows(|[gap_ms, ..]| WindowKind::Session { gap_ms }),
     },
     TableFunction {
         name: "RESAMPLE",
@@ -129,33 +127,33 @@ const ALL: &[TableFunction] = &[
         ],
         usage: "accepted: RESAMPLE(TABLE t PARTITION BY key, DESCRIPTOR(ts), INTERVAL '1' MINUTE [, max_age => \
                 INTERVAL '1' HOUR] [, linear => DESCRIPTOR(column, …)] [, forget_after => INTERVAL '7' DAY])",
-        gives: TableFunctionOutput::Resampled,
+        output: TableFunctionOutput::Resampled,
     },
     TableFunction {
         name: "SET_EVENT_TIME",
         parameters: &[DATA, TIMECOL, ("DELAY", INTERVAL)],
         usage: "accepted: SET_EVENT_TIME(TABLE t, DESCRIPTOR(ts), INTERVAL '10' MINUTE (delay))",
-        gives: TableFunctionOutput::EventTime,
+        output: TableFunctionOutput::EventTime,
     },
     TableFunction {
         name: "TRACK",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("OBJECTS", Descriptor), CONFIG],
         usage: "accepted: TRACK(TABLE t PARTITION BY camera, DESCRIPTOR(ts), DESCRIPTOR(objects) [, MAP['keep', '2 \
                 s']])",
-        gives: TableFunctionOutput::Tracks,
+        output: TableFunctionOutput::Tracks,
     },
     TableFunction {
         name: "CROSSINGS",
         parameters: &[("DATA", KeyedTable), TIMECOL, ("POSITION", Descriptor), ("LINE", TextOrDescriptor), CONFIG],
         usage: "accepted: CROSSINGS(TABLE t PARTITION BY (camera, track), DESCRIPTOR(ts), DESCRIPTOR(x, y), '0.2,0.6 \
                 0.8,0.6' or DESCRIPTOR(line) [, MAP['margin', '0.03']])",
-        gives: TableFunctionOutput::Crossings,
+        output: TableFunctionOutput::Crossings,
     },
     TableFunction {
         name: "ML_PREDICT",
         parameters: &[INPUT, MODEL, ARGS, CONFIG],
         usage: "accepted: ML_PREDICT(TABLE t, MODEL m, DESCRIPTOR(column, …) [, MAP['split-key', 'device']])",
-        gives: TableFunctionOutput::Model(MlFunction::Predict),
+        output: TableFunctionOutput::Model(MlFunction::Predict),
     },
     TableFunction {
         name: "ML_LEARN",
@@ -170,46 +168,46 @@ const ALL: &[TableFunction] = &[
         ],
         usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, [DESCRIPTOR(label),] DESCRIPTOR(column, …) \
                 [, MAP['reset', 'column']])",
-        gives: TableFunctionOutput::Model(MlFunction::Learn),
+        output: TableFunctionOutput::Model(MlFunction::Learn),
     },
     TableFunction {
         name: "ML_RECOMMEND",
         parameters: &[("INPUT", KeyedTable), ("ITEM", Descriptor), CONFIG],
         usage: "accepted: ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item) [, MAP['count', '10']])",
-        gives: TableFunctionOutput::Recommendations,
+        output: TableFunctionOutput::Recommendations,
     },
     TableFunction {
         name: "ML_EVALUATE",
         parameters: &[INPUT, MODEL, ("LABEL", Descriptor), ARGS, ("TASK", OptionalText), CONFIG],
         usage: "accepted: ML_EVALUATE(TABLE t, MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …) [, 'classification'])",
-        gives: TableFunctionOutput::Model(MlFunction::Evaluate),
+        output: TableFunctionOutput::Model(MlFunction::Evaluate),
     },
     TableFunction {
         name: "ML_DRIFT",
         parameters: &[INPUT, MODEL, ARGS, ("SIZE", INTERVAL)],
         usage: "accepted: ML_DRIFT(TABLE t, MODEL m, DESCRIPTOR(column, …), INTERVAL '1' HOUR)",
-        gives: TableFunctionOutput::Model(MlFunction::Drift),
+        output: TableFunctionOutput::Model(MlFunction::Drift),
     },
     TableFunction {
         name: "ML_CHANGE",
         parameters: &[("INPUT", KeyedTable), ARGS, ("DETECTOR", OptionalText), CONFIG],
         usage: "accepted: ML_CHANGE(TABLE t [PARTITION BY key], DESCRIPTOR(value) [, 'adwin'] [, MAP['delta', \
                 '0.002']])",
-        gives: TableFunctionOutput::Model(MlFunction::Change),
+        output: TableFunctionOutput::Model(MlFunction::Change),
     },
     TableFunction {
         name: "TO_CHANGELOG",
-        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
+        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalStringMap)],
         usage: "accepted: TO_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['INSERT, \
                 UPDATE_AFTER', 'upsert']])",
-        gives: TableFunctionOutput::Changelog,
+        output: TableFunctionOutput::Changelog,
     },
     TableFunction {
         name: "FROM_CHANGELOG",
-        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalWords)],
+        parameters: &[("INPUT", Table), ("OP", OptionalDescriptor), ("OP_MAPPING", OptionalStringMap)],
         usage: "accepted: FROM_CHANGELOG(input => TABLE t [, op => DESCRIPTOR(op)] [, op_mapping => MAP['c, r', \
                 'INSERT', 'd', 'DELETE']])",
-        gives: TableFunctionOutput::Changelog,
+        output: TableFunctionOutput::Changelog,
     },
 ];
 
@@ -225,8 +223,7 @@ pub const TABLE_FUNCTIONS: [&str; ALL.len()] = {
 };
 
 impl TableFunction {
-    #[deprecated(note = "RENAME of by_name")]
-    pub fn of(name: &str) -> Option<&'static TableFunction> {
+    pub fn by_name(name: &str) -> Option<&'static TableFunction> {
         ALL.iter().find(|function| function.name == name)
     }
 }

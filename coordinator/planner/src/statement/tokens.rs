@@ -40,7 +40,7 @@ pub fn tokenize(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints
     let raw_tokens =
         Tokenizer::new(&FlinkDialect::default(), &source.text).tokenize_with_location().map_err(|error| {
             let TokenizerError { message, location } = error;
-            let (line, column) = source.original(location.line, location.column);
+            let (line, column) = source.original_position(location.line, location.column);
             PlannerError::new(message.to_lowercase(), SqlSpan::at(line, column))
         })?;
     let mut tokens = Vec::with_capacity(raw_tokens.len());
@@ -75,7 +75,7 @@ pub fn tokenize(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints
         }
     }
 
-    hints.place_lookups(&mut tokens)?;
+    hints.apply_lookup_hints(&mut tokens)?;
     limits::check_nesting_depth(&tokens)?;
     Ok((rewrite_table_function_arguments(rewrite_match_recognize_clauses(tokens)), hints))
 }
@@ -85,7 +85,7 @@ fn to_original_span(source: &SubstitutedSql, span: TokenSpan) -> TokenSpan {
 }
 
 fn to_original_location(source: &SubstitutedSql, location: Location) -> Location {
-    let (line, column) = source.original(location.line, location.column);
+    let (line, column) = source.original_position(location.line, location.column);
     Location { line, column }
 }
 

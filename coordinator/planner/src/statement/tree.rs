@@ -35,8 +35,7 @@ pub enum StatementKind {
     Describe(SpannedName),
     Show(ShowTarget),
     Drop {
-        #[deprecated(note = "RENAME what target")]
-        what: DropTarget,
+        target: DropTarget,
         name: SpannedName,
         if_exists: bool,
     },
@@ -111,8 +110,7 @@ impl CreateTable {
 pub struct ColumnDef {
     pub name: SpannedName,
     /// How values are truncated or padded to the declared length.
-    #[deprecated(note = "RENAME fit length_constraint")]
-    pub fit: LengthConstraint,
+    pub length_constraint: LengthConstraint,
     pub kind: ColumnDefKind,
 }
 
@@ -134,8 +132,7 @@ pub struct LikeClause {
 
 impl LikeClause {
     /// A LIKE clause that copies all parts of `table`'s declaration; options of the new table take precedence.
-    #[deprecated(note = "RENAME all_of including_all")]
-    pub fn all_of(table: SpannedName) -> LikeClause {
+    pub fn including_all(table: SpannedName) -> LikeClause {
         let mut rules = [LikeMergeRule::Including; PARTS.len()];
         rules[OPTIONS] = LikeMergeRule::Overwriting;
         LikeClause { table, rules }

@@ -28,7 +28,7 @@ pub fn check_list_lengths(statements: &[ParsedStatement]) -> Result<(), PlannerE
     }
 
     for ParsedStatement { kind, span } in statements {
-        let mut lists = ListLengths { at: *span, selects: 0 };
+        let mut lists = ListLengths { statement_span: *span, select_count: 0 };
         let visited = match kind {
             StatementKind::CreateTable(table) => {
                 check_at_most(table.columns.len(), WIDTH_MAX, "columns in a table", *span)?;
@@ -43,22 +43,20 @@ pub fn check_list_lengths(statements: &[ParsedStatement]) -> Result<(), PlannerE
         if let ControlFlow::Break(error) = visited {
             return Err(*error);
         }
-        check_at_most(lists.selects, SELECTS_MAX, "SELECTs in one statement", *span)?;
+        check_at_most(lists.select_count, SELECTS_MAX, "SELECTs in one statement", *span)?;
     }
     Ok(())
 }
 
 /// A syntax tree visitor that stops at the first list that is too long.
 struct ListLengths {
-    #[deprecated(note = "RENAME at statement_span")]
-    at: SqlSpan,
-    #[deprecated(note = "RENAME selects select_count")]
-    selects: usize,
+    statement_span: SqlSpan,
+    select_count: usize,
 }
 
 impl ListLengths {
     fn check_length(&self, length: usize, max: usize, plural_noun: &str) -> ControlFlow<Box<PlannerError>> {
-        match check_at_most(length, max, plural_noun, self.at) {
+        match check_at_most(length, max, plural_noun, self.statement_span) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(Box::new(error)),
         }
@@ -77,7 +75,7 @@ impl Visitor for ListLengths {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Self::Break> {
-        self.selects += 1;
+        self.select_count += 1;
         if let GroupByExpr::Expressions(keys, _) = &select.group_by {
             self.check_length(keys.len(), WIDTH_MAX, "GROUP BY keys")?;
         }

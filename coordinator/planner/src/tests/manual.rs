@@ -5,7 +5,7 @@
 
 use super::{AnyModel, try_plan};
 use crate::contract::options::PlanOptions;
-use crate::functions::names::known_names;
+use crate::functions::names::known_function_names;
 use crate::lower::config;
 use crate::plan_with_notices;
 use FlinkSupport::{Differs, Missing, Same};
@@ -234,7 +234,7 @@ fn manual_lists_each_function_and_no_other() {
     let text = std::fs::read_to_string(&path).expect("the manual");
     let calls = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let listed: BTreeSet<String> = calls.flat_map(names).collect();
-    let known: BTreeSet<String> = known_names().into_iter().chain(SYNTAX.map(String::from)).collect();
+    let known: BTreeSet<String> = known_function_names().into_iter().chain(SYNTAX.map(String::from)).collect();
     let missing: Vec<&String> = known.difference(&listed).collect();
     let unknown: Vec<&String> = listed.difference(&known).collect();
     assert!(
@@ -248,7 +248,7 @@ fn manual_lists_each_set_option() {
     let page = |name| std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name));
     let pages = ["reference/settings.md", "operate/scheduling.md", "operate/state.md"];
     let text = pages.map(|name| page(name).expect("the manual")).concat();
-    let missing: Vec<&str> = config::known().filter(|key| !text.contains(&format!("`{key}`"))).collect();
+    let missing: Vec<&str> = config::known_setting_keys().filter(|key| !text.contains(&format!("`{key}`"))).collect();
     assert!(missing.is_empty(), "docs/reference/settings.md lacks {missing:?}");
 }
 

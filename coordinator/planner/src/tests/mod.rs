@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 pub struct AnyModel;
 
 impl ModelInspector for AnyModel {
-    fn inspect(
+    fn inspect_model(
         &self,
         path: &str,
         inputs: &Schema,
@@ -50,7 +50,7 @@ impl ModelInspector for AnyModel {
         })
     }
 
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
+    fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
         user_functions::module(path)
     }
 }

@@ -1,7 +1,7 @@
 //! Converts errors of DataFusion and sqlparser to planner errors: one sentence in Flink's terms, with line and column
 //! where these are known.
 
-use super::error::{PlannerError, SqlSpan, near};
+use super::error::{PlannerError, SqlSpan, suggest_similar_name};
 use super::limits;
 use datafusion_common::{DataFusionError, SchemaError};
 use datafusion_expr::Expr;
@@ -21,9 +21,9 @@ pub fn convert_datafusion_error(error: DataFusionError, fallback_span: SqlSpan) 
         && let Some(span) = diagnostic_span
     {
         converted.width = PlannerError::new("", span).width;
-        converted = converted.or_at(span);
+        converted = converted.with_fallback_span(span);
     }
-    converted.or_at(fallback_span)
+    converted.with_fallback_span(fallback_span)
 }
 
 fn translate_error(error: &DataFusionError) -> PlannerError {
@@ -51,7 +51,7 @@ fn translate_schema_error(error: &SchemaError) -> PlannerError {
             let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
             let known: Vec<&str> = valid_fields.iter().map(|column| column.name.as_str()).collect();
             PlannerError::new(format!("column `{}` does not exist", field.flat_name()), field_span)
-                .hint(near(&field.name, known))
+                .hint(suggest_similar_name(&field.name, known))
         }
         SchemaError::AmbiguousReference { field } => {
             let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
@@ -166,7 +166,7 @@ fn lowercase_first_letter(text: &str) -> String {
 pub fn convert_parser_error(error: ParserError, fallback_span: SqlSpan) -> PlannerError {
     let text = match error {
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => text,
-        ParserError::RecursionLimitExceeded => return limits::too_deep(fallback_span),
+        ParserError::RecursionLimitExceeded => return limits::too_deep_error(fallback_span),
     };
 
     let (message, reported_span) = match text.rsplit_once(" at Line: ") {
@@ -195,8 +195,7 @@ fn parse_line_and_column(text: &str) -> Option<SqlSpan> {
 }
 
 /// The SQL position of the first column in an expression.
-#[deprecated(note = "RENAME span_of first_column_span")]
-pub fn span_of(expr: &Expr) -> SqlSpan {
+pub fn first_column_span(expr: &Expr) -> SqlSpan {
     let columns = expr.column_refs().into_iter().filter_map(|column| column.spans().first());
     let first = columns.min_by_key(|span| (span.start.line, span.start.column));
     first.map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span))
@@ -207,7 +206,6 @@ fn flink_function_name(name: &str) -> String {
     Builtin::by_name(name).map_or_else(|| name.to_uppercase(), Builtin::shown)
 }
 
-#[deprecated(note = "RENAME datafusion to_planner_error")]
-pub fn datafusion(error: DataFusionError) -> PlannerError {
+pub fn to_planner_error(error: DataFusionError) -> PlannerError {
     PlannerError::new(error.strip_backtrace(), SqlSpan::UNKNOWN)
 }

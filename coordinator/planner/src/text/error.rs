@@ -69,8 +69,7 @@ impl PlannerError {
     }
 
     /// Sets the position if the error has none.
-    #[deprecated(note = "RENAME or_at with_fallback_span")]
-    pub fn or_at(mut self, span: SqlSpan) -> PlannerError {
+    pub fn with_fallback_span(mut self, span: SqlSpan) -> PlannerError {
         if self.line == 0 {
             self.line = span.line;
             self.column = span.column;
@@ -94,8 +93,7 @@ impl PlannerError {
     }
 
     /// Adds the SQL source line at the error's position.
-    #[deprecated(note = "RENAME locate with_source_line")]
-    pub fn locate(mut self, sql: &str) -> PlannerError {
+    pub fn with_source_line(mut self, sql: &str) -> PlannerError {
         if self.fragment.is_empty() && self.line > 0 {
             self.fragment = sql.lines().nth(self.line as usize - 1).unwrap_or_default().to_string();
         }
@@ -147,8 +145,7 @@ impl fmt::Display for PlannerError {
 }
 
 /// A hint for an unknown name: "did you mean …" if a known name is similar, otherwise the list of known names.
-#[deprecated(note = "RENAME near suggest_similar_name")]
-pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn suggest_similar_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let mut known: Vec<&str> = known.into_iter().collect();
     if known.is_empty() {
         return "none is declared".into();
@@ -167,7 +164,6 @@ pub fn near<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String 
 }
 
 /// An internal error: the planner has produced an invalid plan.
-#[deprecated(note = "RENAME internal internal_error")]
-pub fn internal(error: impl Display) -> PlannerError {
+pub fn internal_error(error: impl Display) -> PlannerError {
     PlannerError::new(format!("internal error of the planner: {error}"), SqlSpan::UNKNOWN)
 }

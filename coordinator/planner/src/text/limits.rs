@@ -30,8 +30,7 @@ const RELATIONAL_OPERATORS: [&str; 8] =
     ["UNION", "EXCEPT", "MINUS", "INTERSECT", "JOIN", "PIVOT", "UNPIVOT", "MATCH_RECOGNIZE"];
 
 /// Runs the planner on a separate stack, because the caller's thread may have a small one.
-#[deprecated(note = "RENAME on_deep_stack run_on_large_stack")]
-pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + Send) -> Result<T, PlannerError> {
+pub fn run_on_large_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + Send) -> Result<T, PlannerError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("planner".into()).stack_size(STACK_BYTES);
         match thread.spawn_scoped(scope, plan) {
@@ -48,60 +47,54 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
 #[derive(Default)]
 struct BracketLevel {
     /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.
-    #[deprecated(note = "RENAME close closing_token")]
-    close: Option<Token>,
-    #[deprecated(note = "RENAME relations relational_operators")]
-    relations: usize,
-    #[deprecated(note = "RENAME logical logical_operators")]
-    logical: usize,
+    closing_token: Option<Token>,
+    relational_operators: usize,
+    logical_operators: usize,
     operators: usize,
     /// The steps of a path such as `a.b[1].c`, or of a type such as `INT ARRAY ARRAY`.
-    #[deprecated(note = "RENAME steps path_steps")]
-    steps: usize,
+    path_steps: usize,
     /// The depth of the deepest closed bracket in the current expression. Operators after it nest above it.
-    #[deprecated(note = "RENAME closed closed_depth")]
-    closed: usize,
+    closed_depth: usize,
     /// The greatest depth so far, which each further join or union increases.
-    #[deprecated(note = "RENAME peak peak_depth")]
-    peak: usize,
+    peak_depth: usize,
 }
 
 impl BracketLevel {
     /// The depth at which a bracket that opens now starts.
     fn nesting_depth(&self) -> usize {
-        1 + self.relations + self.logical + self.operators
+        1 + self.relational_operators + self.logical_operators + self.operators
     }
 
     fn end_expression(&mut self) {
-        self.logical = 0;
+        self.logical_operators = 0;
         self.operators = 0;
-        self.steps = 0;
-        self.closed = 0;
+        self.path_steps = 0;
+        self.closed_depth = 0;
     }
 
     fn count_token(&mut self, token: &TokenWithSpan) {
         match &token.token {
             Token::Comma => self.end_expression(),
-            Token::Period => self.steps += 1,
+            Token::Period => self.path_steps += 1,
             Token::Number(..) | Token::SingleQuotedString(_) => {}
             Token::Word(name) if name.quote_style.is_some() => {}
             _ if is_any_word(token, &RELATIONAL_OPERATORS) => {
-                self.relations += 1;
-                self.peak += 1;
+                self.relational_operators += 1;
+                self.peak_depth += 1;
             }
             _ if is_any_word(token, &["SELECT", "FROM", "WHERE", "GROUP", "HAVING", "ON", "WHEN", "THEN", "ELSE"]) => {
                 self.end_expression()
             }
             _ if is_any_word(token, &["AND", "OR"]) => {
-                self.logical += 1;
+                self.logical_operators += 1;
                 self.operators = 0;
-                self.steps = 0;
+                self.path_steps = 0;
             }
-            _ if is_any_word(token, &["ARRAY", "MULTISET", "INTERVAL"]) => self.steps += 1,
+            _ if is_any_word(token, &["ARRAY", "MULTISET", "INTERVAL"]) => self.path_steps += 1,
             Token::Word(name) if !is_operator_keyword(&name.value) => {}
             _ => {
                 self.operators += 1;
-                self.steps = 0;
+                self.path_steps = 0;
             }
         }
     }
@@ -119,15 +112,15 @@ pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError>
         let as_closing_token = if is_keyword(token, previous, "END") { &Token::EOF } else { &token.token };
         if let Some(closing_token) = closing_token_for(token, previous) {
             outer_depth += level.nesting_depth();
-            let inner = BracketLevel { close: Some(closing_token), ..BracketLevel::default() };
+            let inner = BracketLevel { closing_token: Some(closing_token), ..BracketLevel::default() };
             outer_levels.push(std::mem::replace(&mut level, inner));
-        } else if level.close.as_ref() == Some(as_closing_token)
+        } else if level.closing_token.as_ref() == Some(as_closing_token)
             && let Some(outer) = outer_levels.pop()
         {
             let inner = std::mem::replace(&mut level, outer);
             outer_depth -= level.nesting_depth();
-            level.closed = level.closed.max(inner.peak);
-            level.steps += usize::from(token.token == Token::RBracket);
+            level.closed_depth = level.closed_depth.max(inner.peak_depth);
+            level.path_steps += usize::from(token.token == Token::RBracket);
         } else if token.token == Token::SemiColon {
             level = BracketLevel::default();
             outer_levels.clear();
@@ -136,9 +129,9 @@ pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError>
             level.count_token(token);
         }
 
-        level.peak = level.peak.max(level.nesting_depth() + level.steps + level.closed);
-        if outer_depth + level.peak > DEPTH_MAX {
-            return Err(too_deep(to_sql_span(token.span)));
+        level.peak_depth = level.peak_depth.max(level.nesting_depth() + level.path_steps + level.closed_depth);
+        if outer_depth + level.peak_depth > DEPTH_MAX {
+            return Err(too_deep_error(to_sql_span(token.span)));
         }
         previous = Some(token);
     }
@@ -185,15 +178,14 @@ pub fn is_operator_chain_too_long(expr: &ast::Expr) -> bool {
 
 /// Rejects a list of `length` items that is about to be rewritten to a chain of operators.
 pub fn check_chain_length(length: usize, span: SqlSpan) -> Result<(), PlannerError> {
-    if length > DEPTH_MAX { Err(too_deep(span)) } else { Ok(()) }
+    if length > DEPTH_MAX { Err(too_deep_error(span)) } else { Ok(()) }
 }
 
 fn is_operator_keyword(word: &str) -> bool {
     ["NOT", "IS", "IN", "LIKE", "BETWEEN"].iter().any(|operator| word.eq_ignore_ascii_case(operator))
 }
 
-#[deprecated(note = "RENAME too_deep too_deep_error")]
-pub fn too_deep(span: SqlSpan) -> PlannerError {
+pub fn too_deep_error(span: SqlSpan) -> PlannerError {
     PlannerError::new("the statement is nested too deeply", span).hint(format!(
         "accepted: fewer than 50 brackets inside one another and {} operators in a row; use IN (…) for many \
          alternatives, a view for each part of a long query",

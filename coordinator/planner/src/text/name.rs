@@ -1,6 +1,6 @@
 //! Names in a statement, and names of tables whose options a hint changes.
 
-use super::error::{PlannerError, SqlSpan, near};
+use super::error::{PlannerError, SqlSpan, suggest_similar_name};
 
 /// A name and its position in the SQL.
 #[derive(Clone, Debug)]
@@ -11,19 +11,16 @@ pub struct SpannedName {
 
 impl SpannedName {
     /// A "does not exist" error at this name, with a hint from the `known` names.
-    #[deprecated(note = "RENAME unknown not_found_error")]
-    pub fn unknown<'a>(&self, object_kind: &str, known: impl IntoIterator<Item = &'a str>) -> PlannerError {
+    pub fn not_found_error<'a>(&self, object_kind: &str, known: impl IntoIterator<Item = &'a str>) -> PlannerError {
         PlannerError::new(format!("{object_kind} `{}` does not exist", self.text), self.span)
-            .hint(near(&self.text, known))
+            .hint(suggest_similar_name(&self.text, known))
     }
 }
 
 /// An OPTIONS hint creates a copy of its table, whose name is the original name, this separator, and the option keys.
-#[deprecated(note = "RENAME BEHIND_NAME OPTIONS_HINT_SEPARATOR")]
-pub const BEHIND_NAME: &str = " /*+ OPTIONS(";
+pub const OPTIONS_HINT_SEPARATOR: &str = " /*+ OPTIONS(";
 
 /// If `table` names a table copy created for an OPTIONS hint, returns the original table name.
-#[deprecated(note = "RENAME written_name strip_options_hint")]
-pub fn written_name(table: &str) -> Option<&str> {
-    table.split_once(BEHIND_NAME).map(|(name, _)| name)
+pub fn strip_options_hint(table: &str) -> Option<&str> {
+    table.split_once(OPTIONS_HINT_SEPARATOR).map(|(name, _)| name)
 }

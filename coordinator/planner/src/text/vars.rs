@@ -15,23 +15,18 @@ pub struct SubstitutedSql {
     pub text: String,
     edits: Vec<Edit>,
     /// Character offset of the start of each line, in the original SQL and in the substituted SQL.
-    #[deprecated(note = "RENAME original_lines original_line_starts")]
-    original_lines: Vec<usize>,
-    #[deprecated(note = "RENAME lines line_starts")]
-    lines: Vec<usize>,
+    original_line_starts: Vec<usize>,
+    line_starts: Vec<usize>,
 }
 
 /// One variable substitution: the character range of the value in the substituted SQL, and that of the `${name}` in the
 /// original SQL.
 #[derive(Debug)]
 struct Edit {
-    #[deprecated(note = "RENAME at start")]
-    at: usize,
+    start: usize,
     len: usize,
-    #[deprecated(note = "RENAME from original_start")]
-    from: usize,
-    #[deprecated(note = "RENAME from_len original_len")]
-    from_len: usize,
+    original_start: usize,
+    original_len: usize,
 }
 
 /// Prefixes of the `${…}` references that workers resolve instead of the planner: secrets and site labels.
@@ -58,8 +53,7 @@ pub enum VariableUse {
 }
 
 /// The variables that the SQL uses, and where.
-#[deprecated(note = "RENAME uses find_variable_uses")]
-pub fn uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
+pub fn find_variable_uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
     let mut uses = BTreeMap::new();
     substitute_with_resolver(sql, &mut |name, code| {
         let found = if ends_in_table_option_value(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
@@ -82,8 +76,7 @@ fn ends_in_table_option_value(code: &str) -> bool {
         && words.last().is_some_and(|word| word.eq_ignore_ascii_case("WITH"))
 }
 
-#[deprecated(note = "RENAME substitute substitute_variables")]
-pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {
+pub fn substitute_variables(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {
     substitute_with_resolver(sql, &mut |name, _| {
         vars.get(name).cloned().ok_or_else(|| {
             if vars.is_empty() {
@@ -112,7 +105,12 @@ fn substitute_with_resolver(sql: &str, resolve: &mut VariableResolver) -> Result
     scanner.check_quotes_and_comments_closed()?;
 
     let VariableScanner { output, edits, line_offsets, .. } = scanner;
-    Ok(SubstitutedSql { lines: line_start_offsets(&output), text: output, edits, original_lines: line_offsets })
+    Ok(SubstitutedSql {
+        line_starts: line_start_offsets(&output),
+        text: output,
+        edits,
+        original_line_starts: line_offsets,
+    })
 }
 
 /// Copies SQL character by character, tracks quotes and comments, and replaces the variables.
@@ -174,7 +172,12 @@ impl<'a> VariableScanner<'a> {
         }
 
         let len = value.chars().count();
-        self.edits.push(Edit { at: self.output_chars, len, from: self.offset, from_len: closing_brace + 1 });
+        self.edits.push(Edit {
+            start: self.output_chars,
+            len,
+            original_start: self.offset,
+            original_len: closing_brace + 1,
+        });
         self.output.push_str(&value);
         self.output_chars += len;
         self.offset += closing_brace + 1;
@@ -229,28 +232,27 @@ impl<'a> VariableScanner<'a> {
 
     fn error_at(&self, offset: usize, message: &str) -> PlannerError {
         let (line, column) = line_and_column(&self.line_offsets, offset);
-        PlannerError::new(message, SqlSpan::at(line, column)).locate(self.sql)
+        PlannerError::new(message, SqlSpan::at(line, column)).with_source_line(self.sql)
     }
 }
 
 impl SubstitutedSql {
     /// Maps a position in the substituted SQL to the original file, both counted from 1.
-    #[deprecated(note = "RENAME original original_position")]
-    pub fn original(&self, line: u64, column: u64) -> (u64, u64) {
+    pub fn original_position(&self, line: u64, column: u64) -> (u64, u64) {
         if self.edits.is_empty() || line == 0 {
             return (line, column);
         }
 
-        let Some(start) = self.lines.get(line as usize - 1) else { return (line, column) };
+        let Some(start) = self.line_starts.get(line as usize - 1) else { return (line, column) };
         let offset = start + column.saturating_sub(1) as usize;
-        let preceding_edit = self.edits.iter().rev().find(|edit| edit.at <= offset);
+        let preceding_edit = self.edits.iter().rev().find(|edit| edit.start <= offset);
         let original = match preceding_edit {
             None => offset,
             // A position inside a substituted value maps to the `${` that it replaced.
-            Some(edit) if offset < edit.at + edit.len => edit.from,
-            Some(edit) => offset - (edit.at + edit.len) + edit.from + edit.from_len,
+            Some(edit) if offset < edit.start + edit.len => edit.original_start,
+            Some(edit) => offset - (edit.start + edit.len) + edit.original_start + edit.original_len,
         };
-        line_and_column(&self.original_lines, original)
+        line_and_column(&self.original_line_starts, original)
     }
 }
 
@@ -274,7 +276,7 @@ mod tests {
     #[test]
     fn variables_are_replaced_in_code_and_literals_but_not_in_comments() {
         let sql = "-- ${a}\n/* ${a} */ SELECT ${a}, '${a}', `${a}` /* '${a}' */";
-        let out = substitute(sql, &vars(&[("a", "long value")])).unwrap();
+        let out = substitute_variables(sql, &vars(&[("a", "long value")])).unwrap();
         assert_eq!(out.text, "-- ${a}\n/* ${a} */ SELECT long value, 'long value', `long value` /* '${a}' */");
     }
 
@@ -285,7 +287,7 @@ mod tests {
                    ('path' = 'it''s ${dir}/${file}', '${key}' = 'x;', 'n' =\n'${both}', 'bare' = ${bare}) \
                    AS SELECT 1 WHERE 'a' = '${query}';\
                    CREATE MODEL m WITH ('path' = '${model}'); SELECT ${both}";
-        let uses = uses(sql).unwrap();
+        let uses = find_variable_uses(sql).unwrap();
         let names =
             |wanted| uses.iter().filter(|(_, found)| **found == wanted).map(|(name, _)| name).collect::<Vec<_>>();
         assert_eq!(names(VariableUse::TableOption), ["dir", "file"]);
@@ -294,34 +296,34 @@ mod tests {
 
     #[test]
     fn a_star_does_not_close_the_comment_that_it_opens() {
-        let out = substitute("/*/ ${a} */ ${a}", &vars(&[("a", "1")])).unwrap();
+        let out = substitute_variables("/*/ ${a} */ ${a}", &vars(&[("a", "1")])).unwrap();
         assert_eq!(out.text, "/*/ ${a} */ 1");
-        assert!(substitute("/*/ 1", &vars(&[])).is_err());
+        assert!(substitute_variables("/*/ 1", &vars(&[])).is_err());
     }
 
     #[test]
     fn secrets_and_labels_in_literals_are_left_to_the_worker() {
         let sql = "WITH ('password' = '${secret:redis}', 'url' = '${site:host}/${a}')";
-        let out = substitute(sql, &vars(&[("a", "1")])).unwrap();
+        let out = substitute_variables(sql, &vars(&[("a", "1")])).unwrap();
         assert_eq!(out.text, "WITH ('password' = '${secret:redis}', 'url' = '${site:host}/1')");
-        assert!(substitute("SELECT ${site:host}", &vars(&[])).is_err());
-        assert!(substitute("SELECT ${secret:redis}", &vars(&[])).is_err());
+        assert!(substitute_variables("SELECT ${site:host}", &vars(&[])).is_err());
+        assert!(substitute_variables("SELECT ${secret:redis}", &vars(&[])).is_err());
     }
 
     #[test]
     fn places_after_a_replacement_are_those_of_the_original() {
         let sql = "SELECT ${a} x,\n  ${a}${b} y";
-        let out = substitute(sql, &vars(&[("a", "1\n2"), ("b", "")])).unwrap();
+        let out = substitute_variables(sql, &vars(&[("a", "1\n2"), ("b", "")])).unwrap();
         for (needle, expected) in [("x", (1, 13)), ("y", (2, 12)), ("1", (1, 8))] {
             let offset = out.text.find(needle).unwrap();
-            let (line, column) = line_and_column(&out.lines, offset);
-            assert_eq!(out.original(line, column), expected, "{needle}");
+            let (line, column) = line_and_column(&out.line_starts, offset);
+            assert_eq!(out.original_position(line, column), expected, "{needle}");
         }
     }
 
     #[test]
     fn an_unset_variable_is_an_error_with_its_place() {
-        let error = substitute("SELECT 1;\nSELECT '${path}'", &vars(&[("other", "1")])).unwrap_err();
+        let error = substitute_variables("SELECT 1;\nSELECT '${path}'", &vars(&[("other", "1")])).unwrap_err();
         assert_eq!((error.line, error.column), (2, 9));
         assert!(error.to_string().contains("variable `path` is not set"), "{error}");
         assert!(error.to_string().contains("variables that are set: other"), "{error}");

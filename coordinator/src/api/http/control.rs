@@ -19,7 +19,7 @@ pub async fn who_am_i(
     CallerHandle(handle): CallerHandle,
     Extension(context): Extension<Arc<ApiContext>>,
 ) -> ApiResult<Caller> {
-    let caller = access::who(&handle, context.api_config.security.as_deref())?;
+    let caller = access::describe_caller(&handle, context.api_config.security.as_deref())?;
     Ok(Json(Caller { single_job: context.api_config.single_job, ..caller }))
 }
 

@@ -95,11 +95,11 @@ async fn collect_cluster_metrics(
     };
 
     let health = HealthMetrics {
-        findings: context.survey(handle).await?.1,
+        findings: context.collect_overview_and_findings(handle).await?.1,
         sites: sites.iter().map(|site| sites::row(site, &site.jobs, now_ms())).collect(),
         members,
         refused_calls: context.calls.refused().calls,
-        disk: context.disk(),
+        disk: context.read_disk_space(),
         log_writes: api_config.log_writes.as_ref().map(|read| read()),
     };
     Ok(ClusterMetrics { cluster, jobs, workers, pools, sites, models, health, ..collect_process_metrics(context) })
@@ -114,7 +114,7 @@ fn collect_process_metrics(context: &ApiContext) -> ClusterMetrics {
     let version = env!("CARGO_PKG_VERSION").into();
     let started_at_ms = context.started_at_ms;
     let cluster = ClusterResponse { version, started_at_ms, ..ClusterResponse::default() };
-    let health = HealthMetrics { disk: context.disk(), ..HealthMetrics::default() };
+    let health = HealthMetrics { disk: context.read_disk_space(), ..HealthMetrics::default() };
     ClusterMetrics { cluster, health, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
 }
 

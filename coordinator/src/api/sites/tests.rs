@@ -24,7 +24,7 @@ impl Rig {
         let (handle, asked) = leader(move |request| match request {
             Ask::SiteHello { hello, .. } if hello.site == "stranger" => Err(Error::invalid("no such tier")),
             Ask::SiteHello { link, .. } => {
-                link.tell(wanted(&[("a", 1), ("b", 2)]));
+                link.send_job_list(wanted(&[("a", 1), ("b", 2)]));
                 *kept.lock().expect("no panics") = Some(link);
                 Ok(Answer::Done)
             }
@@ -45,7 +45,7 @@ impl Rig {
     }
 
     fn tell(&self, wanted_updates: SiteJobListUpdate) {
-        self.link.lock().expect("no panics").as_ref().expect("a site has dialled").tell(wanted_updates);
+        self.link.lock().expect("no panics").as_ref().expect("a site has dialled").send_job_list(wanted_updates);
     }
 
     async fn dial(&self, site: &str) -> Dialled {

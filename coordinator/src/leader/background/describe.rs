@@ -26,7 +26,7 @@ pub async fn describe_stored_state(
         DescribeTarget::Checkpoint(request, job) => {
             let location =
                 location.unwrap_or_else(|| Err(Error::new(ErrorCode::NotFound, "the job no longer exists")))?;
-            let manifests = stores.job(&job, location).await?;
+            let manifests = stores.open_job_store(&job, location).await?;
             let epoch = Epoch(request.epoch);
             let path = manifests.root().show(&ef_proto::checkpoint::path::manifest(epoch)).to_string();
             (manifests.get(epoch).await?, path)

@@ -91,7 +91,7 @@ impl PlanInput {
         let is_changed = self.sql != old.sql || self.vars != old.vars;
         if is_changed
             && self.edition != PlannerEdition::default()
-            && options.cut.as_ref().is_none_or(JobPartSpec::is_top)
+            && options.cut.as_ref().is_none_or(JobPartSpec::is_top_tier)
         {
             self.plan_in_edition(options.clone(), PlannerEdition::default()).await?;
         }

@@ -42,7 +42,7 @@ pub async fn plan_replacement(
 
     // The new SQL continues the streams from sites, whose buffers may still hold rows of the old SQL.
     let old_bridges = match &mut split_context {
-        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => {
+        Some(TierSplitContext { cut, .. }) if cut.is_top_tier() && job.part.is_some() => {
             site_streams::continue_old_streams(&old_input, &input, cut).await?
         }
         Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
@@ -91,7 +91,7 @@ pub async fn plan_replacement(
     if manifest.is_none()
         && let Some(newest) = job.newest()
     {
-        manifest = Some(Arc::new(stores.manifest_or_later(&job.id, location, newest.epoch).await?));
+        manifest = Some(Arc::new(stores.read_manifest_or_later(&job.id, location, newest.epoch).await?));
     }
 
     // Refuse the new SQL if it would lose state, unless the user allows that.

@@ -43,7 +43,7 @@ pub async fn find_changed_site_operators(
 }
 
 fn list_changed_operators(old: PlannedJob, new: &PlannedJob) -> Vec<ChangedOperator> {
-    let mut successors = planner::predict_heirs(&old, new);
+    let mut successors = planner::predict_state_inheritances(&old, new);
     let reassigned: BTreeSet<OperatorId> = successors.iter().map(|successor| successor.new).collect();
     successors.retain(|successor| !successor.is_reset());
 

@@ -19,8 +19,8 @@ pub async fn continue_old_streams(old: &PlanInput, new: &PlanInput, cut: &mut Jo
     let new_planned = new.plan(plan_options_for(cut)).await?;
 
     let (successors, columns) = planner::inherit_state(&old_planned.meanings, &new_planned.meanings, &cut.columns);
-    let old_bridges = bridges::inherited(old_planned.bridges, &successors);
-    cut.continued.extend(bridges::continued(&old_bridges, &new_planned.bridges));
+    let old_bridges = bridges::replace_inherited_operator_ids(old_planned.bridges, &successors);
+    cut.continued.extend(bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges));
     cut.columns = columns;
     Ok(old_bridges)
 }
@@ -74,7 +74,7 @@ fn provides_all_columns(sent: &Schema, expected: &Schema) -> bool {
 
 /// Rejects new SQL for a job if rows still buffered at edge sites would reach only some of their target tables.
 pub fn check_buffered_rows_reach_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-    let Some(split) = bridges::find_split(old, new) else { return Ok(()) };
+    let Some(split) = bridges::find_split_bridge(old, new) else { return Ok(()) };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
     Err(Error::invalid(format!(
         "rows that wait at sites are for {tables}, and would not reach all of those tables in the new \

@@ -13,7 +13,7 @@ pub async fn find_state_successors(
 ) -> Vec<StateInheritance> {
     // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old_input.plan(options.clone()).await else { return Vec::new() };
-    let mut successors = planner::heirs(&old, new);
+    let mut successors = planner::list_state_inheritances(&old, new);
     let Some(running_plan) = running_plan else { return successors };
 
     // Until the running plan completes a checkpoint, its state is still the one that it took over from even older SQL.

@@ -54,11 +54,11 @@ pub async fn plan_submission(
     // Continue the predecessor's edition and streams. Without one, a site must send the streams its parent expects.
     let mut predecessor_input = None;
     let mut old_bridges = PlannedBridges::new();
-    if let Some(TierSplitContext { cut, before: Some(predecessor), .. }) = &mut split_context {
+    if let Some(TierSplitContext { cut, predecessor: Some(predecessor), .. }) = &mut split_context {
         let old_input =
             PlanInput::from_job_with_matching_edition(predecessor, options.cut.clone(), planner.clone()).await?;
         input.edition = old_input.edition;
-        if cut.is_top() {
+        if cut.is_top_tier() {
             old_bridges = site_streams::continue_old_streams(&old_input, &input, cut).await?;
             options.cut = Some(cut.clone());
         }
@@ -71,7 +71,7 @@ pub async fn plan_submission(
             .await?;
     }
     let split_context = split_context.as_ref();
-    let predecessor = split_context.and_then(|context| context.before.as_ref());
+    let predecessor = split_context.and_then(|context| context.predecessor.as_ref());
 
     let mut planned = input.plan(options.clone()).await?;
     if CLUSTER && let Some(old_input) = &predecessor_input {
@@ -84,8 +84,8 @@ pub async fn plan_submission(
 
     let config = JobConfig::parse(&planned.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
     let state_root = config.checkpoints.dir.unwrap_or(default_state_root);
-    let location = CheckpointLocation::of(&state_root, &planned.plan.encode())?;
-    stores.check(&location).await?;
+    let location = CheckpointLocation::from_state_root(&state_root, &planned.plan.encode())?;
+    stores.check_location_is_safe(&location).await?;
 
     // A savepoint may need an earlier edition, so plan again.
     let mut loaded_savepoint = None;
@@ -157,7 +157,7 @@ pub async fn plan_submission(
         let mut manifest = Manifest { terminal: false, ..savepoint_manifest.clone() };
         plan_state_transfer(&manifest, &plan).drop_unused(&mut manifest);
         if !dry_run {
-            let manifests = stores.job(&job, location).await?;
+            let manifests = stores.open_job_store(&job, location).await?;
             manifests.import(savepoint_root, savepoint_manifest).await?;
             manifests.put(&manifest).await?;
         }

@@ -90,7 +90,7 @@ async fn replaced_in(
     request: SubmitRequest,
     division: Option<TierSplitContext>,
 ) -> Result<(PlanChange, SubmitResponse)> {
-    let place = CheckpointLocation::of(&job.state_root, &job.plan)?;
+    let place = CheckpointLocation::from_state_root(&job.state_root, &job.plan)?;
     let manifest = Some(checkpoint(&job));
     match plan_replacement(RequestId(1), Arc::new(CheckpointStores::new(1)), place, job, request, manifest, division)
         .await?
@@ -182,7 +182,7 @@ fn division(plants: &[&str]) -> Option<TierSplitContext> {
         continued: BTreeMap::new(),
         columns: BTreeMap::new(),
     };
-    Some(TierSplitContext { cut, sites, before: None, planner: PlannerBackend::Here })
+    Some(TierSplitContext { cut, sites, predecessor: None, planner: PlannerBackend::Here })
 }
 
 #[tokio::test]
@@ -492,7 +492,7 @@ async fn compatible_state_carries_over_to_a_new_revision() {
     // The job's SQL is replaced twice without a checkpoint in between, so the stored state is still that of the original SQL.
     let old = job().await;
     let on_trial = JobRecord { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
-    let place = CheckpointLocation::of(&old.state_root, &old.plan).expect("a directory");
+    let place = CheckpointLocation::from_state_root(&old.state_root, &old.plan).expect("a directory");
     let (request, manifest) = (text(more("MAX(v), COUNT(*)")), Some(checkpoint(&old)));
     let next =
         plan_replacement(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None)

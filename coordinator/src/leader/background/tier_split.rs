@@ -24,8 +24,7 @@ pub struct TierSplitContext {
     pub cut: JobPartSpec,
     pub sites: BTreeMap<String, SiteRecord>,
     /// The earlier job, if any, from which the new job takes over the operators and state at edge sites.
-    #[deprecated(note = "RENAME before predecessor")]
-    pub before: Option<JobRecord>,
+    pub predecessor: Option<JobRecord>,
     pub planner: PlannerBackend,
 }
 
@@ -44,7 +43,7 @@ pub async fn build_tier_split(
 ) -> Result<Option<TierSplit>> {
     let Some(TierSplitContext { cut, sites, .. }) = split_context else { return Ok(None) };
 
-    let tiers = if cut.is_top() {
+    let tiers = if cut.is_top_tier() {
         let mut tiers = std::mem::take(&mut planned.tiers);
         tiers.retain(|tier| *tier < cut.here);
         if tiers.is_empty() {

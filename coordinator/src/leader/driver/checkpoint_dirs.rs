@@ -18,13 +18,13 @@ impl LeaderLoop {
             .jobs
             .get(job)
             .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{job}`")))?;
-        CheckpointLocation::of(self.moved.get(job).unwrap_or(&record.state_root), &record.plan)
+        CheckpointLocation::from_state_root(self.moved_state_roots.get(job).unwrap_or(&record.state_root), &record.plan)
     }
 
     /// Detects jobs whose checkpoints are now in the directory given by `--state`, because they were moved or the whole
     /// data directory was copied. All other jobs keep their old checkpoint location.
     pub(super) fn detect_moved_checkpoints(&mut self) {
-        self.moved.clear();
+        self.moved_state_roots.clear();
         // Several coordinators share one `--state`. One that is started with another must not move the jobs.
         if self.core.meta().group.members.len() > 1 {
             return;
@@ -33,12 +33,12 @@ impl LeaderLoop {
         let configured_root = &self.options.config.state;
         for job in self.core.meta().jobs.values().filter(|job| job.state_root != *configured_root) {
             let Some(newest) = job.newest() else { continue };
-            let Ok(recorded) = CheckpointLocation::of(&job.state_root, &job.plan) else { continue };
-            let Ok(configured) = CheckpointLocation::of(configured_root, &job.plan) else { continue };
+            let Ok(recorded) = CheckpointLocation::from_state_root(&job.state_root, &job.plan) else { continue };
+            let Ok(configured) = CheckpointLocation::from_state_root(configured_root, &job.plan) else { continue };
 
-            if recorded.moves_to(&configured, &job.id, newest.epoch) {
-                self.moved.insert(job.id.clone(), configured_root.clone());
-            } else if recorded.may_hold(&job.id) {
+            if recorded.should_move_to(&configured, &job.id, newest.epoch) {
+                self.moved_state_roots.insert(job.id.clone(), configured_root.clone());
+            } else if recorded.may_hold_job(&job.id) {
                 tracing::info!(
                     job = %job.id,
                     state = %job.state_root,
@@ -53,7 +53,7 @@ impl LeaderLoop {
         let Some(&last_completed) = retained.last() else { return };
 
         while let Ok(location) = self.checkpoint_location(job) {
-            match self.stores.sweep(job, location, &retained, Some(last_completed)).await {
+            match self.stores.collect_garbage(job, location, &retained, Some(last_completed)).await {
                 // An earlier garbage collection is still running. Wait and retry, because it does not cover the job's
                 // last checkpoints.
                 Err(error) if error.code == ErrorCode::Conflict => tokio::time::sleep(COLLECTION_RETRY_DELAY).await,

@@ -30,9 +30,9 @@ impl LeaderLoop {
                 }
             }
             LeaderEffect::Close { session } => drop(self.sessions.remove(&session)),
-            LeaderEffect::Tell { link, told } => link.tell(told),
+            LeaderEffect::Tell { link, told } => link.send_job_list(told),
             LeaderEffect::Reply { id, result } => {
-                if let Some(call) = self.replies.remove(&id) {
+                if let Some(call) = self.pending_calls.remove(&id) {
                     // The caller may have disconnected.
                     let _ = call.reply.send(result);
                 }
@@ -116,7 +116,7 @@ impl LeaderLoop {
 
         self.spawn_event_task(async move {
             let epoch = manifest.epoch;
-            let result = async { stores.put(location?, &manifest).await }.await;
+            let result = async { stores.write_manifest(location?, &manifest).await }.await;
             if injects_epoch_reuse {
                 // For the test that injects the `reuse_epoch` bug: pause between writing a checkpoint manifest
                 // and recording it in the replicated log, so that the test's crashes hit this gap often enough.
@@ -131,7 +131,7 @@ impl LeaderLoop {
         let location = self.checkpoint_location(&job);
 
         self.spawn_event_task(async move {
-            let result = async { stores.manifest(&job, location?, epoch).await.map(Arc::new) }.await;
+            let result = async { stores.read_manifest(&job, location?, epoch).await.map(Arc::new) }.await;
             LeaderEvent::Loaded { job, epoch, result }
         });
     }
@@ -151,7 +151,7 @@ impl LeaderLoop {
         let location = self.checkpoint_location(&job);
 
         self.spawn_event_task(async move {
-            let result = async { stores.sweep(&job, location?, &retained, last_completed).await }.await;
+            let result = async { stores.collect_garbage(&job, location?, &retained, last_completed).await }.await;
             if let Err(error) = &result {
                 tracing::warn!(job = %job, %error, "old checkpoints are not cleaned up yet");
             }
@@ -181,7 +181,7 @@ impl LeaderLoop {
             job.and_then(|job| self.checkpoint_location(&job).ok()).map(|location| location.options().clone());
 
         self.spawn_event_task(async move {
-            let result = stores.dispose(&path, &options.unwrap_or_default()).await;
+            let result = stores.delete_savepoint(&path, &options.unwrap_or_default()).await;
             LeaderEvent::Disposed { id, savepoint, result }
         });
     }
@@ -209,12 +209,7 @@ impl LeaderLoop {
     fn build_split_context(&self, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
         let cut = cut?;
         let predecessor = self.core.meta().held(&JobId(cut.job.clone())).cloned();
-        Some(TierSplitContext {
-            before: predecessor,
-            sites: self.core.known_sites(),
-            cut,
-            planner: self.planner.clone(),
-        })
+        Some(TierSplitContext { predecessor, sites: self.core.known_sites(), cut, planner: self.planner.clone() })
     }
 
     /// Runs `work` in a background task and feeds its result back to the loop as an event.
@@ -248,7 +243,7 @@ impl LeaderLoop {
         }
 
         // The task takes over the caller's channel, and forwards the leader's response if planning succeeds.
-        let Some(call) = self.replies.get_mut(&id) else { return };
+        let Some(call) = self.pending_calls.get_mut(&id) else { return };
         let (reply_to_task, leader_response) = oneshot::channel();
         let reply_to_caller = std::mem::replace(&mut call.reply, reply_to_task);
         call.is_planned = true;
@@ -271,7 +266,7 @@ impl LeaderLoop {
         id: RequestId,
         work: impl Future<Output = Result<LeaderResponse, Error>> + Send + 'static,
     ) {
-        let Some(call) = self.replies.remove(&id) else { return };
+        let Some(call) = self.pending_calls.remove(&id) else { return };
         tokio::spawn(async move {
             let _ = call.reply.send(work.await);
         });

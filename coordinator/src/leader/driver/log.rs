@@ -55,7 +55,7 @@ impl LeaderLoop {
                 self.term = Some(term);
                 self.detect_moved_checkpoints();
                 self.step(LeaderEvent::Leader { term });
-                for (job, state) in self.moved.clone() {
+                for (job, state) in self.moved_state_roots.clone() {
                     self.step(LeaderEvent::Moved { job, state });
                 }
             }
@@ -67,12 +67,12 @@ impl LeaderLoop {
                 return Ok(());
             }
             LogOutput::SnapshotWanted { index } => {
-                self.applied = index;
+                self.applied_index = index;
                 self.compact_log(index);
             }
             LogOutput::Restored { index, data } => {
-                self.applied = index;
-                self.compacted = index;
+                self.applied_index = index;
+                self.compacted_index = index;
                 if data.group.members.len() > 1
                     && let Some(mut audit) = self.lock_audit_log()
                 {
@@ -102,7 +102,7 @@ impl LeaderLoop {
             return Err(undecodable_entry_error(index, &format_args!("it needs feature level {required_level}")));
         }
 
-        self.applied = index;
+        self.applied_index = index;
         if Feature::Site.is_built() {
             self.write_audit_line(index, &entry);
         }
@@ -114,7 +114,7 @@ impl LeaderLoop {
         let id = if entry.by == self.options.nonce { entry.id } else { 0 };
         self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
 
-        if self.applied - self.compacted >= COMPACT_ENTRIES && self.log.has_outgrown_snapshot() {
+        if self.applied_index - self.compacted_index >= COMPACT_ENTRIES && self.log.has_outgrown_snapshot() {
             self.compact_log(index);
         }
         Ok(())
@@ -140,7 +140,7 @@ impl LeaderLoop {
     pub(super) fn compact_log(&mut self, index: u64) {
         if self.lock_audit_log().is_none_or(|mut audit| audit.sync().is_ok()) {
             self.log.compact(index, self.core.meta());
-            self.compacted = index;
+            self.compacted_index = index;
         }
     }
 

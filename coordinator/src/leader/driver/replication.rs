@@ -34,24 +34,20 @@ pub struct ReplicaView {
 #[derive(Default)]
 pub(super) struct Confirmations {
     round: u64,
-    #[deprecated(note = "RENAME asked_ms round_started_ms")]
-    asked_ms: u64,
+    round_started_ms: u64,
     /// The requests of the unanswered round. None if there is no such round.
-    #[deprecated(note = "RENAME asked current_round_requests")]
-    asked: Option<Vec<LeaderEvent>>,
-    #[deprecated(note = "RENAME later next_round_requests")]
-    later: Vec<LeaderEvent>,
+    current_round_requests: Option<Vec<LeaderEvent>>,
+    next_round_requests: Vec<LeaderEvent>,
 }
 
 impl Confirmations {
     pub(super) fn is_full(&self) -> bool {
-        self.later.len() >= MAILBOX_CAPACITY
+        self.next_round_requests.len() >= MAILBOX_CAPACITY
     }
 }
 
 impl LeaderLoop {
-    #[deprecated(note = "RENAME view subscribe_to_replica_view")]
-    pub fn view(&mut self) -> watch::Receiver<ReplicaView> {
+    pub fn subscribe_to_replica_view(&mut self) -> watch::Receiver<ReplicaView> {
         self.view.get_or_insert_default().subscribe()
     }
 
@@ -87,39 +83,39 @@ impl LeaderLoop {
 
     /// Handles a request once leadership is confirmed.
     pub(super) fn queue_request_until_confirmed(&mut self, request: LeaderEvent, now: u64) {
-        self.confirmations.later.push(request);
+        self.confirmations.next_round_requests.push(request);
         self.advance_leadership_confirmation(now);
     }
 
     /// Starts a confirmation if one is needed, or steps down if the last one is overdue.
     pub(super) fn advance_leadership_confirmation(&mut self, now: u64) {
         let confirmations = &mut self.confirmations;
-        let is_round_open = confirmations.asked.is_some();
+        let is_round_open = confirmations.current_round_requests.is_some();
         let confirming_log = self.log.as_replicated_log().filter(|log| !log.is_sole_voter() || is_round_open);
         let (Some(term), Some(log)) = (self.term, confirming_log) else {
             // A follower has nothing to confirm, and a sole voter is its own majority.
-            for request in std::mem::take(&mut confirmations.later) {
+            for request in std::mem::take(&mut confirmations.next_round_requests) {
                 self.serve_request_once(request);
             }
             return;
         };
 
-        let waited_ms = now.saturating_sub(confirmations.asked_ms);
+        let waited_ms = now.saturating_sub(confirmations.round_started_ms);
         if is_round_open && waited_ms > CONFIRM_TIMEOUT_MS {
             tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
             log.resign(term);
             self.step_down();
-        } else if !is_round_open && (!confirmations.later.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
+        } else if !is_round_open && (!confirmations.next_round_requests.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
             confirmations.round += 1;
-            confirmations.asked_ms = now;
-            confirmations.asked = Some(std::mem::take(&mut confirmations.later));
+            confirmations.round_started_ms = now;
+            confirmations.current_round_requests = Some(std::mem::take(&mut confirmations.next_round_requests));
             log.confirm(term, confirmations.round);
         }
     }
 
     pub(super) fn serve_confirmed_requests(&mut self, round: u64) {
         if round == self.confirmations.round
-            && let Some(requests) = self.confirmations.asked.take()
+            && let Some(requests) = self.confirmations.current_round_requests.take()
         {
             for request in requests {
                 self.serve_request_once(request);
@@ -132,7 +128,7 @@ impl LeaderLoop {
     fn serve_request_once(&mut self, event: LeaderEvent) {
         let LeaderEvent::Request { id, request } = &event else { return self.step(event) };
         let id = *id;
-        let key = self.replies.get(&id).map(|call| call.caller.idempotency_key.clone()).unwrap_or_default();
+        let key = self.pending_calls.get(&id).map(|call| call.caller.idempotency_key.clone()).unwrap_or_default();
 
         // One call may make several requests, such as a lookup before its change.
         if key.is_empty() || self.term.is_none() || !request.needs_deduplication() {
@@ -152,7 +148,9 @@ impl LeaderLoop {
     }
 
     fn has_earlier_attempt_pending(&self, id: RequestId, idempotency_key: &str) -> bool {
-        self.replies.iter().any(|(other_id, call)| *other_id < id && call.caller.idempotency_key == idempotency_key)
+        self.pending_calls
+            .iter()
+            .any(|(other_id, call)| *other_id < id && call.caller.idempotency_key == idempotency_key)
     }
 
     /// Ends this process's leadership. Results of background work of this term are discarded.
@@ -167,7 +165,7 @@ impl LeaderLoop {
         self.sessions.clear();
         (self.result_sender, self.result_receiver) = mpsc::channel(RESULTS_CAPACITY);
         self.confirmations = Confirmations { round: self.confirmations.round, ..Confirmations::default() };
-        for (_, call) in self.replies.drain() {
+        for (_, call) in self.pending_calls.drain() {
             // The caller may have disconnected.
             let _ = call.reply.send(Err(if call.may_have_effect { Error::outcome_unknown() } else { not_leader() }));
         }

@@ -20,8 +20,7 @@ impl SiteChannel {
     }
 
     /// Sends an edge site a new job list without blocking. A slow site reads only the latest list.
-    #[deprecated(note = "RENAME tell send_job_list")]
-    pub fn tell(&self, update: SiteJobListUpdate) {
+    pub fn send_job_list(&self, update: SiteJobListUpdate) {
         drop(self.0.send_replace(update)); // discard the previous value
     }
 }

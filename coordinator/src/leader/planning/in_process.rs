@@ -31,7 +31,7 @@ fn missing_file_message(path: &str) -> String {
 }
 
 impl ModelInspector for SubmittedFiles {
-    fn inspect(
+    fn inspect_model(
         &self,
         path: &str,
         _inputs: &Schema,
@@ -42,13 +42,13 @@ impl ModelInspector for SubmittedFiles {
         ModelSpec::decode(model).map_err(|error| error.message)
     }
 
-    fn module(&self, path: &str) -> Result<Vec<u8>, String> {
-        self.contents.get(&planner::module_key(path)).cloned().ok_or_else(|| missing_file_message(path))
+    fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
+        self.contents.get(&planner::module_file_key(path)).cloned().ok_or_else(|| missing_file_message(path))
     }
 
-    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
+    fn read_protobuf_descriptor(&self, path: &str, message: &str) -> Result<String, String> {
         self.contents
-            .get(&planner::descriptor_key(path, message))
+            .get(&planner::descriptor_file_key(path, message))
             .and_then(|bytes| String::from_utf8(bytes.clone()).ok())
             .ok_or_else(|| missing_file_message(path))
     }

@@ -4,7 +4,7 @@ use ef_coordinator::launcher_state::{LauncherState, ReleaseTrial, UnpackedReleas
 use ef_proto::clock::{ClockStepFilter, MonotonicTime};
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::Start;
-use ef_worker::connector::bridge_rules::below::{BridgeSender, begin};
+use ef_worker::connector::bridge_rules::below::{BridgeSender, append_job_start};
 use ef_worker::connector::bridge_rules::tables::{CopyVersions, SiteTableCopy};
 use std::sync::Arc;
 
@@ -87,13 +87,13 @@ impl SimGateway {
         let disk = &mut self.disk;
         let job = process.job.get_or_insert_with(|| {
             let end = disk.log.len() as u64;
-            begin(&mut disk.starts, unique_id, end);
+            append_job_start(&mut disk.starts, unique_id, end);
             let sender = BridgeSender::new("readings", NAME, disk.generation, disk.starts.clone(), end);
             let versions = CopyVersions::new(disk.copy.clone(), process.received.clone());
             GatewayJob { time: MonotonicTime::default(), versions, rules: None, sender, session: None }
         });
         let time_ms = job.time.step(process.clock.step(process.elapsed_ms, system_ms));
-        job.versions.take_next(process.received.clone());
+        job.versions.take_version_to_emit(process.received.clone());
 
         if job.rules.as_ref().is_some_and(|rules| rules.rows().any(|rule| rule == BAD_RULE)) {
             process.job = None;

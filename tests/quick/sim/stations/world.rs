@@ -179,8 +179,8 @@ impl StationWorld {
         process.download_s = if has_link { process.download_s + 1 } else { 0 };
         if process.download_s == DOWNLOAD_S {
             let copy = process.received.clone().unwrap_or_default();
-            let update = self.rules.update_for(&copy.subscribe("rules", NAME))?;
-            process.received = copy.updated(&update).map_err(|error| error.message)?.map(Arc::new);
+            let update = self.rules.build_update_for(&copy.build_subscribe_request("rules", NAME))?;
+            process.received = copy.with_update_applied(&update).map_err(|error| error.message)?.map(Arc::new);
             process.download_s = 0;
         }
         Ok(())
@@ -193,14 +193,14 @@ impl StationWorld {
         let SimGateway { disk, process } = self.spare.as_mut().unwrap_or(&mut self.gateway);
         let job = process.as_mut().and_then(|process| process.job.as_mut()).filter(|_| !is_offline);
         if let Some(session) = self.session.take_if(|open| job.as_ref().is_none_or(|job| job.session != Some(*open))) {
-            self.receiver.step(above::Event::Lost { session });
+            self.receiver.step(above::Event::Disconnected { session });
         }
         let Some(job) = job else { return Ok(()) };
 
         let mut events = VecDeque::from([below::Event::Committed(disk.log.len() as u64)]);
         let session = *self.session.get_or_insert(self.second);
         if job.session.replace(session) != Some(session) {
-            events.push_front(below::Event::Lost);
+            events.push_front(below::Event::Disconnected);
             events.push_back(below::Event::Connected { first: disk.released });
         }
 
@@ -209,7 +209,7 @@ impl StationWorld {
         while let Some(event) = events.pop_front() {
             for action in job.sender.step(event) {
                 match action {
-                    below::Action::Say(hello) => {
+                    below::Action::SendHello(hello) => {
                         answers.extend(self.receiver.step(above::Event::Hello { session, hello }))
                     }
                     below::Action::Send(first) => {
@@ -217,20 +217,22 @@ impl StationWorld {
                         answers.extend(self.receiver.step(above::Event::Chunk { session, chunk }));
                         events.push_back(below::Event::Sent { end: first + 1, bytes: 0 });
                     }
-                    below::Action::Keep { generation, starts } => (disk.generation, disk.starts) = (generation, starts),
+                    below::Action::PersistIdentity { generation, starts } => {
+                        (disk.generation, disk.starts) = (generation, starts)
+                    }
                     below::Action::Release(next) => disk.released = next,
                     below::Action::Gap(_) | below::Action::Fenced(_) => job.session = None,
                 }
             }
             for answer in answers.drain(..) {
                 match answer {
-                    above::Action::Say { answer, .. } => events.push_back(below::Event::Answered(answer)),
+                    above::Action::Reply { answer, .. } => events.push_back(below::Event::Answered(answer)),
                     other => return Err(format!("the cloud answers {other:?}")),
                 }
             }
         }
 
-        while let Some((chunk, ..)) = self.receiver.take(NAME) {
+        while let Some((chunk, ..)) = self.receiver.take_chunk(NAME) {
             let (id, time_ms) = disk.log[chunk.first as usize];
             if !self.arrived.insert(id) {
                 return Err(format!("row {} arrives twice", chunk.first));

@@ -161,7 +161,7 @@ impl SimCloudCoordinator {
             LeaderEffect::Send { .. } | LeaderEffect::Close { .. } => {}
             LeaderEffect::Tell { link, told } => {
                 self.notified_sites = true;
-                link.tell(told);
+                link.send_job_list(told);
             }
             LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
             LeaderEffect::Put { job, manifest } => {

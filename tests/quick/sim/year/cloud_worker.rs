@@ -11,7 +11,8 @@ use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
 use ef_proto::rpc::{self, DeployRequest, SiteAbsence, SiteRewind, SubtaskLoad, WorkerLoad};
 use ef_worker::connector::PollResult;
 use ef_worker::connector::bridge_rules::above::{
-    BridgeReceiver, Event, LogRewrite, ReplayFilter, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks, next,
+    BridgeReceiver, Event, LogRewrite, ReplayFilter, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks,
+    choose_next_site,
 };
 use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
@@ -133,9 +134,9 @@ impl SimCloudDeployment {
             let mut lanes =
                 SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now);
             if let Some(settles_ms) = settles_ms {
-                lanes.settle_at(settles_ms, now);
+                lanes.restore_startup_deadline(settles_ms, now);
             }
-            lanes.limit_past(if bug == YearInjectedBug::WaitsForThePast { Some(0) } else { options.max_behind_ms });
+            lanes.set_max_behind(if bug == YearInjectedBug::WaitsForThePast { Some(0) } else { options.max_behind_ms });
             sources.push(SimBridgeSource {
                 replays,
                 rewind: None,
@@ -172,11 +173,11 @@ impl SimCloudDeployment {
             if bug == YearInjectedBug::ForgetsCopies {
                 cursors.values_mut().for_each(|cursor| cursor.given_up.retain(|read| read.next > cursor.read.next));
             }
-            let lanes = source.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
+            let lanes = source.lanes.snapshot_sites().map(|(site, lane)| (site.clone(), lane)).collect();
             let position = CloudSourceState {
                 cursors,
                 lanes,
-                settles_ms: source.lanes.settles_ms(now),
+                settles_ms: source.lanes.pending_startup_deadline_ms(now),
                 replays: source.replays.clone(),
             };
             (source.operator, position)
@@ -206,7 +207,7 @@ impl SimCloudDeployment {
     pub fn look(&mut self, now: i64, site_connected: bool, deleted: &BTreeSet<String>, totals: &mut SimWindowTotals) {
         for at in 0..self.sources.len() {
             let SimBridgeSource { receiver, lanes, excluded, .. } = &mut self.sources[at];
-            lanes.look(now, site_connected, |site| SiteLinkStatus {
+            lanes.check_site_links(now, site_connected, |site| SiteLinkStatus {
                 is_connected: receiver.is_connected(site),
                 has_backlog: receiver.has_backlog(site),
                 is_gone: !receiver.is_connected(site) && (deleted.contains(site) || excluded.contains(site)),
@@ -219,15 +220,15 @@ impl SimCloudDeployment {
     pub fn turn(&mut self, at: usize, now: i64, totals: &mut SimWindowTotals) -> Option<String> {
         let source = &mut self.sources[at];
         for (site, rewrite) in source.receiver.take_rewrites() {
-            let arrived_ms = source.replays.get_mut(site).and_then(ReplayFilter::rewind);
+            let arrived_ms = source.replays.get_mut(site).and_then(ReplayFilter::expect_replay);
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions: false });
             source.rewind = Some(SiteAbsence { site: site.clone(), since_ms: now, rewind, ..SiteAbsence::default() });
         }
-        let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
+        let site = choose_next_site(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
         source.last.clone_from(&site);
-        if source.lanes.number(&site).is_none() {
+        if source.lanes.partition_number(&site).is_none() {
             // The source has no open partition for this edge site, because the site was deleted or its input had ended.
-            source.lanes.meet(&site, now);
+            source.lanes.register_site(&site, now);
             self.listen(at, totals);
         }
         Some(site)
@@ -237,9 +238,9 @@ impl SimCloudDeployment {
     pub fn is_repeat(&mut self, at: usize, site: &str, number: usize, record: &SimSiteRecord) -> bool {
         let filter = self.sources[at].replays.entry(site.into()).or_default();
         let is_repeat = record.is_row && filter.is_repeat(record.time_ms, number as u32);
-        let until_ms = filter.pass(record.says.watermark.map(|watermark| watermark - 1));
+        let until_ms = filter.advance_watermark(record.says.watermark.map(|watermark| watermark - 1));
         if record.is_row && !is_repeat && Some(record.time_ms) > until_ms {
-            filter.remember([(record.time_ms, number as u32)].into_iter(), 8, None);
+            filter.remember_rows([(record.time_ms, number as u32)].into_iter(), 8, None);
         }
         is_repeat && self.bug != YearInjectedBug::CountsRepeats
     }
@@ -256,8 +257,8 @@ impl SimCloudDeployment {
         let others_ms = self.others_ms(at);
         let source = &mut self.sources[at];
         let has_backlog = source.receiver.has_backlog(site);
-        source.lanes.read(site, rows);
-        source.lanes.hear(site, time, has_backlog, now, others_ms);
+        source.lanes.record_rows_read(site, rows);
+        source.lanes.record_event_time(site, time, has_backlog, now, others_ms);
         source.rows += rows;
         self.listen(at, totals);
     }
@@ -270,34 +271,35 @@ impl SimCloudDeployment {
                 PollResult::Opened(lane) => {
                     let stood = source.lanes.restored_watermark(lane).unwrap_or(i64::MIN);
                     source.mark(lane, stood);
-                    source.merge.open_at(lane, stood);
+                    source.merge.open_channel_at(lane, stood);
                     WatermarkChange::None
                 }
                 PollResult::Watermark(lane, watermark) => {
                     let mark = source.marks[lane].max(watermark);
                     source.mark(lane, mark);
-                    source.merge.advance(lane, watermark)
+                    source.merge.advance_channel(lane, watermark)
                 }
-                PollResult::Quiet(lane) => source.merge.idle(lane),
+                PollResult::Quiet(lane) => source.merge.mark_channel_idle(lane),
                 PollResult::Closed(lane) => {
                     source.mark(lane, i64::MIN);
-                    source.merge.close(lane)
+                    source.merge.close_channel(lane)
                 }
                 PollResult::Idle if self.bug == YearInjectedBug::EmptyTableHolds => WatermarkChange::None,
-                PollResult::Idle | PollResult::Apart => source.merge.rest(),
+                PollResult::Idle | PollResult::Apart => source.merge.mark_task_idle(),
                 other => panic!("lanes do not say {other:?}"),
             };
             let change = match change {
                 WatermarkChange::None => continue,
                 WatermarkChange::Advanced(watermark) => {
                     (source.watermark, source.is_idle) = (source.watermark.max(watermark), false);
-                    [self.merge.advance(at, watermark), WatermarkChange::None]
+                    [self.merge.advance_channel(at, watermark), WatermarkChange::None]
                 }
                 WatermarkChange::Idle(reached) => {
                     source.watermark = source.watermark.max(reached.unwrap_or(i64::MIN));
                     source.is_idle = true;
-                    let advanced = reached.map_or(WatermarkChange::None, |reached| self.merge.advance(at, reached));
-                    [advanced, self.merge.idle(at)]
+                    let advanced =
+                        reached.map_or(WatermarkChange::None, |reached| self.merge.advance_channel(at, reached));
+                    [advanced, self.merge.mark_channel_idle(at)]
                 }
             };
             for change in change {
@@ -317,10 +319,10 @@ impl SimCloudDeployment {
             said.counts[Counter::RowsIn] = source.rows;
             said.watermark_ms = Some(source.watermark).filter(|watermark| *watermark != i64::MIN);
             said.idle = source.is_idle;
-            said.waits_for = source.lanes.waits_for();
-            said.absent = source.lanes.absent(now);
+            said.waits_for = source.lanes.find_slowest_site();
+            said.absent = source.lanes.list_absent_sites(now);
             said.absent.extend(source.rewind.clone());
-            said.counts[Counter::LostRows] = source.receiver.lost();
+            said.counts[Counter::LostRows] = source.receiver.count_lost_rows();
             subtasks.push(said);
         }
         subtasks.extend(self.windows.map(|id| load(id).with(Counter::LateRows, self.late)));
@@ -332,8 +334,8 @@ impl SimBridgeSource {
     /// Opens source partitions for sites that have connected for the first time.
     pub fn meet(&mut self, now: i64) {
         for (site, _) in self.receiver.cursors() {
-            if !self.lanes.knows(site) {
-                self.lanes.meet(site, now);
+            if !self.lanes.has_site(site) {
+                self.lanes.register_site(site, now);
             }
         }
     }

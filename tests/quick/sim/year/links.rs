@@ -168,9 +168,9 @@ impl SimFleet {
         let place = &mut self.places[site];
         let Some((source, session)) = place.link.as_mut().and_then(|linked| linked.call.take()) else { return };
         self.calls.remove(&session);
-        place.machines[place.at].sender.step(below::Event::Lost);
+        place.machines[place.at].sender.step(below::Event::Disconnected);
         if let Some(above) = &mut self.above {
-            above.sources[source].receiver.step(above::Event::Lost { session });
+            above.sources[source].receiver.step(above::Event::Disconnected { session });
         }
     }
 
@@ -188,7 +188,7 @@ impl SimFleet {
             let call = place.link.as_ref().and_then(|linked| linked.call);
             for action in machine.sender.step(event) {
                 match (action, call) {
-                    (below::Action::Say(mut hello), Some((source, session))) => {
+                    (below::Action::SendHello(mut hello), Some((source, session))) => {
                         hello.silent = machine.silent_spans();
                         self.mail
                             .push_back(SimBridgeMessage::Up { source, event: above::Event::Hello { session, hello } });
@@ -203,7 +203,7 @@ impl SimFleet {
                         self.mail
                             .push_back(SimBridgeMessage::Up { source, event: above::Event::Chunk { session, chunk } });
                     }
-                    (below::Action::Keep { generation, starts }, _) => {
+                    (below::Action::PersistIdentity { generation, starts }, _) => {
                         (machine.generation, machine.starts) = (generation, starts);
                     }
                     (below::Action::Release(next), _) => machine.release(next),
@@ -211,7 +211,7 @@ impl SimFleet {
                     (below::Action::Gap(next), _) => {
                         return Err(format!("{}: record {next} is wanted above, and gone", place.name));
                     }
-                    (below::Action::Say(_) | below::Action::Send(_), None) => {}
+                    (below::Action::SendHello(_) | below::Action::Send(_), None) => {}
                 }
             }
         }
@@ -243,7 +243,7 @@ impl SimFleet {
     pub fn answer(&mut self, actions: impl IntoIterator<Item = Action>) -> YearCheckResult {
         for action in actions {
             match action {
-                Action::Say { session, answer } => {
+                Action::Reply { session, answer } => {
                     self.mail.push_back(SimBridgeMessage::Down { call: session, answer })
                 }
                 Action::Close { session, .. } => {
@@ -251,7 +251,7 @@ impl SimFleet {
                         self.end_call(site);
                     }
                 }
-                Action::Lost { site, from, to, rows } => self.lose(&site, from..to, rows)?,
+                Action::ReportLostRows { site, from, to, rows } => self.lose(&site, from..to, rows)?,
             }
         }
         Ok(())

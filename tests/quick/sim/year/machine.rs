@@ -3,7 +3,9 @@
 
 use super::world::YearInjectedBug;
 use ef_proto::wire::generated::bridge::{Span, Start};
-use ef_worker::connector::bridge_rules::below::{BridgeSender, ExhaustedSpace, LogShortage, ShortageRemedy, begin};
+use ef_worker::connector::bridge_rules::below::{
+    BridgeSender, ExhaustedSpace, LogShortage, ShortageRemedy, append_job_start,
+};
 use ef_worker::connector::bridge_rules::tables::SiteTableCopy;
 use ef_worker::disk_budget::{DiskBudget, DiskSpace, DiskUse};
 use ef_worker::journal::rules::{Action, Event, SegmentIndex};
@@ -141,7 +143,7 @@ impl SimSiteMachine {
     /// Resumes the site's job from its last checkpoint.
     pub fn start(&mut self, stream: &str, site: &str, chance: u64) {
         self.go_back();
-        begin(&mut self.starts, chance, self.committed);
+        append_job_start(&mut self.starts, chance, self.committed);
         self.sender = BridgeSender::new(stream, site, self.generation, self.starts.clone(), self.committed);
         self.measure();
     }
@@ -187,7 +189,7 @@ impl SimSiteMachine {
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Input) => self.free(),
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) if self.free() < LEFT_BEFORE => 0,
             (YearInjectedBug::LogsFillTheDisk, DiskUse::Uplink) => u64::MAX,
-            _ => self.budget.left(need, held),
+            _ => self.budget.available_bytes(need, held),
         }
     }
 
@@ -239,7 +241,7 @@ impl SimSiteMachine {
             read.push(input);
             self.measure();
             // Take a checkpoint when more was read than the disk budget allows between two checkpoints.
-            if self.read_bytes > self.budget.between_checkpoints() && !self.checkpoint() {
+            if self.read_bytes > self.budget.max_bytes_between_checkpoints() && !self.checkpoint() {
                 return false;
             }
         }
@@ -261,14 +263,14 @@ impl SimSiteMachine {
                 break;
             };
             let shortage = LogShortage {
-                drops: self.drops,
-                has_old: self.index.old(self.committed).is_some(),
-                sends: self.released < self.committed,
-                is_kept: at_barrier && self.left(DiskUse::Input, 0) >= bytes,
+                may_drop_rows: self.drops,
+                has_droppable_file: self.index.old(self.committed).is_some(),
+                is_sending: self.released < self.committed,
+                may_use_reserve: at_barrier && self.left(DiskUse::Input, 0) >= bytes,
             };
-            match shortage.remedy(lack) {
+            match shortage.choose_remedy(lack) {
                 ShortageRemedy::DropOldest => self.drop_oldest(),
-                ShortageRemedy::TakeKept => takes_kept = true,
+                ShortageRemedy::UseReserve => takes_kept = true,
                 ShortageRemedy::Wait | ShortageRemedy::Fail => return false,
             }
         }
@@ -329,7 +331,7 @@ impl SimSiteMachine {
 
     /// The message that the real worker reports for a lack of disk space.
     pub fn shortage(&self) -> String {
-        self.budget.shortage()
+        self.budget.describe_shortage()
     }
 
     /// Whether the site has buffered source input that its job has not read.

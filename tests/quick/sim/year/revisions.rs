@@ -78,7 +78,7 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
 
 fn division(meta: &ClusterMetadata, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
     cut.map(|cut| TierSplitContext {
-        before: meta.held(&JobId(cut.job.clone())).cloned(),
+        predecessor: meta.held(&JobId(cut.job.clone())).cloned(),
         sites: meta.sites.clone(),
         cut,
         planner: Default::default(),
@@ -107,7 +107,7 @@ pub fn replace(
     cut: Option<JobPartSpec>,
 ) -> Result<LeaderEvent, Error> {
     let job = meta.jobs.get(job).cloned().ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has gone"))?;
-    let (stores, place) = (Arc::new(CheckpointStores::new(1)), CheckpointLocation::of(STATE, &job.plan)?);
+    let (stores, place) = (Arc::new(CheckpointStores::new(1)), CheckpointLocation::from_state_root(STATE, &job.plan)?);
     wait(texts::plan_replacement(id, stores, place, job, request, manifest, division(meta, cut)))
 }
 

@@ -91,7 +91,8 @@ impl SimFleet {
         for (site, place) in self.places.iter_mut().enumerate().filter(|(_, place)| place.is_connected()) {
             let machine = &mut place.machines[place.at];
             let update = |copy: &SiteTableCopy| {
-                copy.updated(&table.update_for(&copy.subscribe("rules", &place.name))?).map_err(|error| error.message)
+                copy.with_update_applied(&table.build_update_for(&copy.build_subscribe_request("rules", &place.name))?)
+                    .map_err(|error| error.message)
             };
             let next =
                 update(&machine.rules)?.map_or_else(|| update(&SiteTableCopy::default()), |next| Ok(Some(next)))?;

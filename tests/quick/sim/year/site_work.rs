@@ -149,7 +149,7 @@ impl SimFleet {
         if stands || was_standing {
             self.say(site);
         }
-        self.tell(site, below::Event::Begins(first))?;
+        self.tell(site, below::Event::Truncated(first))?;
         self.tell(site, below::Event::Committed(committed))?;
         self.deliver()
     }

@@ -463,7 +463,7 @@ impl SimFleet {
             while let Some(above) = &mut self.above
                 && let Some(site) = above.turn(at, now, &mut self.totals)
             {
-                let Some((chunk, _, taken)) = above.sources[at].receiver.take(&site) else { continue };
+                let Some((chunk, _, taken)) = above.sources[at].receiver.take_chunk(&site) else { continue };
                 let number = u64::from_le_bytes(chunk.bytes[..].try_into().expect("eight bytes")) as usize;
                 let record = self.records[number];
                 let is_repeat = above.is_repeat(at, &site, number, &record);

@@ -28,8 +28,7 @@ pub const fn ticks_per_day(unit: TimestampUnit) -> i64 {
 }
 
 /// The number of fractional digits of a second in this timestamp unit.
-#[deprecated(note = "RENAME digits fraction_digit_count")]
-pub const fn digits(unit: TimestampUnit) -> u8 {
+pub const fn fraction_digit_count(unit: TimestampUnit) -> u8 {
     match unit {
         TimestampUnit::Milli => 3,
         TimestampUnit::Micro => 6,
@@ -101,8 +100,7 @@ pub fn add_months(days: i64, months: i64) -> Option<i64> {
 
 /// Reads digits, at most `max` of them.
 #[inline]
-#[deprecated(note = "RENAME number parse_digits")]
-fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
+fn parse_digits(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
     let start = *at;
     let mut value = 0u32;
     while *at < text.len() && *at - start < max && text[*at].is_ascii_digit() {
@@ -114,46 +112,43 @@ fn number(text: &[u8], at: &mut usize, max: usize) -> Option<u32> {
 
 /// Parses two digits at `at`. Returns a value over 99 if they are not digits.
 #[inline(always)]
-#[deprecated(note = "RENAME two parse_two_digits")]
-fn two(text: &[u8], at: usize) -> u32 {
+fn parse_two_digits(text: &[u8], at: usize) -> u32 {
     let tens = text[at].wrapping_sub(b'0');
     let ones = text[at + 1].wrapping_sub(b'0');
     if tens > 9 || ones > 9 { 255 } else { tens as u32 * 10 + ones as u32 }
 }
 
-#[deprecated(note = "RENAME skip expect_byte")]
-fn skip(text: &[u8], at: &mut usize, byte: u8) -> Option<()> {
+fn expect_byte(text: &[u8], at: &mut usize, byte: u8) -> Option<()> {
     (text.get(*at) == Some(&byte)).then(|| *at += 1)
 }
 
 /// Parses `yyyy-MM-dd` and advances `at` past it. Also accepts one-digit months and days, and years of four to nine
 /// digits, which may be negative.
 #[inline]
-#[deprecated(note = "RENAME date_at parse_date_at")]
-fn date_at(text: &[u8], at: &mut usize) -> Option<i64> {
+fn parse_date_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let (year, month, day);
     if text.len() >= *at + 10 && text[*at + 4] == b'-' && text[*at + 7] == b'-' {
         let here = *at;
-        let century = two(text, here);
-        let rest = two(text, here + 2);
-        (month, day) = (two(text, here + 5), two(text, here + 8));
+        let century = parse_two_digits(text, here);
+        let rest = parse_two_digits(text, here + 2);
+        (month, day) = (parse_two_digits(text, here + 5), parse_two_digits(text, here + 8));
         if century <= 99 && rest <= 99 && month <= 99 && day <= 99 {
             *at += 10;
             return checked_date((century * 100 + rest) as i64, month, day);
         }
     }
 
-    let negative = skip(text, at, b'-').is_some();
+    let negative = expect_byte(text, at, b'-').is_some();
     let start = *at;
-    year = number(text, at, 9)?;
+    year = parse_digits(text, at, 9)?;
     if *at - start < 4 {
         return None;
     }
 
-    skip(text, at, b'-')?;
-    let month = number(text, at, 2)?;
-    skip(text, at, b'-')?;
-    let day = number(text, at, 2)?;
+    expect_byte(text, at, b'-')?;
+    let month = parse_digits(text, at, 2)?;
+    expect_byte(text, at, b'-')?;
+    let day = parse_digits(text, at, 2)?;
     checked_date(if negative { -(year as i64) } else { year as i64 }, month, day)
 }
 
@@ -166,18 +161,22 @@ pub(crate) fn checked_date(year: i64, month: u32, day: u32) -> Option<i64> {
 
 /// Parses `HH:mm[:ss[.fraction]]` into seconds of the day and nanoseconds, and advances `at` past it.
 #[inline]
-#[deprecated(note = "RENAME time_at parse_time_at")]
-fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
+fn parse_time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
     let (hour, minute, second);
     let here = *at;
-    if text.len() >= here + 8 && text[here + 2] == b':' && text[here + 5] == b':' && two(text, here + 6) < 60 {
-        (hour, minute, second) = (two(text, here), two(text, here + 3), two(text, here + 6));
+    if text.len() >= here + 8
+        && text[here + 2] == b':'
+        && text[here + 5] == b':'
+        && parse_two_digits(text, here + 6) < 60
+    {
+        (hour, minute, second) =
+            (parse_two_digits(text, here), parse_two_digits(text, here + 3), parse_two_digits(text, here + 6));
         *at += 8;
     } else {
-        hour = number(text, at, 2)?;
-        skip(text, at, b':')?;
-        minute = number(text, at, 2)?;
-        second = if skip(text, at, b':').is_some() { number(text, at, 2)? } else { 0 };
+        hour = parse_digits(text, at, 2)?;
+        expect_byte(text, at, b':')?;
+        minute = parse_digits(text, at, 2)?;
+        second = if expect_byte(text, at, b':').is_some() { parse_digits(text, at, 2)? } else { 0 };
     }
 
     if hour > 23 || minute > 59 || second > 59 {
@@ -188,7 +187,7 @@ fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
     if text.get(*at) == Some(&b'.') {
         *at += 1;
         let start = *at;
-        nanos = number(text, at, 9)?;
+        nanos = parse_digits(text, at, 9)?;
         for _ in *at - start..9 {
             nanos *= 10;
         }
@@ -197,8 +196,7 @@ fn time_at(text: &[u8], at: &mut usize) -> Option<(u32, u32)> {
 }
 
 /// Parses `Z`, `+hh:mm`, `-hhmm` or `+hh` into seconds east of UTC.
-#[deprecated(note = "RENAME offset_at parse_offset_at")]
-pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
+pub(super) fn parse_offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
     let sign = match text.get(*at)? {
         b'Z' | b'z' => {
             *at += 1;
@@ -214,15 +212,15 @@ pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
         return None;
     }
 
-    let hours = two(text, *at);
+    let hours = parse_two_digits(text, *at);
     *at += 2;
     let mut minutes = 0;
     if *at < text.len() {
-        let _ = skip(text, at, b':');
+        let _ = expect_byte(text, at, b':');
         if text.len() < *at + 2 {
             return None;
         }
-        minutes = two(text, *at);
+        minutes = parse_two_digits(text, *at);
         *at += 2;
     }
     (hours <= 18 && minutes <= 59).then_some(sign * (hours as i64 * 3600 + minutes as i64 * 60))
@@ -234,7 +232,7 @@ pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
 #[inline]
 pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
     let mut at = 0;
-    let days = date_at(text, &mut at)?;
+    let days = parse_date_at(text, &mut at)?;
     let mut seconds = days * SECONDS_PER_DAY;
     let mut nanos = 0;
 
@@ -244,23 +242,22 @@ pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
         }
 
         at += 1;
-        let (second_of_day, fraction) = time_at(text, &mut at)?;
+        let (second_of_day, fraction) = parse_time_at(text, &mut at)?;
         seconds += second_of_day as i64;
         nanos = fraction;
         if at < text.len() {
-            seconds -= offset_at(text, &mut at)?;
+            seconds -= parse_offset_at(text, &mut at)?;
             if at < text.len() {
                 return None;
             }
         }
     }
-    ticks(seconds, nanos, unit)
+    ticks_from_seconds(seconds, nanos, unit)
 }
 
 /// Converts seconds since the epoch and nanoseconds to a timestamp that is counted in `unit`, truncating.
 #[inline]
-#[deprecated(note = "RENAME ticks ticks_from_seconds")]
-pub fn ticks(seconds: i64, nanos: u32, unit: TimestampUnit) -> Option<i64> {
+pub fn ticks_from_seconds(seconds: i64, nanos: u32, unit: TimestampUnit) -> Option<i64> {
     let fraction = (nanos / (1_000_000 / unit.per_milli() as u32)) as i64;
     let wide = seconds as i128 * ticks_per_second(unit) as i128 + fraction as i128;
     i64::try_from(wide).ok()
@@ -269,7 +266,7 @@ pub fn ticks(seconds: i64, nanos: u32, unit: TimestampUnit) -> Option<i64> {
 /// `yyyy-MM-dd` to days since the epoch.
 pub fn parse_date(text: &[u8]) -> Option<i32> {
     let mut at = 0;
-    let days = date_at(text, &mut at)?;
+    let days = parse_date_at(text, &mut at)?;
     (at == text.len()).then_some(())?;
     i32::try_from(days).ok()
 }
@@ -277,13 +274,12 @@ pub fn parse_date(text: &[u8]) -> Option<i32> {
 /// `HH:mm[:ss[.SSS]]` to milliseconds of the day; digits after the third are cut off.
 pub fn parse_time(text: &[u8]) -> Option<i32> {
     let mut at = 0;
-    let (seconds, nanos) = time_at(text, &mut at)?;
+    let (seconds, nanos) = parse_time_at(text, &mut at)?;
     (at == text.len()).then_some((seconds * 1000 + nanos / 1_000_000) as i32)
 }
 
 #[inline(always)]
-#[deprecated(note = "RENAME put_two put_two_digits")]
-fn put_two(out: &mut [u8], at: usize, value: u32) {
+fn put_two_digits(out: &mut [u8], at: usize, value: u32) {
     out[at] = b'0' + (value / 10) as u8;
     out[at + 1] = b'0' + (value % 10) as u8;
 }
@@ -293,10 +289,10 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     let (year, month, day) = civil_from_days(days);
     let mut text = *b"0000-00-00";
     if (0..=9999).contains(&year) {
-        put_two(&mut text, 0, year as u32 / 100);
-        put_two(&mut text, 2, year as u32 % 100);
-        put_two(&mut text, 5, month);
-        put_two(&mut text, 8, day);
+        put_two_digits(&mut text, 0, year as u32 / 100);
+        put_two_digits(&mut text, 2, year as u32 % 100);
+        put_two_digits(&mut text, 5, month);
+        put_two_digits(&mut text, 8, day);
         out.extend_from_slice(&text);
         return;
     }
@@ -309,21 +305,21 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     let year = buffer.format(year.unsigned_abs()).as_bytes();
     out.extend(std::iter::repeat_n(b'0', 4usize.saturating_sub(year.len())));
     out.extend_from_slice(year);
-    put_two(&mut text, 5, month);
-    put_two(&mut text, 8, day);
+    put_two_digits(&mut text, 5, month);
+    put_two_digits(&mut text, 8, day);
     out.extend_from_slice(&text[4..]);
 }
 
 fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: TimestampUnit, fraction: FractionDigits) {
     let mut text = *b"00:00:00.000000000";
-    put_two(&mut text, 0, second_of_day / 3600);
-    put_two(&mut text, 3, second_of_day / 60 % 60);
-    put_two(&mut text, 6, second_of_day % 60);
+    put_two_digits(&mut text, 0, second_of_day / 3600);
+    put_two_digits(&mut text, 3, second_of_day / 60 % 60);
+    put_two_digits(&mut text, 6, second_of_day % 60);
 
     let wanted = match fraction {
         FractionDigits::Digits(n) => n.min(9) as usize,
         FractionDigits::Short if nanos == 0 => 0,
-        FractionDigits::Short | FractionDigits::Full => digits(unit) as usize,
+        FractionDigits::Short | FractionDigits::Full => fraction_digit_count(unit) as usize,
     };
     if wanted == 0 {
         return out.extend_from_slice(&text[..8]);
@@ -344,8 +340,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
 
 /// Splits a timestamp that is counted in `unit` into seconds since the epoch (rounded down) and the remaining nanoseconds.
 #[inline]
-#[deprecated(note = "RENAME split split_ticks")]
-pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
+pub const fn split_ticks(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
     // A division by a constant is several times faster.
     #[inline(always)]
     const fn by(ticks: i64, per_second: i64) -> (i64, u32) {
@@ -360,18 +355,17 @@ pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
 
 /// Converts a date, time or timestamp to seconds since the epoch and nanoseconds. A TIME is on 1970-01-01.
 #[inline]
-#[deprecated(note = "RENAME moment to_seconds_and_nanos")]
-pub fn moment(value: i64, ty: &DataType) -> (i64, u32) {
+pub fn to_seconds_and_nanos(value: i64, ty: &DataType) -> (i64, u32) {
     match ty {
         DataType::Date => (value * SECONDS_PER_DAY, 0),
-        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => split(value, *unit),
-        _ => split(value, TimestampUnit::Milli),
+        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => split_ticks(value, *unit),
+        _ => split_ticks(value, TimestampUnit::Milli),
     }
 }
 
 /// `yyyy-MM-dd`, `separator` (a space or `T`), `HH:mm:ss` and the fraction. Writes no zone: add `Z` for an instant.
 pub fn write_timestamp(out: &mut Vec<u8>, ticks: i64, unit: TimestampUnit, separator: u8, fraction: FractionDigits) {
-    let (seconds, nanos) = split(ticks, unit);
+    let (seconds, nanos) = split_ticks(ticks, unit);
     write_date(out, seconds.div_euclid(SECONDS_PER_DAY));
     out.push(separator);
     write_clock(out, seconds.rem_euclid(SECONDS_PER_DAY) as u32, nanos, unit, fraction);

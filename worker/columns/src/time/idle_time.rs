@@ -30,31 +30,26 @@ impl IdleEventTime {
     }
 
     /// Whether stateful operators are downstream, which would count a result twice if it were emitted twice.
-    #[deprecated(note = "RENAME feeds feeds_stateful_operator")]
-    pub fn feeds(&self) -> bool {
+    pub fn feeds_stateful_operator(&self) -> bool {
         self.feeds
     }
 
     /// Starts an idle period, in which event time advances with the clock. All inputs have been silent since
     /// `since_ms`; with `None`, event time does not advance.
-    #[deprecated(note = "RENAME begin begin_idle_period")]
-    pub fn begin(&mut self, since_ms: Option<i64>) {
+    pub fn begin_idle_period(&mut self, since_ms: Option<i64>) {
         self.since_ms = since_ms;
     }
 
-    #[deprecated(note = "RENAME end end_idle_period")]
-    pub fn end(&mut self) {
+    pub fn end_idle_period(&mut self) {
         self.since_ms = None;
     }
 
-    #[deprecated(note = "RENAME is_on is_idle")]
-    pub fn is_on(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.since_ms.is_some()
     }
 
     /// The event time extrapolated from the clock while inputs are idle. `None` unless it is beyond the watermark.
-    #[deprecated(note = "RENAME reached extrapolate_event_time")]
-    pub fn reached(&self, watermark: i64, now_ms: i64) -> Option<i64> {
+    pub fn extrapolate_event_time(&self, watermark: i64, now_ms: i64) -> Option<i64> {
         let silent = now_ms.saturating_sub(self.since_ms?).saturating_sub(i64::from(self.levels) * LEVEL_MS);
         let counts = silent >= SILENCE_MS && !matches!(watermark, i64::MIN | END_OF_TIME);
         counts.then(|| watermark.saturating_add(silent))
@@ -68,18 +63,21 @@ mod tests {
     #[test]
     fn event_time_advances_only_while_idle() {
         let mut pause = IdleEventTime::new(0, false);
-        assert_eq!(pause.reached(100, 9_000), None);
-        pause.begin(Some(5_000));
+        assert_eq!(pause.extrapolate_event_time(100, 9_000), None);
+        pause.begin_idle_period(Some(5_000));
         for (now, expected) in [(4_000, None), (5_000, None), (6_999, None), (7_000, Some(2_100)), (9_000, Some(4_100))]
         {
-            assert_eq!(pause.reached(100, now), expected);
+            assert_eq!(pause.extrapolate_event_time(100, now), expected);
         }
-        assert_eq!(pause.reached(i64::MIN, 9_000), None, "there has been no row");
-        assert_eq!(pause.reached(END_OF_TIME, 9_000), None);
-        pause.end();
-        assert!(!pause.is_on() && pause.reached(100, 9_000).is_none());
+        assert_eq!(pause.extrapolate_event_time(i64::MIN, 9_000), None, "there has been no row");
+        assert_eq!(pause.extrapolate_event_time(END_OF_TIME, 9_000), None);
+        pause.end_idle_period();
+        assert!(!pause.is_idle() && pause.extrapolate_event_time(100, 9_000).is_none());
         let mut second = IdleEventTime::new(1, false);
-        second.begin(Some(5_000));
-        assert_eq!((second.reached(100, 7_500), second.reached(100, 8_500)), (None, Some(2_600)));
+        second.begin_idle_period(Some(5_000));
+        assert_eq!(
+            (second.extrapolate_event_time(100, 7_500), second.extrapolate_event_time(100, 8_500)),
+            (None, Some(2_600))
+        );
     }
 }

@@ -63,32 +63,32 @@ const CENTURY_TURNS: i64 = 69;
 
 pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<ParsedDateTime, DateParseError> {
     let mut scan = Scan { text, at: 0 };
-    if let Some(clock) = scan.clock(false) {
-        let offset = scan.zone();
+    if let Some(clock) = scan.parse_time_of_day(false) {
+        let offset = scan.parse_zone_offset();
         if scan.at == text.len() {
             return Ok(ParsedDateTime { days: None, clock: Some(clock), offset });
         }
     }
 
     scan.at = 0;
-    scan.weekday();
-    let (year, month, day) = scan.date(order)?;
-    scan.skip(b",");
+    scan.skip_weekday();
+    let (year, month, day) = scan.parse_date(order)?;
+    scan.skip_any_of(b",");
 
     let mut moment = ParsedDateTime::default();
     if scan.at < text.len() {
         // After a compact date such as `20260314`, the time may follow without a separator.
-        if !scan.skip(b" Tt:_") && !scan.peek().is_ascii_digit() {
+        if !scan.skip_any_of(b" Tt:_") && !scan.peek().is_ascii_digit() {
             return Err(DateParseError::Form);
         }
-        moment.clock = Some(scan.clock(true).ok_or(DateParseError::Form)?);
-        moment.offset = scan.zone();
+        moment.clock = Some(scan.parse_time_of_day(true).ok_or(DateParseError::Form)?);
+        moment.offset = scan.parse_zone_offset();
     }
 
     let year = match year {
         Some(year) => year,
         // `Sat Mar 14 07:00:00 2026`, as C and Unix write it.
-        None if scan.skip(b" ") => scan.year().ok_or(DateParseError::Form)?,
+        None if scan.skip_any_of(b" ") => scan.parse_year().ok_or(DateParseError::Form)?,
         None => return Err(DateParseError::Form),
     };
 
@@ -112,8 +112,7 @@ impl Scan<'_> {
     }
 
     /// Skips any run of these bytes. Returns whether there was at least one.
-    #[deprecated(note = "RENAME skip skip_any_of")]
-    fn skip(&mut self, bytes: &[u8]) -> bool {
+    fn skip_any_of(&mut self, bytes: &[u8]) -> bool {
         let start = self.at;
         while self.at < self.text.len() && bytes.contains(&self.text[self.at]) {
             self.at += 1;
@@ -122,8 +121,7 @@ impl Scan<'_> {
     }
 
     /// A run of digits (at most 18) and its length.
-    #[deprecated(note = "RENAME number parse_number")]
-    fn number(&mut self) -> Option<(i64, usize)> {
+    fn parse_number(&mut self) -> Option<(i64, usize)> {
         let start = self.at;
         let mut value = 0;
         while self.peek().is_ascii_digit() {
@@ -137,48 +135,42 @@ impl Scan<'_> {
     }
 
     /// A number of one or two digits.
-    #[deprecated(note = "RENAME short parse_short_number")]
-    fn short(&mut self) -> Option<u32> {
-        self.number().filter(|(_, digits)| *digits <= 2).map(|(value, _)| value as u32)
+    fn parse_short_number(&mut self) -> Option<u32> {
+        self.parse_number().filter(|(_, digits)| *digits <= 2).map(|(value, _)| value as u32)
     }
 
-    #[deprecated(note = "RENAME year parse_year")]
-    fn year(&mut self) -> Option<i64> {
-        match self.number()? {
+    fn parse_year(&mut self) -> Option<i64> {
+        match self.parse_number()? {
             (year, 4) => Some(year),
-            (year, 2) => Some(short_year(year)),
+            (year, 2) => Some(expand_two_digit_year(year)),
             _ => None,
         }
     }
 
     /// The word at the cursor in lower case, and its length in bytes. Every non-ASCII byte counts as a letter.
-    #[deprecated(note = "RENAME word peek_word")]
-    fn word(&self) -> (String, usize) {
+    fn peek_word(&self) -> (String, usize) {
         let letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte >= 0x80;
         let length = self.text[self.at..].iter().take(20).take_while(|byte| letter(byte)).count();
         (String::from_utf8_lossy(&self.text[self.at..self.at + length]).to_lowercase(), length)
     }
 
     /// Parses one of `names`, or a prefix of at least three letters. Returns its 1-based index.
-    #[deprecated(note = "RENAME named parse_name")]
-    fn named(&mut self, names: &[&str]) -> Option<u32> {
-        let (word, length) = self.word();
+    fn parse_name(&mut self, names: &[&str]) -> Option<u32> {
+        let (word, length) = self.peek_word();
         let index = names.iter().position(|name| word.len() >= 3 && name.starts_with(&word))?;
         self.at += length;
         Some(index as u32 + 1)
     }
 
-    #[deprecated(note = "RENAME weekday skip_weekday")]
-    fn weekday(&mut self) {
-        if self.named(&WEEKDAYS).is_some() {
-            self.skip(b"., ");
+    fn skip_weekday(&mut self) {
+        if self.parse_name(&WEEKDAYS).is_some() {
+            self.skip_any_of(b"., ");
         }
     }
 
-    #[deprecated(note = "RENAME month parse_month")]
-    fn month(&mut self) -> Option<u32> {
-        self.named(&MONTHS).or_else(|| {
-            let (word, length) = self.word();
+    fn parse_month(&mut self) -> Option<u32> {
+        self.parse_name(&MONTHS).or_else(|| {
+            let (word, length) = self.peek_word();
             let (_, month) = GERMAN_MONTHS.iter().find(|(name, _)| *name == word)?;
             self.at += length;
             Some(*month)
@@ -186,17 +178,16 @@ impl Scan<'_> {
     }
 
     /// Parses a date into year, month and day. The year is `None` if it follows the time.
-    #[deprecated(note = "RENAME date parse_date")]
-    fn date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), DateParseError> {
+    fn parse_date(&mut self, order: Option<DateOrder>) -> Result<(Option<i64>, u32, u32), DateParseError> {
         const BETWEEN: &[u8] = b" .,-/";
-        if let Some(month) = self.month() {
-            self.skip(BETWEEN);
-            let day = self.short().ok_or(DateParseError::Form)?;
-            self.ordinal();
+        if let Some(month) = self.parse_month() {
+            self.skip_any_of(BETWEEN);
+            let day = self.parse_short_number().ok_or(DateParseError::Form)?;
+            self.skip_ordinal_suffix();
             let behind = self.at;
-            self.skip(BETWEEN);
+            self.skip_any_of(BETWEEN);
             let start = self.at;
-            let year = self.year();
+            let year = self.parse_year();
             if self.peek() != b':' || self.at - start > 2 {
                 return Ok((Some(year.ok_or(DateParseError::Form)?), month, day));
             }
@@ -205,52 +196,52 @@ impl Scan<'_> {
         }
 
         let start = self.at;
-        let (first, digits) = self.number().ok_or(DateParseError::Form)?;
+        let (first, digits) = self.parse_number().ok_or(DateParseError::Form)?;
         if matches!(digits, 8 | 12 | 14) {
             // A compact date such as `20260314`, possibly followed by the time without a separator.
             self.at = start + 8;
-            let month = self.pair(4 + start);
-            let day = self.pair(6 + start);
-            return Ok((Some((self.pair(start) * 100 + self.pair(start + 2)) as i64), month, day));
+            let month = self.two_digits_at(4 + start);
+            let day = self.two_digits_at(6 + start);
+            return Ok((Some((self.two_digits_at(start) * 100 + self.two_digits_at(start + 2)) as i64), month, day));
         }
 
-        self.ordinal();
+        self.skip_ordinal_suffix();
         let separator = self.peek();
         let between = self.at;
-        if !self.skip(BETWEEN) {
+        if !self.skip_any_of(BETWEEN) {
             return Err(DateParseError::Form);
         }
 
         // `14. 3. 2026` has spaces after the dots.
         let plain = self.at == between + 1
             || (separator == b'.' && self.text[between + 1..self.at].iter().all(|byte| *byte == b' '));
-        if let Some(month) = self.month() {
-            self.skip(BETWEEN);
+        if let Some(month) = self.parse_month() {
+            self.skip_any_of(BETWEEN);
             if digits == 4 {
-                return Ok((Some(first), month, self.short().ok_or(DateParseError::Form)?));
+                return Ok((Some(first), month, self.parse_short_number().ok_or(DateParseError::Form)?));
             }
-            return Ok((Some(self.year().ok_or(DateParseError::Form)?), month, first as u32));
+            return Ok((Some(self.parse_year().ok_or(DateParseError::Form)?), month, first as u32));
         }
 
-        let second = self.short().ok_or(DateParseError::Form)?;
+        let second = self.parse_short_number().ok_or(DateParseError::Form)?;
         if !plain || self.peek() != separator || !matches!(separator, b'/' | b'.' | b'-') {
             return Err(DateParseError::Form);
         }
 
         self.at += 1;
         if separator == b'.' {
-            self.skip(b" ");
+            self.skip_any_of(b" ");
         }
         if digits == 4 {
-            return Ok((Some(first), second, self.short().ok_or(DateParseError::Form)?));
+            return Ok((Some(first), second, self.parse_short_number().ok_or(DateParseError::Form)?));
         }
 
-        let (last, last_digits) = self.number().ok_or(DateParseError::Form)?;
+        let (last, last_digits) = self.parse_number().ok_or(DateParseError::Form)?;
         if digits > 2 || !matches!(last_digits, 2 | 4) {
             return Err(DateParseError::Form);
         }
 
-        let year = if last_digits == 2 { short_year(last) } else { last };
+        let year = if last_digits == 2 { expand_two_digit_year(last) } else { last };
         let first = first as u32;
         let days_first = checked_date(year, second, first);
         let months_first = checked_date(year, first, second);
@@ -260,7 +251,9 @@ impl Scan<'_> {
         let day_first = match order {
             Some(order) => order == DateOrder::DayFirst,
             // In a date such as `14/03/26`, the first number could be a day or a two-digit year, so the date is ambiguous.
-            None if last_digits == 2 && checked_date(short_year(first as i64), second, last as u32).is_some() => {
+            None if last_digits == 2
+                && checked_date(expand_two_digit_year(first as i64), second, last as u32).is_some() =>
+            {
                 return Err(DateParseError::Order);
             }
             None if days_first.is_some() && months_first.is_some() && days_first != months_first => {
@@ -278,43 +271,40 @@ impl Scan<'_> {
     }
 
     /// Skips the ordinal suffix of a day: `st`, `nd`, `rd` or `th`.
-    #[deprecated(note = "RENAME ordinal skip_ordinal_suffix")]
-    fn ordinal(&mut self) {
-        let (word, length) = self.word();
+    fn skip_ordinal_suffix(&mut self) {
+        let (word, length) = self.peek_word();
         if matches!(word.as_str(), "st" | "nd" | "rd" | "th") {
             self.at += length;
         }
     }
 
     /// The two digits at `at`.
-    #[deprecated(note = "RENAME pair two_digits_at")]
-    fn pair(&self, at: usize) -> u32 {
+    fn two_digits_at(&self, at: usize) -> u32 {
         (self.text[at] - b'0') as u32 * 10 + (self.text[at + 1] - b'0') as u32
     }
 
     /// Parses a time such as `7:05`, `07:05:09,5` or `7 PM`; after a date also `070509`.
-    #[deprecated(note = "RENAME clock parse_time_of_day")]
-    fn clock(&mut self, behind_date: bool) -> Option<(u32, u32)> {
-        self.skip(b" ");
+    fn parse_time_of_day(&mut self, behind_date: bool) -> Option<(u32, u32)> {
+        self.skip_any_of(b" ");
         let start = self.at;
-        let (value, digits) = self.number()?;
+        let (value, digits) = self.parse_number()?;
         let mut hour = value as u32;
         let mut minute = 0;
         let mut second = 0;
         let mut whole = false;
 
         if behind_date && matches!(digits, 4 | 6) {
-            (hour, minute) = (self.pair(start), self.pair(start + 2));
-            second = if digits == 6 { self.pair(start + 4) } else { 0 };
+            (hour, minute) = (self.two_digits_at(start), self.two_digits_at(start + 2));
+            second = if digits == 6 { self.two_digits_at(start + 4) } else { 0 };
             whole = true;
         } else if digits > 2 {
             return None;
         } else if self.peek() == b':' {
             self.at += 1;
-            minute = self.short()?;
+            minute = self.parse_short_number()?;
             if self.peek() == b':' {
                 self.at += 1;
-                second = self.short()?;
+                second = self.parse_short_number()?;
             }
             whole = true;
         }
@@ -335,7 +325,7 @@ impl Scan<'_> {
             }
         }
 
-        match self.afternoon() {
+        match self.parse_am_pm() {
             Some(_) if !(1..=12).contains(&hour) => return None,
             Some(afternoon) => hour = hour % 12 + if afternoon { 12 } else { 0 },
             None if !whole => return None,
@@ -348,18 +338,17 @@ impl Scan<'_> {
     }
 
     /// Parses AM or PM. The cursor does not move if there is neither.
-    #[deprecated(note = "RENAME afternoon parse_am_pm")]
-    fn afternoon(&mut self) -> Option<bool> {
+    fn parse_am_pm(&mut self) -> Option<bool> {
         let start = self.at;
-        self.skip(b" ");
+        self.skip_any_of(b" ");
         let first = self.peek().to_ascii_lowercase();
         if matches!(first, b'a' | b'p') {
             self.at += 1;
-            let points = self.skip(b".");
+            let points = self.skip_any_of(b".");
             if self.peek().eq_ignore_ascii_case(&b'm') {
                 self.at += 1;
                 if points {
-                    self.skip(b".");
+                    self.skip_any_of(b".");
                 }
                 return Some(first == b'p');
             }
@@ -371,18 +360,17 @@ impl Scan<'_> {
 
     /// Parses a zone such as `Z`, `UTC`, `+02:00` or `+0200[Europe/Berlin]`, with an optional leading space. The cursor
     /// does not move if there is none.
-    #[deprecated(note = "RENAME zone parse_zone_offset")]
-    fn zone(&mut self) -> Option<i64> {
+    fn parse_zone_offset(&mut self) -> Option<i64> {
         let start = self.at;
-        self.skip(b" ");
-        let (word, length) = self.word();
+        self.skip_any_of(b" ");
+        let (word, length) = self.peek_word();
         let named = matches!(word.as_str(), "utc" | "gmt" | "z");
         self.at += if named { length } else { 0 };
 
         let mut offset = named.then_some(0);
         if word != "z" && matches!(self.peek(), b'+' | b'-') {
             let mut at = self.at;
-            offset = civil::offset_at(self.text, &mut at);
+            offset = civil::parse_offset_at(self.text, &mut at);
             self.at = at;
         }
 
@@ -398,8 +386,7 @@ impl Scan<'_> {
     }
 }
 
-#[deprecated(note = "RENAME short_year expand_two_digit_year")]
-fn short_year(year: i64) -> i64 {
+fn expand_two_digit_year(year: i64) -> i64 {
     if year < CENTURY_TURNS { 2000 + year } else { 1900 + year }
 }
 

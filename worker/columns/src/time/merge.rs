@@ -68,7 +68,7 @@ pub struct WatermarkMerger {
 impl WatermarkMerger {
     pub fn new(channels: usize) -> WatermarkMerger {
         let mut merge = WatermarkMerger::default();
-        (0..channels).for_each(|i| merge.open(i));
+        (0..channels).for_each(|i| merge.open_channel(i));
         merge
     }
 
@@ -89,8 +89,7 @@ impl WatermarkMerger {
     }
 
     /// The lowest watermark of the idle channels that follow one for which `is_leader` holds.
-    #[deprecated(note = "RENAME least_follower min_idle_follower_watermark")]
-    fn least_follower(&self, is_leader: &dyn Fn(usize) -> bool) -> i64 {
+    fn min_idle_follower_watermark(&self, is_leader: &dyn Fn(usize) -> bool) -> i64 {
         let followers = self
             .channels
             .iter()
@@ -104,51 +103,46 @@ impl WatermarkMerger {
     }
 
     /// The lowest watermark of the idle channels that are about to resume.
-    #[deprecated(note = "RENAME least_resuming min_resuming_watermark")]
-    fn least_resuming(&self) -> i64 {
-        self.least_follower(&|leader| !self.channels[leader].idle && self.channels[leader].watermark != END_OF_TIME)
+    fn min_resuming_watermark(&self) -> i64 {
+        self.min_idle_follower_watermark(&|leader| {
+            !self.channels[leader].idle && self.channels[leader].watermark != END_OF_TIME
+        })
     }
 
     /// Opens a channel, which holds back the merged watermark until it sends a watermark or becomes idle. Channels may be opened
     /// in any order. An idle task stays idle until a channel advances.
-    #[deprecated(note = "RENAME open open_channel")]
-    pub fn open(&mut self, channel: usize) {
+    pub fn open_channel(&mut self, channel: usize) {
         if self.channels.len() <= channel {
             let closed = Channel { watermark: i64::MIN, idle: false, closed: true, settled: false };
             self.channels.resize(channel + 1, closed);
         }
         self.channels[channel] = Channel { watermark: i64::MIN, idle: false, closed: false, settled: false };
-        self.update_least(channel);
+        self.update_minimum_tree(channel);
     }
 
     /// Opens a channel whose watermark is already known. The merged watermark is updated when a channel next advances.
-    #[deprecated(note = "RENAME open_at open_channel_at")]
-    pub fn open_at(&mut self, channel: usize, watermark: i64) {
-        self.open(channel);
+    pub fn open_channel_at(&mut self, channel: usize, watermark: i64) {
+        self.open_channel(channel);
         self.channels[channel].watermark = watermark;
-        self.update_least(channel);
+        self.update_minimum_tree(channel);
     }
 
     /// The merged watermark, once there is one.
-    #[deprecated(note = "RENAME current merged_watermark")]
-    pub fn current(&self) -> Option<i64> {
+    pub fn merged_watermark(&self) -> Option<i64> {
         self.current
     }
 
     /// The greatest watermark that any channel has had, excluding `END_OF_TIME`.
-    #[deprecated(note = "RENAME greatest greatest_watermark")]
-    pub fn greatest(&self) -> Option<i64> {
+    pub fn greatest_watermark(&self) -> Option<i64> {
         self.greatest
     }
 
     /// The fastest channel's watermark, excluding `END_OF_TIME`, if it is ahead of the merged watermark.
-    #[deprecated(note = "RENAME lead leading_watermark")]
-    pub fn lead(&self) -> Option<i64> {
+    pub fn leading_watermark(&self) -> Option<i64> {
         self.greatest.filter(|greatest| *greatest > self.current.unwrap_or(i64::MIN))
     }
 
-    #[deprecated(note = "RENAME advance advance_channel")]
-    pub fn advance(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
+    pub fn advance_channel(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
         self.greatest = self.greatest.max(Some(watermark).filter(|watermark| *watermark != END_OF_TIME));
         let c = &mut self.channels[channel];
         c.settled &= watermark <= c.watermark;
@@ -156,7 +150,7 @@ impl WatermarkMerger {
         c.idle = false;
 
         let was_idle = std::mem::replace(&mut self.idle, false);
-        match self.merged(channel) {
+        match self.recompute_watermark(channel) {
             // Notify downstream that the task is active again, even if its watermark is unchanged or does not exist yet.
             WatermarkChange::None if was_idle => {
                 self.settled = None;
@@ -170,57 +164,50 @@ impl WatermarkMerger {
     }
 
     /// Advances the input channel's watermark, and records that its sources have nothing more to read for now.
-    #[deprecated(note = "RENAME settle mark_channel_settled")]
-    pub fn settle(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
-        let change = self.advance(channel, watermark);
+    pub fn mark_channel_settled(&mut self, channel: usize, watermark: i64) -> WatermarkChange {
+        let change = self.advance_channel(channel, watermark);
         self.channels[channel].settled = true;
         change
     }
 
     /// Records that the input channel has delivered rows, so that its sources no longer count as having nothing more to read.
-    #[deprecated(note = "RENAME stir record_rows")]
-    pub fn stir(&mut self, channel: usize) {
+    pub fn record_rows(&mut self, channel: usize) {
         self.channels[channel].settled = false;
         self.settled = None;
     }
 
     /// Returns the merged watermark if no input channel at that watermark has anything more to read for now. `None` if
     /// that was already reported downstream, or is implied because the task is idle.
-    #[deprecated(note = "RENAME settled take_settled_watermark")]
-    pub fn settled(&mut self) -> Option<i64> {
+    pub fn take_settled_watermark(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
-        if self.channels.iter().any(waits) || self.least_resuming() <= current {
+        if self.channels.iter().any(waits) || self.min_resuming_watermark() <= current {
             return None;
         }
         self.settled = Some(current);
         self.settled
     }
 
-    #[deprecated(note = "RENAME idle mark_channel_idle")]
-    pub fn idle(&mut self, channel: usize) -> WatermarkChange {
+    pub fn mark_channel_idle(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].idle = true;
-        self.merged(channel)
+        self.recompute_watermark(channel)
     }
 
     /// Closes a channel, which then holds nothing back. Closing the last one does not end event time: an unbounded
     /// source may open another.
-    #[deprecated(note = "RENAME close close_channel")]
-    pub fn close(&mut self, channel: usize) -> WatermarkChange {
+    pub fn close_channel(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].closed = true;
-        self.merged(channel)
+        self.recompute_watermark(channel)
     }
 
     /// Marks the task idle until a channel advances. Used if no channel has been active for long enough, or if
     /// downstream operators should not wait for this task.
-    #[deprecated(note = "RENAME rest mark_task_idle")]
-    pub fn rest(&mut self) -> WatermarkChange {
+    pub fn mark_task_idle(&mut self) -> WatermarkChange {
         if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
     /// Marks the task active again, without a new watermark.
-    #[deprecated(note = "RENAME resume mark_task_active")]
-    pub fn resume(&mut self) -> WatermarkChange {
+    pub fn mark_task_active(&mut self) -> WatermarkChange {
         if std::mem::take(&mut self.idle) {
             WatermarkChange::Advanced(self.current.unwrap_or(i64::MIN))
         } else {
@@ -228,8 +215,7 @@ impl WatermarkMerger {
         }
     }
 
-    #[deprecated(note = "RENAME update_least update_minimum_tree")]
-    fn update_least(&mut self, channel: usize) {
+    fn update_minimum_tree(&mut self, channel: usize) {
         let mut changed = channel..channel + 1;
         if self.least.len() < 2 * self.channels.len() {
             self.least = vec![END_OF_TIME; 2 * self.channels.len().next_power_of_two()];
@@ -248,11 +234,10 @@ impl WatermarkMerger {
     }
 
     /// Computes the merged watermark after this channel has changed.
-    #[deprecated(note = "RENAME merged recompute_watermark")]
-    fn merged(&mut self, channel: usize) -> WatermarkChange {
-        self.update_least(channel);
+    fn recompute_watermark(&mut self, channel: usize) -> WatermarkChange {
+        self.update_minimum_tree(channel);
         if self.least[1] != END_OF_TIME {
-            return match self.reach(self.least[1].min(self.least_resuming())) {
+            return match self.raise_watermark(self.least[1].min(self.min_resuming_watermark())) {
                 // Report the new watermark as part of the idle status, because a plain advance would mark the task as
                 // active downstream.
                 WatermarkChange::Advanced(watermark) if self.idle => WatermarkChange::Idle(Some(watermark)),
@@ -262,19 +247,21 @@ impl WatermarkMerger {
 
         let open = || self.channels.iter().filter(|c| !c.closed);
         let unfinished = self.channels.iter().enumerate().filter(|(_, c)| !c.closed && c.watermark != END_OF_TIME);
-        match unfinished.map(|(index, c)| c.watermark.min(self.least_follower(&|leader| leader == index))).max() {
-            Some(most) => match (self.reach(most), self.rest()) {
+        match unfinished
+            .map(|(index, c)| c.watermark.min(self.min_idle_follower_watermark(&|leader| leader == index)))
+            .max()
+        {
+            Some(most) => match (self.raise_watermark(most), self.mark_task_idle()) {
                 (WatermarkChange::Advanced(watermark), _) => WatermarkChange::Idle(Some(watermark)),
                 (_, rest) => rest,
             },
-            None if open().next().is_some() => self.reach(END_OF_TIME),
+            None if open().next().is_some() => self.raise_watermark(END_OF_TIME),
             None => WatermarkChange::None,
         }
     }
 
     /// Raises the merged watermark, whatever the channels have reached.
-    #[deprecated(note = "RENAME reach raise_watermark")]
-    pub fn reach(&mut self, watermark: i64) -> WatermarkChange {
+    pub fn raise_watermark(&mut self, watermark: i64) -> WatermarkChange {
         if watermark <= self.current.unwrap_or(i64::MIN) {
             return WatermarkChange::None;
         }
@@ -290,159 +277,171 @@ mod tests {
     #[test]
     fn watermark_is_the_minimum_of_active_channels_and_never_decreases() {
         let mut m = WatermarkMerger::new(2);
-        assert_eq!(m.advance(0, 10), WatermarkChange::None);
-        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5));
-        assert_eq!(m.idle(1), WatermarkChange::Advanced(10));
-        assert_eq!(m.advance(1, 7), WatermarkChange::None);
-        assert_eq!(m.current(), Some(10));
-        assert_eq!(m.advance(1, 20), WatermarkChange::None);
-        assert_eq!(m.advance(0, 15), WatermarkChange::Advanced(15));
+        assert_eq!(m.advance_channel(0, 10), WatermarkChange::None);
+        assert_eq!(m.advance_channel(1, 5), WatermarkChange::Advanced(5));
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::Advanced(10));
+        assert_eq!(m.advance_channel(1, 7), WatermarkChange::None);
+        assert_eq!(m.merged_watermark(), Some(10));
+        assert_eq!(m.advance_channel(1, 20), WatermarkChange::None);
+        assert_eq!(m.advance_channel(0, 15), WatermarkChange::Advanced(15));
     }
 
     #[test]
     fn idle_group_holds_its_leader_back_until_a_member_resumes() {
         let mut merger = WatermarkMerger::new(3);
         merger.set_groups(vec![ChannelGroup { members: 0..2, leaders: vec![2] }]);
-        merger.advance(0, 10);
-        merger.advance(2, 10);
-        (0..3).for_each(|channel| _ = merger.idle(channel));
+        merger.advance_channel(0, 10);
+        merger.advance_channel(2, 10);
+        (0..3).for_each(|channel| _ = merger.mark_channel_idle(channel));
 
-        assert_eq!(merger.advance(2, 50), WatermarkChange::Advanced(10));
-        assert_eq!(merger.advance(0, 50), WatermarkChange::Advanced(50));
+        assert_eq!(merger.advance_channel(2, 50), WatermarkChange::Advanced(10));
+        assert_eq!(merger.advance_channel(0, 50), WatermarkChange::Advanced(50));
     }
 
     #[test]
     fn watermark_waits_for_channels_that_open_one_after_another() {
         let mut m = WatermarkMerger::default();
-        m.open_at(0, 100);
-        m.open_at(1, 5);
-        assert_eq!(m.current(), None);
-        assert_eq!(m.advance(0, 101), WatermarkChange::Advanced(5));
+        m.open_channel_at(0, 100);
+        m.open_channel_at(1, 5);
+        assert_eq!(m.merged_watermark(), None);
+        assert_eq!(m.advance_channel(0, 101), WatermarkChange::Advanced(5));
     }
 
     #[test]
     fn event_time_settles_when_no_channel_at_the_watermark_has_more_to_read() {
         let mut m = WatermarkMerger::new(2);
-        m.advance(0, 10);
-        assert_eq!((m.advance(1, 5), m.settled()), (WatermarkChange::Advanced(5), None));
-        assert_eq!((m.settle(0, 10), m.settled()), (WatermarkChange::None, None), "the other one stands at 5");
-        assert_eq!((m.settle(1, 5), m.settled()), (WatermarkChange::None, Some(5)));
-        assert_eq!(m.settled(), None, "it is said once");
-        m.stir(1);
-        assert_eq!(m.settled(), None);
-        assert_eq!((m.settle(1, 5), m.settled()), (WatermarkChange::None, Some(5)), "there were rows since");
+        m.advance_channel(0, 10);
+        assert_eq!((m.advance_channel(1, 5), m.take_settled_watermark()), (WatermarkChange::Advanced(5), None));
+        assert_eq!(
+            (m.mark_channel_settled(0, 10), m.take_settled_watermark()),
+            (WatermarkChange::None, None),
+            "the other one stands at 5"
+        );
+        assert_eq!((m.mark_channel_settled(1, 5), m.take_settled_watermark()), (WatermarkChange::None, Some(5)));
+        assert_eq!(m.take_settled_watermark(), None, "it is said once");
+        m.record_rows(1);
+        assert_eq!(m.take_settled_watermark(), None);
+        assert_eq!(
+            (m.mark_channel_settled(1, 5), m.take_settled_watermark()),
+            (WatermarkChange::None, Some(5)),
+            "there were rows since"
+        );
         // The second input channel advances, while the first is still marked as having nothing more to read.
-        assert_eq!((m.advance(1, 20), m.settled()), (WatermarkChange::Advanced(10), Some(10)));
-        assert_eq!((m.advance(0, 15), m.settled()), (WatermarkChange::Advanced(15), None));
-        m.idle(0);
-        assert_eq!((m.current(), m.settled()), (Some(20), None));
-        assert_eq!((m.idle(1), m.settled()), (WatermarkChange::Idle(None), None), "that says as much");
+        assert_eq!((m.advance_channel(1, 20), m.take_settled_watermark()), (WatermarkChange::Advanced(10), Some(10)));
+        assert_eq!((m.advance_channel(0, 15), m.take_settled_watermark()), (WatermarkChange::Advanced(15), None));
+        m.mark_channel_idle(0);
+        assert_eq!((m.merged_watermark(), m.take_settled_watermark()), (Some(20), None));
+        assert_eq!(
+            (m.mark_channel_idle(1), m.take_settled_watermark()),
+            (WatermarkChange::Idle(None), None),
+            "that says as much"
+        );
     }
 
     #[test]
     fn idleness_is_reported_once() {
         let mut m = WatermarkMerger::new(2);
-        assert_eq!(m.idle(0), WatermarkChange::None);
-        assert_eq!(m.idle(1), WatermarkChange::Idle(None));
-        assert_eq!(m.idle(1), WatermarkChange::None);
-        assert_eq!(m.advance(0, 3), WatermarkChange::Advanced(3));
+        assert_eq!(m.mark_channel_idle(0), WatermarkChange::None);
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::Idle(None));
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::None);
+        assert_eq!(m.advance_channel(0, 3), WatermarkChange::Advanced(3));
     }
 
     #[test]
     fn watermark_is_reported_again_after_idleness() {
         let mut m = WatermarkMerger::new(1);
-        assert_eq!(m.advance(0, 7), WatermarkChange::Advanced(7));
-        assert_eq!(m.idle(0), WatermarkChange::Idle(None));
-        assert_eq!(m.advance(0, 5), WatermarkChange::Advanced(7));
-        assert_eq!(m.advance(0, 6), WatermarkChange::None);
+        assert_eq!(m.advance_channel(0, 7), WatermarkChange::Advanced(7));
+        assert_eq!(m.mark_channel_idle(0), WatermarkChange::Idle(None));
+        assert_eq!(m.advance_channel(0, 5), WatermarkChange::Advanced(7));
+        assert_eq!(m.advance_channel(0, 6), WatermarkChange::None);
     }
 
     #[test]
     fn watermark_advances_to_the_maximum_when_all_channels_are_idle() {
         let mut m = WatermarkMerger::new(2);
-        m.advance(0, 100);
-        assert_eq!(m.advance(1, 11), WatermarkChange::Advanced(11));
-        assert_eq!(m.idle(0), WatermarkChange::None, "the other one is behind and active");
-        assert_eq!(m.idle(1), WatermarkChange::Idle(Some(100)));
-        assert_eq!(m.current(), Some(100));
-        assert_eq!(m.idle(0), WatermarkChange::None);
-        assert_eq!(m.advance(1, 50), WatermarkChange::Advanced(100));
+        m.advance_channel(0, 100);
+        assert_eq!(m.advance_channel(1, 11), WatermarkChange::Advanced(11));
+        assert_eq!(m.mark_channel_idle(0), WatermarkChange::None, "the other one is behind and active");
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::Idle(Some(100)));
+        assert_eq!(m.merged_watermark(), Some(100));
+        assert_eq!(m.mark_channel_idle(0), WatermarkChange::None);
+        assert_eq!(m.advance_channel(1, 50), WatermarkChange::Advanced(100));
     }
 
     #[test]
     fn an_ended_channel_does_not_end_the_time_of_an_idle_one() {
         let mut m = WatermarkMerger::new(2);
-        m.advance(0, 10);
-        assert_eq!(m.advance(1, 12), WatermarkChange::Advanced(10));
-        m.idle(1);
-        assert_eq!(m.advance(0, END_OF_TIME), WatermarkChange::Idle(Some(12)), "only an idle one is left");
-        assert_eq!(m.close(0), WatermarkChange::None);
-        assert_eq!(m.advance(1, 20), WatermarkChange::Advanced(20), "its rows are on time");
-        assert_eq!(m.advance(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
+        m.advance_channel(0, 10);
+        assert_eq!(m.advance_channel(1, 12), WatermarkChange::Advanced(10));
+        m.mark_channel_idle(1);
+        assert_eq!(m.advance_channel(0, END_OF_TIME), WatermarkChange::Idle(Some(12)), "only an idle one is left");
+        assert_eq!(m.close_channel(0), WatermarkChange::None);
+        assert_eq!(m.advance_channel(1, 20), WatermarkChange::Advanced(20), "its rows are on time");
+        assert_eq!(m.advance_channel(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
     }
 
     #[test]
     fn time_ends_when_all_open_channels_have_ended() {
         let mut m = WatermarkMerger::new(3);
-        m.close(2);
-        m.advance(0, END_OF_TIME);
-        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5), "an ended channel counts as closed");
-        m.idle(1);
-        assert_eq!(m.advance(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
+        m.close_channel(2);
+        m.advance_channel(0, END_OF_TIME);
+        assert_eq!(m.advance_channel(1, 5), WatermarkChange::Advanced(5), "an ended channel counts as closed");
+        m.mark_channel_idle(1);
+        assert_eq!(m.advance_channel(1, END_OF_TIME), WatermarkChange::Advanced(END_OF_TIME));
     }
 
     #[test]
     fn channel_that_ends_while_all_are_idle_keeps_the_task_idle() {
         let mut m = WatermarkMerger::new(2);
-        m.idle(0);
-        assert_eq!(m.idle(1), WatermarkChange::Idle(None));
-        assert_eq!(m.advance(0, END_OF_TIME), WatermarkChange::None);
-        assert_eq!(m.advance(1, 3), WatermarkChange::Advanced(3));
+        m.mark_channel_idle(0);
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::Idle(None));
+        assert_eq!(m.advance_channel(0, END_OF_TIME), WatermarkChange::None);
+        assert_eq!(m.advance_channel(1, 3), WatermarkChange::Advanced(3));
     }
 
     #[test]
     fn task_without_channels_is_idle_until_one_advances() {
         let mut m = WatermarkMerger::new(1);
-        m.advance(0, 7);
-        assert_eq!(m.close(0), WatermarkChange::None);
-        assert_eq!(m.rest(), WatermarkChange::Idle(None));
-        assert_eq!(m.rest(), WatermarkChange::None);
-        m.open(1);
-        assert_eq!(m.advance(1, 3), WatermarkChange::Advanced(7));
-        assert_eq!(m.rest(), WatermarkChange::Idle(None));
+        m.advance_channel(0, 7);
+        assert_eq!(m.close_channel(0), WatermarkChange::None);
+        assert_eq!(m.mark_task_idle(), WatermarkChange::Idle(None));
+        assert_eq!(m.mark_task_idle(), WatermarkChange::None);
+        m.open_channel(1);
+        assert_eq!(m.advance_channel(1, 3), WatermarkChange::Advanced(7));
+        assert_eq!(m.mark_task_idle(), WatermarkChange::Idle(None));
     }
 
     #[test]
     fn channel_that_wakes_without_a_watermark_holds_back_downstream() {
         let (mut rests, mut below) = (WatermarkMerger::default(), WatermarkMerger::new(2));
-        assert_eq!(rests.rest(), WatermarkChange::Idle(None));
-        below.idle(0);
-        assert_eq!(below.advance(1, 5), WatermarkChange::Advanced(5));
-        rests.open(0);
-        assert_eq!(rests.advance(0, i64::MIN), WatermarkChange::Advanced(i64::MIN), "those below are told");
-        assert_eq!(rests.advance(0, i64::MIN), WatermarkChange::None, "once");
-        assert_eq!(below.advance(0, i64::MIN), WatermarkChange::None);
-        assert_eq!(below.advance(1, 9), WatermarkChange::None, "it may bring older rows");
-        assert_eq!(below.advance(0, 7), WatermarkChange::Advanced(7));
+        assert_eq!(rests.mark_task_idle(), WatermarkChange::Idle(None));
+        below.mark_channel_idle(0);
+        assert_eq!(below.advance_channel(1, 5), WatermarkChange::Advanced(5));
+        rests.open_channel(0);
+        assert_eq!(rests.advance_channel(0, i64::MIN), WatermarkChange::Advanced(i64::MIN), "those below are told");
+        assert_eq!(rests.advance_channel(0, i64::MIN), WatermarkChange::None, "once");
+        assert_eq!(below.advance_channel(0, i64::MIN), WatermarkChange::None);
+        assert_eq!(below.advance_channel(1, 9), WatermarkChange::None, "it may bring older rows");
+        assert_eq!(below.advance_channel(0, 7), WatermarkChange::Advanced(7));
     }
 
     #[test]
     fn idle_task_stays_idle_when_one_of_its_channels_becomes_idle() {
         let mut m = WatermarkMerger::new(2);
-        m.advance(0, 10);
-        assert_eq!(m.advance(1, 5), WatermarkChange::Advanced(5));
-        assert_eq!(m.rest(), WatermarkChange::Idle(None));
-        assert_eq!(m.idle(1), WatermarkChange::Idle(Some(10)));
-        assert_eq!(m.advance(0, 10), WatermarkChange::Advanced(10), "now it does");
+        m.advance_channel(0, 10);
+        assert_eq!(m.advance_channel(1, 5), WatermarkChange::Advanced(5));
+        assert_eq!(m.mark_task_idle(), WatermarkChange::Idle(None));
+        assert_eq!(m.mark_channel_idle(1), WatermarkChange::Idle(Some(10)));
+        assert_eq!(m.advance_channel(0, 10), WatermarkChange::Advanced(10), "now it does");
     }
 
     #[test]
     fn closed_channels_hold_nothing_back_and_a_new_one_continues_from_there() {
         let mut m = WatermarkMerger::new(2);
-        m.advance(0, 1);
-        assert_eq!(m.close(1), WatermarkChange::Advanced(1));
-        assert_eq!(m.close(0), WatermarkChange::None);
-        m.open(2);
-        assert_eq!(m.advance(2, 5), WatermarkChange::Advanced(5));
+        m.advance_channel(0, 1);
+        assert_eq!(m.close_channel(1), WatermarkChange::Advanced(1));
+        assert_eq!(m.close_channel(0), WatermarkChange::None);
+        m.open_channel(2);
+        assert_eq!(m.advance_channel(2, 5), WatermarkChange::Advanced(5));
     }
 }

@@ -13,8 +13,7 @@ pub struct WindowTimeZone(Option<WallClock>);
 
 impl WindowTimeZone {
     /// `zone` is the time zone from the plan.
-    #[deprecated(note = "RENAME of from_name")]
-    pub fn of(zone: Option<&str>) -> Result<WindowTimeZone> {
+    pub fn from_name(zone: Option<&str>) -> Result<WindowTimeZone> {
         let zone = zone.map(ZoneRules::parse).transpose().map_err(Error::invalid)?;
         Ok(WindowTimeZone(zone.filter(|zone| !zone.is_utc()).map(WallClock::new)))
     }
@@ -26,8 +25,7 @@ impl WindowTimeZone {
 
     /// Converts a row's time to the local time that windows are aligned to. Without a zone, it is unchanged.
     #[inline]
-    #[deprecated(note = "RENAME of_row row_time_to_local")]
-    pub fn of_row(&mut self, time: i64) -> i64 {
+    pub fn row_time_to_local(&mut self, time: i64) -> i64 {
         match &mut self.0 {
             None => time,
             Some(clock) => clock.wall_ms(time),
@@ -35,14 +33,12 @@ impl WindowTimeZone {
     }
 
     /// Converts a watermark to the windows' time zone: the latest local time that will not recur after a daylight-saving change.
-    #[deprecated(note = "RENAME passed watermark_to_local")]
-    pub fn passed(&self, watermark: i64) -> i64 {
+    pub fn watermark_to_local(&self, watermark: i64) -> i64 {
         self.0.as_ref().map_or(watermark, |clock| clock.zone.passed_ms(watermark))
     }
 
     /// Converts a local time back to an instant.
-    #[deprecated(note = "RENAME instant local_to_instant")]
-    pub fn instant(&self, time: i64) -> i64 {
+    pub fn local_to_instant(&self, time: i64) -> i64 {
         self.0.as_ref().map_or(time, |clock| clock.zone.instant_ms(time))
     }
 }

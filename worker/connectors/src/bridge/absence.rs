@@ -37,15 +37,13 @@ impl OfflineSites {
         OfflineSites { max_hold_ms, checked_ms: now_ms, offline }
     }
 
-    #[deprecated(note = "RENAME is_due is_check_due")]
-    pub fn is_due(&self, now_ms: i64) -> bool {
+    pub fn is_check_due(&self, now_ms: i64) -> bool {
         !(0..CHECK_INTERVAL_MS).contains(&(now_ms - self.checked_ms))
     }
 
     /// Updates how long each offline site has held back event time. `sites`: the child sites that this source waits
     /// for, and whether each is connected. `others_connected`: a site of any of the job's sources is connected.
-    #[deprecated(note = "RENAME step update_offline_times")]
-    pub fn step<'a>(
+    pub fn update_offline_times<'a>(
         &mut self,
         now_ms: i64,
         sites: impl Iterator<Item = (&'a String, bool)> + Clone,
@@ -67,20 +65,17 @@ impl OfflineSites {
         }
     }
 
-    #[deprecated(note = "RENAME of offline_time")]
-    pub fn of(&self, site: &str) -> Option<OfflineTime> {
+    pub fn offline_time(&self, site: &str) -> Option<OfflineTime> {
         self.offline.get(site).copied()
     }
 
     /// Whether `duration_ms` is within the maximum time that event time waits for an offline site.
-    #[deprecated(note = "RENAME may_wait is_within_max_wait")]
-    pub fn may_wait(&self, duration_ms: i64) -> bool {
+    pub fn is_within_max_wait(&self, duration_ms: i64) -> bool {
         self.max_hold_ms.is_some_and(|limit| duration_ms <= limit as i64)
     }
 
     /// Whether this offline site has held back event time for the maximum time allowed.
-    #[deprecated(note = "RENAME is_over has_timed_out")]
-    pub fn is_over(&self, site: &str) -> bool {
+    pub fn has_timed_out(&self, site: &str) -> bool {
         let limit = self.max_hold_ms.unwrap_or(u64::MAX);
         self.offline.get(site).is_some_and(|offline| offline.waited_ms >= limit)
     }
@@ -107,7 +102,7 @@ mod tests {
         let sites: Vec<(String, bool)> = sites.iter().map(|(site, connected)| (site.to_string(), *connected)).collect();
         for second in 1..=ms / 1000 {
             let sites = sites.iter().map(|(site, connected)| (site, *connected));
-            absences.step(from_ms + second * 1000, sites, others_connected);
+            absences.update_offline_times(from_ms + second * 1000, sites, others_connected);
         }
     }
 
@@ -115,13 +110,13 @@ mod tests {
     fn outage_of_the_parent_times_out_no_site() {
         let mut absences = OfflineSites::new(Some(HOUR as u64), BTreeMap::new(), 0);
         pass(&mut absences, 0, 24 * HOUR, &[("a", false), ("b", false)]);
-        assert!(!absences.is_over("a") && !absences.is_over("b"));
+        assert!(!absences.has_timed_out("a") && !absences.has_timed_out("b"));
         // Site `b` is connected, so the time for which offline site `a` holds back event time now counts.
         pass(&mut absences, 24 * HOUR, HOUR - 1000, &[("a", false), ("b", true)]);
-        assert!(!absences.is_over("a"));
+        assert!(!absences.has_timed_out("a"));
         pass(&mut absences, 25 * HOUR - 1000, 1000, &[("a", false), ("b", true)]);
-        assert!(absences.is_over("a") && !absences.is_over("b"));
-        assert_eq!(absences.of("a").map(|offline| offline.since_ms), Some(1000));
+        assert!(absences.has_timed_out("a") && !absences.has_timed_out("b"));
+        assert_eq!(absences.offline_time("a").map(|offline| offline.since_ms), Some(1000));
     }
 
     #[test]
@@ -130,19 +125,23 @@ mod tests {
         pass_with(&mut absences, 0, HOUR / 2, &[("a", false)], true);
         // The parent site's network fails.
         pass_with(&mut absences, HOUR / 2, 24 * HOUR, &[("a", false)], false);
-        assert!(!absences.is_over("a"));
+        assert!(!absences.has_timed_out("a"));
         pass_with(&mut absences, 25 * HOUR, HOUR / 2, &[("a", false)], true);
-        assert!(absences.is_over("a"));
+        assert!(absences.has_timed_out("a"));
     }
 
     #[test]
     fn clock_jump_times_out_no_site() {
         let mut absences = OfflineSites::new(Some(HOUR as u64), BTreeMap::new(), 0);
         for now_ms in [1000, 30 * HOUR, 2000, 60 * HOUR] {
-            assert!(absences.is_due(now_ms));
-            absences.step(now_ms, [(&"a".to_string(), false), (&"b".to_string(), true)].into_iter(), false);
+            assert!(absences.is_check_due(now_ms));
+            absences.update_offline_times(
+                now_ms,
+                [(&"a".to_string(), false), (&"b".to_string(), true)].into_iter(),
+                false,
+            );
         }
-        assert!(absences.of("a").is_some_and(|offline| offline.waited_ms <= 3 * STEP_MS_MAX as u64));
+        assert!(absences.offline_time("a").is_some_and(|offline| offline.waited_ms <= 3 * STEP_MS_MAX as u64));
     }
 
     /// Sites connect and disconnect, the whole network fails, and the job sometimes restores its last checkpoint.
@@ -174,14 +173,14 @@ mod tests {
                 let passed_ms = rng.random_range(100..2000);
                 now_ms += passed_ms;
                 let some = connected.contains(&true);
-                absences.step(now_ms, sites.iter().zip(connected), false);
+                absences.update_offline_times(now_ms, sites.iter().zip(connected), false);
                 for site in 0..4 {
                     if connected[site] {
                         (waited[site], missed[site]) = (0, 0);
                     } else if some {
                         waited[site] += passed_ms as u64;
                     }
-                    let is_over = absences.is_over(&sites[site]);
+                    let is_over = absences.has_timed_out(&sites[site]);
                     let what = format!("seed {seed}, {now_ms} ms, site {site}: {} ms, {}", waited[site], missed[site]);
                     assert!(!is_over || !connected[site], "{what}: it is connected");
                     assert!(is_over || waited[site] < limit_ms + missed[site], "{what}: it is waited for");

@@ -4,7 +4,7 @@
 
 use super::broadcast::{self, ReceivedCopies, TableInputs, TablePublication};
 use super::bucket::FairRateLimiter;
-use super::listener::{ReceiverHub, SharedReceiverHub, attend};
+use super::listener::{ReceiverHub, SharedReceiverHub, spawn_site_session};
 use super::{KEEPALIVE, KEEPALIVE_SENDER, KEEPALIVE_TIMEOUT};
 use crate::error::causes;
 use crate::metrics::OperatorMetrics;
@@ -66,29 +66,29 @@ impl RateLimitShare {
     pub async fn wait_until_allowed(&self, bytes: u64) {
         loop {
             let now_us = self.rate_limit.started.elapsed().as_micros() as u64;
-            let Some(wait_us) = lock(&self.rate_limit.limiter).take(self.id, bytes, now_us) else { return };
+            let Some(wait_us) = lock(&self.rate_limit.limiter).acquire_or_get_delay_us(self.id, bytes, now_us) else {
+                return;
+            };
             tokio::time::sleep(Duration::from_micros(wait_us)).await;
         }
     }
 
     /// Marks the sink as having nothing to send.
-    #[deprecated(note = "RENAME rest mark_idle")]
-    pub fn rest(&self) {
-        lock(&self.rate_limit.limiter).rest(self.id);
+    pub fn mark_idle(&self) {
+        lock(&self.rate_limit.limiter).mark_idle(self.id);
     }
 }
 
 impl Drop for RateLimitShare {
     fn drop(&mut self) {
-        lock(&self.rate_limit.limiter).leave(self.id);
+        lock(&self.rate_limit.limiter).remove_sink(self.id);
     }
 }
 
 /// The URLs and connection settings with which a sink sends its rows to the parent site.
 #[derive(Clone, Debug)]
 pub struct ParentEndpoint {
-    #[deprecated(note = "RENAME by security")]
-    by: EndpointSecurity,
+    security: EndpointSecurity,
     /// The URLs that lead to the parent site, tried in turn.
     pub urls: CoordinatorList,
     /// After this time without traffic a ping is sent.
@@ -98,18 +98,16 @@ pub struct ParentEndpoint {
 /// The transport settings or credentials for connections to the parent site.
 #[derive(Clone, Debug)]
 enum EndpointSecurity {
-    #[deprecated(note = "RENAME Way Transport")]
-    Way(ClientTransport),
+    Transport(ClientTransport),
     /// Connects with the certificate that is current at connection time.
     Member(ReloadableCredentials),
 }
 
 impl ParentEndpoint {
     /// The endpoint for sending rows directly to a receiving job that listens on this address.
-    #[deprecated(note = "RENAME at from_address")]
-    pub fn at(address: &str) -> ParentEndpoint {
+    pub fn from_address(address: &str) -> ParentEndpoint {
         ParentEndpoint {
-            by: EndpointSecurity::Way(ClientTransport::Plain),
+            security: EndpointSecurity::Transport(ClientTransport::Plain),
             urls: vec![format!("http://{address}")].into(),
             keepalive: KEEPALIVE_SENDER,
         }
@@ -119,8 +117,8 @@ impl ParentEndpoint {
     pub async fn connect(&self, url: &str) -> Result<Channel, String> {
         let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(|error| format!("address `{url}`: {error}"))?;
         let endpoint = ef_tls::enable_keepalive(endpoint, self.keepalive, KEEPALIVE_TIMEOUT);
-        let way = match &self.by {
-            EndpointSecurity::Way(way) => way.clone(),
+        let way = match &self.security {
+            EndpointSecurity::Transport(way) => way.clone(),
             EndpointSecurity::Member(current) => current.way(MemberRole::Coordinator),
         };
         way.connect(&endpoint).await.map_err(|error| causes(&error))
@@ -131,7 +129,7 @@ impl BridgeRegistry {
     /// `coordinator`: the transport settings and URLs for connecting to this worker's coordinator.
     pub fn new(coordinator: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
         let parent = coordinator.map(|(transport, urls)| ParentEndpoint {
-            by: EndpointSecurity::Way(transport),
+            security: EndpointSecurity::Transport(transport),
             urls: urls.into(),
             keepalive: KEEPALIVE,
         });
@@ -145,24 +143,23 @@ impl BridgeRegistry {
         credentials: Option<ReloadableCredentials>,
         coordinator_urls: CoordinatorList,
     ) -> BridgeRegistry {
-        let security = credentials.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
+        let security =
+            credentials.map_or(EndpointSecurity::Transport(ClientTransport::Plain), EndpointSecurity::Member);
         BridgeRegistry {
-            parent: Some(ParentEndpoint { by: security, urls: coordinator_urls, keepalive: KEEPALIVE }),
+            parent: Some(ParentEndpoint { security, urls: coordinator_urls, keepalive: KEEPALIVE }),
             ..self
         }
     }
 
-    #[deprecated(note = "RENAME up parent_endpoint")]
-    pub(super) fn up(&self) -> Option<&ParentEndpoint> {
+    pub(super) fn parent_endpoint(&self) -> Option<&ParentEndpoint> {
         self.parent.as_ref()
     }
 
     /// Adds a sink to the process-wide rate limit. `limit`: bytes per second for all sinks together. Urgent sinks send
     /// first.
-    #[deprecated(note = "RENAME share join_rate_limit")]
-    pub(super) fn share(&self, limit: Option<u64>, is_urgent: bool) -> RateLimitShare {
+    pub(super) fn join_rate_limit(&self, limit: Option<u64>, is_urgent: bool) -> RateLimitShare {
         let rate_limit = self.rate_limit.clone();
-        let id = lock(&rate_limit.limiter).join(limit, is_urgent);
+        let id = lock(&rate_limit.limiter).add_sink(limit, is_urgent);
         RateLimitShare { rate_limit, id }
     }
 
@@ -191,8 +188,7 @@ impl BridgeRegistry {
     }
 
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
-    #[deprecated(note = "RENAME publish publish_table")]
-    pub(super) fn publish(&self, stream: &str, table: TablePublication) {
+    pub(super) fn publish_table(&self, stream: &str, table: TablePublication) {
         lock(&self.sources.0).tables.insert(stream.to_owned(), table);
     }
 
@@ -209,21 +205,19 @@ impl BridgeRegistry {
     }
 
     /// Withdraws a broadcast table, unless another run of the job has replaced it.
-    #[deprecated(note = "RENAME withdraw withdraw_table")]
-    pub(super) fn withdraw(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
+    pub(super) fn withdraw_table(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
         lock(&self.sources.0).tables.retain(|name, other| name != stream || !Arc::ptr_eq(&other.inputs, inputs));
     }
 
     /// Routes the child sites' gRPC calls for this stream of rows to the source whose state is `hub`, replacing any
     /// source registered before.
-    #[deprecated(note = "RENAME register register_source")]
-    pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
+    pub(super) fn register_source(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
         let mut sources = lock(&self.sources.0);
         sources.share_site_status(&hub);
         let replaced = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
         if let Some(replaced) = replaced {
-            lock(&replaced).end("another run of the job has taken over reading this stream");
+            lock(&replaced).shut_down("another run of the job has taken over reading this stream");
         }
         SourceRegistration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
     }
@@ -267,7 +261,7 @@ impl bridge_server::Bridge for BridgeSourceService {
             let Some(table) = lock(&self.0).tables.get(&subscribe.stream).cloned() else {
                 return Err(Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream)));
             };
-            return Ok(Response::new(broadcast::updates(table.offer, subscribe, messages)));
+            return Ok(Response::new(broadcast::stream_table_updates(table.offer, subscribe, messages)));
         }
 
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
@@ -276,7 +270,7 @@ impl bridge_server::Bridge for BridgeSourceService {
         let Some(hub) = lock(&self.0).hubs.get(&hello.stream).cloned() else {
             return Err(Status::unavailable(format!("no job reads stream '{}' here now", hello.stream)));
         };
-        Ok(Response::new(Box::pin(attend(hub, first, messages))))
+        Ok(Response::new(Box::pin(spawn_site_session(hub, first, messages))))
     }
 }
 
@@ -296,6 +290,6 @@ impl Drop for SourceRegistration {
             sources.hubs.remove(&self.stream);
         }
         drop(sources);
-        lock(&self.hub).end("the job at the parent site has stopped");
+        lock(&self.hub).shut_down("the job at the parent site has stopped");
     }
 }

@@ -47,21 +47,18 @@ struct PriorityClass {
 impl FairRateLimiter {
     /// Adds a sink, and returns its id. `limit`: bytes per second. The lowest limit of all sinks applies to the whole
     /// process.
-    #[deprecated(note = "RENAME join add_sink")]
-    pub fn join(&mut self, limit: Option<u64>, is_urgent: bool) -> u64 {
+    pub fn add_sink(&mut self, limit: Option<u64>, is_urgent: bool) -> u64 {
         self.last_id += 1;
         self.sinks.insert(self.last_id, SinkState { limit, is_urgent, ..SinkState::default() });
         self.last_id
     }
 
-    #[deprecated(note = "RENAME leave remove_sink")]
-    pub fn leave(&mut self, sink_id: u64) {
+    pub fn remove_sink(&mut self, sink_id: u64) {
         self.sinks.remove(&sink_id);
     }
 
     /// Records that this sink has nothing to send.
-    #[deprecated(note = "RENAME rest mark_idle")]
-    pub fn rest(&mut self, sink_id: u64) {
+    pub fn mark_idle(&mut self, sink_id: u64) {
         if let Some(sink) = self.sinks.get_mut(&sink_id) {
             sink.is_waiting = false;
         }
@@ -69,8 +66,7 @@ impl FairRateLimiter {
 
     /// Requests permission to send a chunk of this size. None: send it now. Some: poll again after this many
     /// microseconds.
-    #[deprecated(note = "RENAME take acquire_or_get_delay_us")]
-    pub fn take(&mut self, sink_id: u64, bytes: u64, now_us: u64) -> Option<u64> {
+    pub fn acquire_or_get_delay_us(&mut self, sink_id: u64, bytes: u64, now_us: u64) -> Option<u64> {
         let limit = self.sinks.values().filter_map(|sink| sink.limit).min()?;
         let is_normal_sink_waiting = self.sinks.values().any(|sink| sink.is_waiting && !sink.is_urgent);
         let sink = self.sinks.get_mut(&sink_id)?;
@@ -151,7 +147,7 @@ mod tests {
         for (limit, urgent) in
             [(None, false), (Some(LIMIT), false), (Some(2 * LIMIT), false), (None, false), (None, true)]
         {
-            let id = bucket.join(limit, urgent && bug != Bug::ForgetsPriority);
+            let id = bucket.add_sink(limit, urgent && bug != Bug::ForgetsPriority);
             senders.push(Sender { id, urgent, chunks: VecDeque::new(), asks_us: 0, sent_bytes: 0, longest_us: 0 });
         }
         for now_us in (0..SECONDS * 1_000_000).step_by(1000) {
@@ -168,7 +164,7 @@ mod tests {
                     continue;
                 };
                 let paid = if bug == Bug::ForgetsLimit { 0 } else { bytes };
-                if let Some(wait_us) = bucket.take(sender.id, paid, now_us) {
+                if let Some(wait_us) = bucket.acquire_or_get_delay_us(sender.id, paid, now_us) {
                     sender.asks_us = now_us + wait_us;
                     continue;
                 }
@@ -176,8 +172,8 @@ mod tests {
                 sender.sent_bytes += bytes;
                 sender.longest_us = sender.longest_us.max(now_us - since_us);
                 if bug == Bug::ForgetsBytes {
-                    bucket.leave(sender.id);
-                    sender.id = bucket.join(Some(LIMIT), sender.urgent);
+                    bucket.remove_sink(sender.id);
+                    sender.id = bucket.add_sink(Some(LIMIT), sender.urgent);
                 }
             }
         }
@@ -213,11 +209,11 @@ mod tests {
     #[test]
     fn no_bridge_waits_without_a_limit() {
         let mut bucket = FairRateLimiter::default();
-        let free = bucket.join(None, false);
-        let limited = bucket.join(Some(1000), false);
-        assert_eq!(bucket.take(free, 5000, 0), None);
-        assert_eq!(bucket.take(free, 5000, 1_000_000), Some(WAIT_US), "the limit is of the process");
-        bucket.leave(limited);
-        assert_eq!(bucket.take(free, 5000, 1_000_000), None);
+        let free = bucket.add_sink(None, false);
+        let limited = bucket.add_sink(Some(1000), false);
+        assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 0), None);
+        assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 1_000_000), Some(WAIT_US), "the limit is of the process");
+        bucket.remove_sink(limited);
+        assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 1_000_000), None);
     }
 }

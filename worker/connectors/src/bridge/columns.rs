@@ -37,8 +37,7 @@ const PCO_LEVEL: usize = 4;
 const ZSTD_LEVEL: i32 = 3;
 
 /// Writes the number of rows, and then each column.
-#[deprecated(note = "RENAME write encode_batch")]
-pub fn write(batch: &RecordBatch, output: &mut Vec<u8>) -> Result<()> {
+pub fn encode_batch(batch: &RecordBatch, output: &mut Vec<u8>) -> Result<()> {
     encode_varint(batch.num_rows() as u64, output);
     for column in batch.columns() {
         write_column(column, output)?;
@@ -47,10 +46,9 @@ pub fn write(batch: &RecordBatch, output: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Decodes what [`encode_batch`] has written with this schema.
-#[deprecated(note = "RENAME read decode_batch")]
-pub fn read(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
+pub fn decode_batch(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
     let mut input = BoundedReader { bytes, budget_bytes: DECODED_BYTES_MAX };
-    let rows = input.count(1)?;
+    let rows = input.read_count(1)?;
     if rows > ROWS_MAX {
         return Err(damaged_chunk_error());
     }
@@ -81,12 +79,12 @@ fn write_column(column: &ArrayRef, output: &mut Vec<u8>) -> Result<()> {
 }
 
 fn read_column(ty: &DataType, rows: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef> {
-    let has_nulls = input.byte()? != 0;
+    let has_nulls = input.read_byte()? != 0;
     if !has_nulls {
         return read_values(ty, rows, input);
     }
 
-    let validity = BooleanBuffer::new(input.buffer(rows.div_ceil(8))?, 0, rows);
+    let validity = BooleanBuffer::new(input.read_buffer(rows.div_ceil(8))?, 0, rows);
     let values = read_values(ty, validity.count_set_bits(), input)?;
 
     // Spread the values over the valid rows.
@@ -155,19 +153,19 @@ fn read_values(ty: &DataType, count: usize, input: &mut BoundedReader<'_>) -> Re
     let values: ArrayRef = match physical_type(ty) {
         DataType::Null => new_null_array(ty, count),
         DataType::Boolean => {
-            let bits = BooleanBuffer::new(input.buffer(count.div_ceil(8))?, 0, count);
+            let bits = BooleanBuffer::new(input.read_buffer(count.div_ceil(8))?, 0, count);
             Arc::new(BooleanArray::new(bits, None))
         }
         DataType::Int8 => read_integers::<Int8Type>(count, input)?,
         DataType::Int16 => read_integers::<Int16Type>(count, input)?,
         DataType::Int32 => read_integers::<Int32Type>(count, input)?,
-        DataType::Int64 => build_primitive_array::<Int64Type>(input.numbers(count)?),
-        DataType::Float32 => build_primitive_array::<Float32Type>(input.numbers(count)?),
-        DataType::Float64 => build_primitive_array::<Float64Type>(input.numbers(count)?),
+        DataType::Int64 => build_primitive_array::<Int64Type>(input.read_numbers(count)?),
+        DataType::Float32 => build_primitive_array::<Float32Type>(input.read_numbers(count)?),
+        DataType::Float64 => build_primitive_array::<Float64Type>(input.read_numbers(count)?),
         DataType::Decimal128(..) => {
-            let values: ScalarBuffer<i128> = match input.byte()? {
-                0 => ScalarBuffer::new(input.buffer(count * size_of::<i128>())?, 0, count),
-                _ => input.numbers::<i64>(count)?.into_iter().map(i128::from).collect(),
+            let values: ScalarBuffer<i128> = match input.read_byte()? {
+                0 => ScalarBuffer::new(input.read_buffer(count * size_of::<i128>())?, 0, count),
+                _ => input.read_numbers::<i64>(count)?.into_iter().map(i128::from).collect(),
             };
             Arc::new(Decimal128Array::new(values, None).with_data_type(ty.clone()))
         }
@@ -195,7 +193,7 @@ fn read_integers<T: ArrowPrimitiveType<Native: TryFrom<i64>>>(
     count: usize,
     input: &mut BoundedReader<'_>,
 ) -> Result<ArrayRef> {
-    let values = input.numbers::<i64>(count)?.into_iter().map(T::Native::try_from);
+    let values = input.read_numbers::<i64>(count)?.into_iter().map(T::Native::try_from);
     Ok(build_primitive_array::<T>(values.collect::<std::result::Result<_, _>>().map_err(|_| damaged_chunk_error())?))
 }
 
@@ -252,14 +250,14 @@ fn write_strings(strings: &BinaryArray, output: &mut Vec<u8>) -> Result<()> {
 }
 
 fn read_strings(count: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef> {
-    let dictionary_size = input.count(1)?;
+    let dictionary_size = input.read_count(1)?;
     if dictionary_size == 0 {
         return read_plain_strings(count, input);
     }
 
     let dictionary = read_plain_strings(dictionary_size, input)?;
     let indices: Vec<u32> = input
-        .numbers::<i64>(count)?
+        .read_numbers::<i64>(count)?
         .into_iter()
         .map(|index| u32::try_from(index).ok())
         .collect::<Option<_>>()
@@ -272,7 +270,7 @@ fn read_strings(count: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef>
         let end = offsets.get(*index as usize + 1).ok_or_else(damaged_chunk_error)?;
         total_bytes += (end - offsets[*index as usize]) as u64;
     }
-    input.reserve(total_bytes)?;
+    input.reserve_memory(total_bytes)?;
 
     take(&dictionary, &UInt32Array::from(indices), None).corrupt(|| "its strings".into())
 }
@@ -281,13 +279,13 @@ fn read_strings(count: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef>
 fn read_plain_strings(count: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef> {
     let mut end: i32 = 0;
     let mut offsets = vec![end];
-    for length in input.numbers::<i64>(count)? {
+    for length in input.read_numbers::<i64>(count)? {
         let Ok(length @ 0..) = i32::try_from(length) else { return Err(damaged_chunk_error()) };
         end = end.checked_add(length).ok_or_else(damaged_chunk_error)?;
         offsets.push(end);
     }
 
-    let bytes = input.buffer(end as usize)?;
+    let bytes = input.read_buffer(end as usize)?;
     let strings = BinaryArray::try_new(arrow_buffer::OffsetBuffer::new(offsets.into()), bytes, None)
         .corrupt(|| "its strings".into())?;
     Ok(Arc::new(strings))
@@ -306,8 +304,8 @@ fn write_nested_column(column: ArrayRef, output: &mut Vec<u8>) -> Result<()> {
 }
 
 fn read_nested_column(ty: &DataType, input: &mut BoundedReader<'_>) -> Result<ArrayRef> {
-    let metadata = Bytes::copy_from_slice(input.part()?);
-    let body = Bytes::copy_from_slice(input.part()?);
+    let metadata = Bytes::copy_from_slice(input.read_length_prefixed()?);
+    let body = Bytes::copy_from_slice(input.read_length_prefixed()?);
     let batch = decode(&single_column_schema(ty), EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?;
     Ok(batch.column(0).clone())
 }
@@ -339,20 +337,17 @@ struct BoundedReader<'a> {
 }
 
 impl<'a> BoundedReader<'a> {
-    #[deprecated(note = "RENAME reserve reserve_memory")]
-    fn reserve(&mut self, bytes: u64) -> Result<()> {
+    fn reserve_memory(&mut self, bytes: u64) -> Result<()> {
         self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or_else(damaged_chunk_error)?;
         Ok(())
     }
 
-    #[deprecated(note = "RENAME byte read_byte")]
-    fn byte(&mut self) -> Result<u8> {
+    fn read_byte(&mut self) -> Result<u8> {
         Ok(*self.bytes.split_off_first().ok_or_else(damaged_chunk_error)?)
     }
 
     /// Reads a count of items, and checks that this many items of `item_bytes` fit the allocation limit.
-    #[deprecated(note = "RENAME count read_count")]
-    fn count(&mut self, item_bytes: u64) -> Result<usize> {
+    fn read_count(&mut self, item_bytes: u64) -> Result<usize> {
         let count = decode_varint(&mut self.bytes).map_err(|_| damaged_chunk_error())?;
         if count.checked_mul(item_bytes).is_some_and(|bytes| bytes <= self.budget_bytes) {
             Ok(count as usize)
@@ -361,18 +356,16 @@ impl<'a> BoundedReader<'a> {
         }
     }
 
-    #[deprecated(note = "RENAME part read_length_prefixed")]
-    fn part(&mut self) -> Result<&'a [u8]> {
-        let length = self.count(1)?;
+    fn read_length_prefixed(&mut self) -> Result<&'a [u8]> {
+        let length = self.read_count(1)?;
         self.bytes.split_off(..length).ok_or_else(damaged_chunk_error)
     }
 
     /// Reads a buffer of `length` bytes that [`write_compressed_bytes`] has written.
-    #[deprecated(note = "RENAME buffer read_buffer")]
-    fn buffer(&mut self, length: usize) -> Result<Buffer> {
-        self.reserve(length as u64)?;
-        let is_compressed = self.byte()? != 0;
-        let stored = self.part()?;
+    fn read_buffer(&mut self, length: usize) -> Result<Buffer> {
+        self.reserve_memory(length as u64)?;
+        let is_compressed = self.read_byte()? != 0;
+        let stored = self.read_length_prefixed()?;
         let bytes = if is_compressed {
             zstd::bulk::decompress(stored, length).corrupt(|| "its rows".into())?
         } else {
@@ -381,13 +374,12 @@ impl<'a> BoundedReader<'a> {
         if bytes.len() == length { Ok(to_aligned_buffer(bytes)) } else { Err(damaged_chunk_error()) }
     }
 
-    #[deprecated(note = "RENAME numbers read_numbers")]
-    fn numbers<T: Number + Default>(&mut self, count: usize) -> Result<Vec<T>> {
+    fn read_numbers<T: Number + Default>(&mut self, count: usize) -> Result<Vec<T>> {
         if count == 0 {
             return Ok(Vec::new());
         }
-        self.reserve((count * size_of::<T>()) as u64)?;
-        let compressed = self.part()?;
+        self.reserve_memory((count * size_of::<T>()) as u64)?;
+        let compressed = self.read_length_prefixed()?;
         let mut values = vec![T::default(); count];
         let progress = FileDecompressor::new(compressed)
             .and_then(|(file, rest)| {

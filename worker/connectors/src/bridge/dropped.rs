@@ -2,10 +2,10 @@
 //! 'drop-oldest'`). The count is stored beside the log, together with the numbers of the deleted records that were not
 //! rows, such as a lone watermark. With those, the parent site arrives at the same count.
 
-use super::identity::{read_stored, write_durably};
+use super::identity::{read_json_file, write_durably};
 use super::rows;
 use crate::error::Result;
-use crate::journal::{JournalReader, body};
+use crate::journal::{JournalReader, parse_chunk};
 use ef_proto::wire::generated::bridge::Span;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -33,7 +33,7 @@ pub struct DroppedRecords {
 impl DroppedRecords {
     /// Reads the stored count of dropped rows. `end`: the record from which the restored job rewrites the log.
     pub fn read(directory: &Path, end: u64) -> Result<DroppedRecords> {
-        let mut dropped: DroppedRecords = read_stored(directory, FILE)?.unwrap_or_default();
+        let mut dropped: DroppedRecords = read_json_file(directory, FILE)?.unwrap_or_default();
         dropped.silent.retain(|(_, span_end)| *span_end <= end);
         dropped.upto = dropped.upto.min(end);
         Ok(dropped)
@@ -46,15 +46,14 @@ impl DroppedRecords {
 
     /// Counts the unsent rows among log records `start..end`, which are about to be deleted. The parent site already
     /// has the records before `released`.
-    #[deprecated(note = "RENAME add count_dropped_range")]
-    pub fn add(&mut self, log: &mut JournalReader, start: u64, end: u64, released: u64) {
+    pub fn count_dropped_range(&mut self, log: &mut JournalReader, start: u64, end: u64, released: u64) {
         self.silent.retain(|(_, span_end)| *span_end > released);
         let mut next = start.max(self.upto);
         self.upto = end;
 
         while next < end {
-            let chunk = log.chunk(next).ok();
-            let Some((first, count, payload)) = chunk.as_deref().and_then(body) else {
+            let chunk = log.read_chunk(next).ok();
+            let Some((first, count, payload)) = chunk.as_deref().and_then(parse_chunk) else {
                 // The deleted log records cannot be read to distinguish rows from watermarks, so count all of them as
                 // rows.
                 self.rows += end - next;
@@ -62,7 +61,7 @@ impl DroppedRecords {
             };
 
             let chunk_end = first + u64::from(count);
-            if rows::is_silent(count, payload) {
+            if rows::is_rowless_chunk(count, payload) {
                 match self.silent.last_mut() {
                     Some((_, span_end)) if *span_end == first => *span_end = chunk_end,
                     _ => self.silent.push((first, chunk_end)),
@@ -76,8 +75,7 @@ impl DroppedRecords {
         self.silent.drain(..self.silent.len().saturating_sub(SPANS_MAX));
     }
 
-    #[deprecated(note = "RENAME silent rowless_spans")]
-    pub fn silent(&self) -> Vec<Span> {
+    pub fn rowless_spans(&self) -> Vec<Span> {
         self.silent.iter().map(|(from, to)| Span { from: *from, to: *to }).collect()
     }
 }

@@ -21,17 +21,15 @@ pub struct LogReadPosition {
 impl LogReadPosition {
     /// The record number up to which the log with this history matches what was read up to this position. None: it
     /// shares no job start with the log that was read.
-    #[deprecated(note = "RENAME common find_common_end")]
-    pub fn common(&self, history: &[Start]) -> Option<u64> {
+    pub fn find_common_end(&self, history: &[Start]) -> Option<u64> {
         let shares_start = history.iter().any(|start| self.starts.contains(start));
-        shares_start.then(|| agreed(history, &self.starts, self.next))
+        shares_start.then(|| find_divergence_point(history, &self.starts, self.next))
     }
 }
 
 /// The record number, at most `limit`, up to which two versions of a log have the same records. `history` and
 /// `known_history` list the job starts that wrote each version.
-#[deprecated(note = "RENAME agreed find_divergence_point")]
-pub fn agreed(history: &[Start], known_history: &[Start], limit: u64) -> u64 {
+pub fn find_divergence_point(history: &[Start], known_history: &[Start], limit: u64) -> u64 {
     for (index, start) in history.iter().enumerate().rev() {
         if let Some(known_index) = known_history.iter().position(|known| known == start) {
             // After the last common job start, each start has rewritten its version of the log.
@@ -50,8 +48,7 @@ const FAMILY_MASK: u64 = !0 << 32;
 
 /// Appends a job start, which rewrites the log from record `from` on, to the log's history. It replaces the previous
 /// start if that began at the same record, so a job that fails repeatedly keeps a short history.
-#[deprecated(note = "RENAME begin append_job_start")]
-pub fn begin(starts: &mut Vec<Start>, random_id: u64, from: u64) {
+pub fn append_job_start(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {
         Some(last) => (last.id & FAMILY_MASK) | (random_id & !FAMILY_MASK),
         None => random_id,
@@ -69,8 +66,7 @@ const REMEMBERED_STARTS_MAX: usize = 100;
 
 /// Merges the job starts that a child site reports into those that the parent knows. The child forgets acknowledged
 /// starts, but the parent needs them to recognise a restored backup of the child's disk.
-#[deprecated(note = "RENAME remember merge_histories")]
-pub fn remember(known: &mut Vec<Start>, reported: Vec<Start>) {
+pub fn merge_histories(known: &mut Vec<Start>, reported: Vec<Start>) {
     let overlap_index = reported.first().and_then(|first| known.iter().position(|start| is_same_start(start, first)));
     known.truncate(overlap_index.unwrap_or_default());
     known.extend(reported);
@@ -78,14 +74,12 @@ pub fn remember(known: &mut Vec<Start>, reported: Vec<Start>) {
 }
 
 /// Whether both lists of job starts describe the same log, or copies of it.
-#[deprecated(note = "RENAME is_related shares_job_start")]
-pub fn is_related(history: &[Start], other_history: &[Start]) -> bool {
+pub fn shares_job_start(history: &[Start], other_history: &[Start]) -> bool {
     history.iter().any(|start| other_history.iter().any(|other| is_same_start(start, other)))
 }
 
 /// Whether the log with `history` is a continuation of the one with `known_history`.
-#[deprecated(note = "RENAME follows continues_history")]
-pub fn follows(history: &[Start], known_history: &[Start]) -> bool {
+pub fn continues_history(history: &[Start], known_history: &[Start]) -> bool {
     known_history.last().is_some_and(|last| history.iter().any(|start| is_same_start(start, last)))
 }
 
@@ -117,22 +111,25 @@ mod tests {
             (&[(7, 0)], 100, 0),
             (&[(7, 120)], 100, 100),
         ] {
-            assert_eq!(agreed(&history(own), &known, next), expected, "{own:?}");
+            assert_eq!(find_divergence_point(&history(own), &known, next), expected, "{own:?}");
         }
-        assert!(follows(&history(&[(3, 80), (4, 70)]), &known));
-        assert!(!follows(&history(&[(1, 0), (2, 50), (5, 60)]), &known));
+        assert!(continues_history(&history(&[(3, 80), (4, 70)]), &known));
+        assert!(!continues_history(&history(&[(1, 0), (2, 50), (5, 60)]), &known));
     }
 
     #[test]
     fn parent_remembers_starts_that_a_site_has_deleted() {
         let mut known = history(&[(1, 0), (2, 50)]);
-        remember(&mut known, history(&[(2, 50), (3, 80)]));
+        merge_histories(&mut known, history(&[(2, 50), (3, 80)]));
         assert_eq!(known, history(&[(1, 0), (2, 50), (3, 80)]));
         let old_copy = history(&[(1, 0), (4, 40)]);
-        assert_eq!((agreed(&old_copy, &known, 100), agreed(&old_copy, &known[1..], 100)), (40, 0));
-        remember(&mut known, history(&[(5, 0)]));
+        assert_eq!(
+            (find_divergence_point(&old_copy, &known, 100), find_divergence_point(&old_copy, &known[1..], 100)),
+            (40, 0)
+        );
+        merge_histories(&mut known, history(&[(5, 0)]));
         assert_eq!(known, history(&[(5, 0)]), "another log");
-        (6..200).for_each(|id| remember(&mut known, history(&[(id - 1, (id - 6) * 10), (id, (id - 5) * 10)])));
+        (6..200).for_each(|id| merge_histories(&mut known, history(&[(id - 1, (id - 6) * 10), (id, (id - 5) * 10)])));
         assert_eq!(known.len(), REMEMBERED_STARTS_MAX);
     }
 
@@ -140,11 +137,11 @@ mod tests {
     fn starts_at_one_record_share_an_entry_but_stay_distinguishable() {
         let mut own = history(&[(1, 0), (2, 50)]);
         let known = own.clone();
-        (0..100).for_each(|random_id| begin(&mut own, random_id, 50));
+        (0..100).for_each(|random_id| append_job_start(&mut own, random_id, 50));
         assert_eq!(own.len(), 2);
-        assert!(follows(&own, &known));
-        assert_eq!(agreed(&own, &known, 70), 50, "records from 50 on were read of another start");
-        begin(&mut own, 7 << 32, 60);
-        assert_eq!((own.len(), agreed(&own, &known, 70)), (3, 50));
+        assert!(continues_history(&own, &known));
+        assert_eq!(find_divergence_point(&own, &known, 70), 50, "records from 50 on were read of another start");
+        append_job_start(&mut own, 7 << 32, 60);
+        assert_eq!((own.len(), find_divergence_point(&own, &known, 70)), (3, 50));
     }
 }

@@ -28,7 +28,7 @@ impl StreamIdentity {
     }
 
     pub fn read(directory: &Path) -> Result<Option<StreamIdentity>> {
-        read_stored(directory, FILE)
+        read_json_file(directory, FILE)
     }
 
     /// Stores the log's identity, and returns when the file is durable.
@@ -37,8 +37,7 @@ impl StreamIdentity {
     }
 
     /// Fails if the table's options name another stream or site than the one that the stored rows were written for.
-    #[deprecated(note = "RENAME check check_matches_options")]
-    pub fn check(&self, options: &Options) -> Result<()> {
+    pub fn check_matches_options(&self, options: &Options) -> Result<()> {
         if self.stream == options.stream && self.site == options.site {
             return Ok(());
         }
@@ -63,8 +62,7 @@ pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Re
 }
 
 /// The value that [`write_durably`] has written. None: there is no such file.
-#[deprecated(note = "RENAME read_stored read_json_file")]
-pub fn read_stored<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
+pub fn read_json_file<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
     let path = directory.join(name);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -90,20 +90,19 @@ impl ReceiverHub {
 
     pub fn step(&mut self, event: Event) {
         let actions = self.receiver.step(event);
-        self.carry_out(actions);
+        self.execute_actions(actions);
     }
 
-    #[deprecated(note = "RENAME carry_out execute_actions")]
-    pub fn carry_out(&mut self, actions: impl IntoIterator<Item = Action>) {
+    pub fn execute_actions(&mut self, actions: impl IntoIterator<Item = Action>) {
         for action in actions {
             match action {
-                Action::Say { session, answer } => {
+                Action::Reply { session, answer } => {
                     if let Some(session) = self.sessions.get_mut(&session) {
                         session.queue_answer(answer);
                     }
                 }
-                Action::Close { session, why } => self.close(session, Status::aborted(why)),
-                Action::Lost { site, from, to, .. } => self.report_lost_rows(&site, from, to),
+                Action::Close { session, why } => self.close_session(session, Status::aborted(why)),
+                Action::ReportLostRows { site, from, to, .. } => self.report_lost_rows(&site, from, to),
             }
         }
     }
@@ -123,8 +122,7 @@ impl ReceiverHub {
 
     /// Whether the child site will not return: it is disconnected, and it or one of its ancestors was deleted or does
     /// not belong to the job.
-    #[deprecated(note = "RENAME is_gone is_site_removed")]
-    pub fn is_gone(&self, site: &str) -> bool {
+    pub fn is_site_removed(&self, site: &str) -> bool {
         if self.receiver.is_connected(site) {
             return false;
         }
@@ -140,13 +138,12 @@ impl ReceiverHub {
         self.sessions.insert(session, Session::default());
 
         if let Some(reason) = self.shutdown_reason {
-            self.close(session, Status::unavailable(reason));
+            self.close_session(session, Status::unavailable(reason));
         }
         session
     }
 
-    #[deprecated(note = "RENAME close close_session")]
-    fn close(&mut self, session: u64, status: Status) {
+    fn close_session(&mut self, session: u64, status: Status) {
         if let Some(session) = self.sessions.get_mut(&session) {
             session.close_status.get_or_insert(status);
             session.wake_answer_stream();
@@ -155,25 +152,22 @@ impl ReceiverHub {
 
     /// Rejects the site's last chunk of rows, which the source table cannot read. The rows stay at the site, which
     /// retries periodically.
-    #[deprecated(note = "RENAME refuse reject_last_chunk")]
-    pub fn refuse(&mut self, site: &str, reason: &str) {
-        if let Some(session) = self.receiver.give_back(site) {
-            self.close(session, Status::failed_precondition(reason));
+    pub fn reject_last_chunk(&mut self, site: &str, reason: &str) {
+        if let Some(session) = self.receiver.roll_back_last_chunk(site) {
+            self.close_session(session, Status::failed_precondition(reason));
         }
     }
 
     /// Ends the current gRPC calls of all sites, and rejects future ones, with this reason.
-    #[deprecated(note = "RENAME end shut_down")]
-    pub fn end(&mut self, reason: &'static str) {
+    pub fn shut_down(&mut self, reason: &'static str) {
         self.shutdown_reason = Some(reason);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.close(session, Status::unavailable(reason));
+            self.close_session(session, Status::unavailable(reason));
         }
     }
 
     /// Handles a message from a site. Err: how the message violates the protocol.
-    #[deprecated(note = "RENAME take handle_message")]
-    fn take(&mut self, session: u64, message: Up) -> std::result::Result<(), String> {
+    fn handle_message(&mut self, session: u64, message: Up) -> std::result::Result<(), String> {
         let event = match message.body {
             Some(Body::Hello(hello)) if hello.stream != self.stream => {
                 return Err(format!(
@@ -183,7 +177,8 @@ impl ReceiverHub {
             }
             Some(Body::Hello(hello)) => Event::Hello { session, hello },
             Some(Body::Chunk(bytes)) => {
-                let (first, count, _) = journal::body(&bytes).ok_or("the site has sent a chunk that is damaged")?;
+                let (first, count, _) =
+                    journal::parse_chunk(&bytes).ok_or("the site has sent a chunk that is damaged")?;
                 Event::Chunk { session, chunk: ReceivedChunk { first, end: first.saturating_add(count.into()), bytes } }
             }
             Some(Body::Subscribe(_)) | None => return Err("the site has sent a message of an unknown kind".into()),
@@ -279,13 +274,16 @@ impl bridge_server::Bridge for Service {
     type LinkStream = BridgeAnswerStream;
 
     async fn link(&self, request: Request<Streaming<Up>>) -> std::result::Result<Response<BridgeAnswerStream>, Status> {
-        Ok(Response::new(attend(self.hub.clone(), None, request.into_inner())))
+        Ok(Response::new(spawn_site_session(self.hub.clone(), None, request.into_inner())))
     }
 }
 
 /// Passes the messages of a site's gRPC call to the source: `first`, which was already read, and all that follow.
-#[deprecated(note = "RENAME attend spawn_site_session")]
-pub fn attend(hub: SharedReceiverHub, mut first: Option<Up>, mut messages: Streaming<Up>) -> BridgeAnswerStream {
+pub fn spawn_site_session(
+    hub: SharedReceiverHub,
+    mut first: Option<Up>,
+    mut messages: Streaming<Up>,
+) -> BridgeAnswerStream {
     let session = lock(&hub).open_session();
     let answers = BridgeAnswerStream { hub: hub.clone(), session };
 
@@ -295,14 +293,14 @@ pub fn attend(hub: SharedReceiverHub, mut first: Option<Up>, mut messages: Strea
             let Some(message) = message else { break };
 
             let mut hub = lock(&hub);
-            if let Err(violation) = hub.take(session, message) {
-                hub.close(session, Status::aborted(violation));
+            if let Err(violation) = hub.handle_message(session, message) {
+                hub.close_session(session, Status::aborted(violation));
             }
         }
 
         let mut hub = lock(&hub);
-        hub.step(Event::Lost { session });
-        hub.close(session, Status::aborted("the site has closed the connection"));
+        hub.step(Event::Disconnected { session });
+        hub.close_session(session, Status::aborted("the site has closed the connection"));
     });
     answers
 }
@@ -335,6 +333,6 @@ impl Drop for BridgeAnswerStream {
     fn drop(&mut self) {
         let mut hub = lock(&self.hub);
         hub.sessions.remove(&self.session);
-        hub.step(Event::Lost { session: self.session });
+        hub.step(Event::Disconnected { session: self.session });
     }
 }

@@ -59,7 +59,7 @@ mod waiting;
 pub mod rules {
     /// The receiving end, at the parent site.
     pub mod above {
-        pub use super::super::read_order::next;
+        pub use super::super::read_order::choose_next_site;
         pub use super::super::receiver::{Action, BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
         pub use super::super::replay::ReplayFilter;
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
@@ -71,7 +71,7 @@ pub mod rules {
     }
     /// The sending end, at a child site.
     pub mod below {
-        pub use super::super::history::begin;
+        pub use super::super::history::append_job_start;
         pub use super::super::rows::SiteEventTime;
         pub use super::super::sender::{Action, BridgeSender, Event};
         pub use super::super::shortage::{ExhaustedSpace, LogShortage, ShortageRemedy};

@@ -7,8 +7,7 @@ use std::path::Path;
 
 /// Opens the on-disk log of outgoing rows, and rewinds it to a checkpoint at which it ended before record `end`. If
 /// this machine lacks that log, an empty one begins at `end`. `restored_log_id` is None without a checkpoint.
-#[deprecated(note = "RENAME go_back open_and_rewind_log")]
-pub fn go_back(
+pub fn open_and_rewind_log(
     name: &str,
     path: &Path,
     limits: JournalLimits,
@@ -18,9 +17,9 @@ pub fn go_back(
     let add_name = |error: Error| error.with_message(format!("{name}: {error}"));
     let mut journal = open_or_create_log(path, limits).map_err(add_name)?;
 
-    if restored_log_id.is_none() && journal.next() > journal.first() {
-        let first = journal.first();
-        let last = journal.next() - 1;
+    if restored_log_id.is_none() && journal.next_record() > journal.first_record() {
+        let first = journal.first_record();
+        let last = journal.next_record() - 1;
         tracing::warn!(
             "{name}: the job starts fresh; rows {first} to {last} of the sink's log are deleted, even if they \
              have not been sent"
@@ -28,7 +27,7 @@ pub fn go_back(
     }
 
     let is_expected_log = restored_log_id.is_none_or(|id| id == journal.id());
-    if is_expected_log && (journal.first()..=journal.next()).contains(&end) {
+    if is_expected_log && (journal.first_record()..=journal.next_record()).contains(&end) {
         match journal.rewind(end) {
             Ok(()) => return Ok(journal),
             // The job has meanwhile rewritten the log from a different checkpoint, so the log has other rows at this
@@ -89,20 +88,20 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let start = || {
             let size = JournalLimits { limit: 1 << 30, file_bytes: 1 };
-            go_back("t", &directory.path().join("log"), size, None, 0).expect("it opens")
+            open_and_rewind_log("t", &directory.path().join("log"), size, None, 0).expect("it opens")
         };
         let mut journal = start();
         for record in 0..3 {
             assert!(matches!(journal.write(&seal(record, 1, b"row")), JournalWriteResult::Ok));
             journal.sync().expect("there is room");
         }
-        journal.floor(1).expect("the place above has the first one");
+        journal.delete_before(1).expect("the place above has the first one");
         drop(journal);
         let log = Log::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
         let journal = tracing::subscriber::with_default(subscriber, start);
-        assert_eq!((journal.first(), journal.next()), (0, 0));
+        assert_eq!((journal.first_record(), journal.next_record()), (0, 0));
         let text = String::from_utf8(log.0.lock().expect("no panic").clone()).expect("text");
         assert!(text.contains("rows 1 to 2 of the sink's log are deleted"), "{text}");
     }

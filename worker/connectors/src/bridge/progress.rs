@@ -74,8 +74,7 @@ impl SharedProgress {
     }
 
     /// Fails if the sending thread has met a permanent error.
-    #[deprecated(note = "RENAME check check_for_failure")]
-    pub fn check(&self) -> Result<()> {
+    pub fn check_for_failure(&self) -> Result<()> {
         match &lock(&self.state).failure {
             Some(error) => Err(error.clone()),
             None => Ok(()),
@@ -84,8 +83,7 @@ impl SharedProgress {
 
     /// Waits for disk space: until the parent site acknowledges records after `released`, or for a short time, because
     /// other files may have been deleted.
-    #[deprecated(note = "RENAME wait wait_for_release")]
-    pub fn wait(&self, released: u64) -> Result<()> {
+    pub fn wait_for_release(&self, released: u64) -> Result<()> {
         let woken = self.released.wait_timeout_while(lock(&self.state), SPACE_CHECK_INTERVAL, |state| {
             state.released <= released && !state.is_cancelled && state.failure.is_none()
         });
@@ -107,20 +105,17 @@ impl SharedProgress {
     }
 
     /// Allows all records before `end` to be sent.
-    #[deprecated(note = "RENAME commit commit_records_before")]
-    pub fn commit(&self, end: u64) {
+    pub fn commit_records_before(&self, end: u64) {
         lock(&self.state).committed = end;
         self.changed.notify_one();
     }
 
-    #[deprecated(note = "RENAME committed committed_end")]
-    pub fn committed(&self) -> u64 {
+    pub fn committed_end(&self) -> u64 {
         lock(&self.state).committed
     }
 
     /// The position before which all records can be deleted.
-    #[deprecated(note = "RENAME released released_end")]
-    pub fn released(&self) -> u64 {
+    pub fn released_end(&self) -> u64 {
         lock(&self.state).released
     }
 
@@ -140,14 +135,12 @@ impl SharedProgress {
     }
 
     /// Sets the oldest record of the log.
-    #[deprecated(note = "RENAME begins_at set_first_record")]
-    pub fn begins_at(&self, first: u64) {
+    pub fn set_first_record(&self, first: u64) {
         lock(&self.state).first = first;
     }
 
     /// Announces that the records before `first` are about to be deleted, even if they were not sent.
-    #[deprecated(note = "RENAME drops announce_dropped_records")]
-    pub fn drops(&self, first: u64, rowless_spans: Vec<Span>) {
+    pub fn announce_dropped_records(&self, first: u64, rowless_spans: Vec<Span>) {
         let mut state = lock(&self.state);
         state.first = first;
         state.rowless_spans = rowless_spans;
@@ -155,14 +148,12 @@ impl SharedProgress {
         self.changed.notify_one();
     }
 
-    #[deprecated(note = "RENAME leave cancel_waits")]
-    pub fn leave(&self) {
+    pub fn cancel_waits(&self) {
         lock(&self.state).is_cancelled = true;
         self.released.notify_all();
     }
 
-    #[deprecated(note = "RENAME stop stop_sender")]
-    pub fn stop(&self) {
+    pub fn stop_sender(&self) {
         self.stopped.notify_one();
     }
 

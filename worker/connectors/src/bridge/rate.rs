@@ -31,8 +31,7 @@ impl HourlyWriteRate {
         HourlyWriteRate { began_ms: now_ms, minutes: VecDeque::new() }
     }
 
-    #[deprecated(note = "RENAME written record_write")]
-    pub fn written(&mut self, rows: u64, bytes: u64, now_ms: u64) {
+    pub fn record_write(&mut self, rows: u64, bytes: u64, now_ms: u64) {
         let minute = now_ms / MINUTE_MS;
         match self.minutes.back_mut() {
             Some(newest) if newest.minute >= minute => {
@@ -48,8 +47,7 @@ impl HourlyWriteRate {
     }
 
     /// Rows and bytes written per hour. 0: there were none, or the sink has not run long enough for an estimate.
-    #[deprecated(note = "RENAME per_hour rows_and_bytes_per_hour")]
-    pub fn per_hour(&self, now_ms: u64) -> (u64, u64) {
+    pub fn rows_and_bytes_per_hour(&self, now_ms: u64) -> (u64, u64) {
         // Begin the last hour at a whole minute, because rows are counted per minute.
         let from_ms = (now_ms.saturating_sub(HOUR_MS) / MINUTE_MS * MINUTE_MS).max(self.began_ms);
         let span_ms = now_ms.saturating_sub(from_ms);
@@ -77,7 +75,7 @@ mod tests {
 
     /// A row of 100 bytes each second from `from` to `to`, both in seconds.
     fn writes(rate: &mut HourlyWriteRate, from: u64, to: u64) {
-        (from..to).for_each(|second| rate.written(1, 100, second * 1000));
+        (from..to).for_each(|second| rate.record_write(1, 100, second * 1000));
     }
 
     #[test]
@@ -85,15 +83,15 @@ mod tests {
         let start = 1_000_000;
         let mut rate = HourlyWriteRate::new(start * 1000);
         writes(&mut rate, start, start + 9);
-        assert_eq!(rate.per_hour((start + 9) * 1000), (0, 0), "too early");
+        assert_eq!(rate.rows_and_bytes_per_hour((start + 9) * 1000), (0, 0), "too early");
         writes(&mut rate, start + 9, start + 20);
-        assert_eq!(rate.per_hour((start + 20) * 1000), (3_600, 360_000));
+        assert_eq!(rate.rows_and_bytes_per_hour((start + 20) * 1000), (3_600, 360_000));
         writes(&mut rate, start + 20, start + 10_000);
-        assert_eq!(rate.per_hour((start + 10_000) * 1000), (3_600, 360_000));
+        assert_eq!(rate.rows_and_bytes_per_hour((start + 10_000) * 1000), (3_600, 360_000));
         assert!(rate.minutes.len() <= 61, "{}", rate.minutes.len());
         // The rate after half an hour without rows; the next check is after more than an hour without rows.
-        let (rows, _) = rate.per_hour((start + 11_800) * 1000);
+        let (rows, _) = rate.rows_and_bytes_per_hour((start + 11_800) * 1000);
         assert!((1_750..1_850).contains(&rows), "{rows}");
-        assert_eq!(rate.per_hour((start + 20_000) * 1000), (0, 0));
+        assert_eq!(rate.rows_and_bytes_per_hour((start + 20_000) * 1000), (0, 0));
     }
 }

@@ -5,20 +5,22 @@ use super::site_watermarks::SiteWatermarks;
 
 /// Among the sites with unread rows, chooses the one furthest behind in event time, so that a backlog does not make the
 /// rows of other sites late. If all rows of a backlog are late anyway, its site takes turns with the others.
-#[deprecated(note = "RENAME next choose_next_site")]
-pub fn next<'a>(
+pub fn choose_next_site<'a>(
     receiver: &'a BridgeReceiver,
     partitions: &SiteWatermarks,
     watermarks: &[i64],
     last_read_site: &str,
 ) -> Option<&'a String> {
-    let site_watermark = |site: &str| watermarks.get(partitions.number(site)?).copied();
-    let lowest_watermark =
-        receiver.ready().filter(|site| !partitions.is_behind(site)).map(|site| site_watermark(site)).min();
+    let site_watermark = |site: &str| watermarks.get(partitions.partition_number(site)?).copied();
+    let lowest_watermark = receiver
+        .sites_with_queued_chunks()
+        .filter(|site| !partitions.is_behind(site))
+        .map(|site| site_watermark(site))
+        .min();
 
     // The candidates take turns in the order of their names.
     let mut first_candidate = None;
-    for site in receiver.ready() {
+    for site in receiver.sites_with_queued_chunks() {
         if partitions.is_behind(site) || Some(site_watermark(site)) == lowest_watermark {
             if site.as_str() > last_read_site {
                 return Some(site);

@@ -11,7 +11,7 @@ mod cursor;
 
 pub use cursor::{LogRewrite, SiteCursor};
 
-use super::history::{LogReadPosition, follows};
+use super::history::{LogReadPosition, continues_history};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
@@ -45,8 +45,7 @@ pub enum Event {
         session: u64,
         chunk: ReceivedChunk,
     },
-    #[deprecated(note = "RENAME Lost Disconnected")]
-    Lost {
+    Disconnected {
         session: u64,
     },
     /// The checkpoint of this epoch stores the current read positions of all sites.
@@ -57,13 +56,17 @@ pub enum Event {
 /// An I/O action requested by the state machine that receives rows from child sites.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    #[deprecated(note = "RENAME Say Reply")]
-    Say { session: u64, answer: Answer },
+    Reply {
+        session: u64,
+        answer: Answer,
+    },
     /// Closes the connection for this reason.
-    Close { session: u64, why: &'static str },
+    Close {
+        session: u64,
+        why: &'static str,
+    },
     /// The child site has deleted these log records before the parent site read them.
-    #[deprecated(note = "RENAME Lost ReportLostRows")]
-    Lost {
+    ReportLostRows {
         site: String,
         from: u64,
         to: u64,
@@ -139,8 +142,7 @@ impl BridgeReceiver {
     }
 
     /// Sets the number of checkpoints that the job retains.
-    #[deprecated(note = "RENAME retaining with_retained_checkpoints")]
-    pub fn retaining(self, checkpoints: usize) -> BridgeReceiver {
+    pub fn with_retained_checkpoints(self, checkpoints: usize) -> BridgeReceiver {
         BridgeReceiver { retained_checkpoints: checkpoints.max(RETAINED_CHECKPOINTS_MIN), ..self }
     }
 
@@ -155,8 +157,7 @@ impl BridgeReceiver {
     }
 
     /// Number of rows that child sites deleted before this source could read them.
-    #[deprecated(note = "RENAME lost count_lost_rows")]
-    pub fn lost(&self) -> u64 {
+    pub fn count_lost_rows(&self) -> u64 {
         self.sites.values().map(|site| site.cursor.lost).sum()
     }
 
@@ -173,19 +174,17 @@ impl BridgeReceiver {
     /// Whether a site cannot send until a checkpoint has stored the generation (fencing token) newly assigned to its
     /// log.
     pub fn wants_checkpoint(&self) -> bool {
-        self.sites.values().any(|site| site.is_waiting())
+        self.sites.values().any(|site| site.is_waiting_for_checkpoint())
     }
 
     /// Sites with rows that can be read now.
-    #[deprecated(note = "RENAME ready sites_with_queued_chunks")]
-    pub fn ready(&self) -> impl Iterator<Item = &String> {
+    pub fn sites_with_queued_chunks(&self) -> impl Iterator<Item = &String> {
         self.sites.iter().filter(|(_, site)| site.has_queued_chunks()).map(|(name, _)| name)
     }
 
     /// Takes the next chunk of rows received from the site. Its records below the returned number are duplicates that
     /// the job has already read.
-    #[deprecated(note = "RENAME take take_chunk")]
-    pub fn take(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
+    pub fn take_chunk(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
         let Site { cursor, previous_cursor, session, .. } = self.sites.get_mut(site)?;
         let session = session.as_mut()?;
         let chunk = session.queue.pop_front()?;
@@ -196,12 +195,11 @@ impl BridgeReceiver {
         session.queued_bytes -= chunk.bytes.len() as u64;
         session.taken_bytes += chunk.bytes.len() as u64;
         let answer = Answer::TakenBytes(session.taken_bytes);
-        Some((chunk, first_unread, Action::Say { session: session.id, answer }))
+        Some((chunk, first_unread, Action::Reply { session: session.id, answer }))
     }
 
     /// Puts back a chunk that could not be read, so that it is requested again. Returns the connection to close.
-    #[deprecated(note = "RENAME give_back roll_back_last_chunk")]
-    pub fn give_back(&mut self, site: &str) -> Option<u64> {
+    pub fn roll_back_last_chunk(&mut self, site: &str) -> Option<u64> {
         let Site { cursor, previous_cursor, session, .. } = self.sites.get_mut(site)?;
 
         // Roll the read position back to before the unreadable chunk. This may also undo a later handshake (Hello),
@@ -214,12 +212,12 @@ impl BridgeReceiver {
 
     pub fn step(&mut self, event: Event) -> Vec<Action> {
         match event {
-            Event::Hello { session, hello } => self.hello(session, hello),
+            Event::Hello { session, hello } => self.handle_hello(session, hello),
             Event::Chunk { session, chunk } => match self.queue_chunk(session, chunk) {
                 Ok(()) => Vec::new(),
                 Err(why) => vec![Action::Close { session, why }],
             },
-            Event::Lost { session } => {
+            Event::Disconnected { session } => {
                 for site in self.sites.values_mut() {
                     site.session.take_if(|current| current.id == session);
                 }
@@ -236,13 +234,15 @@ impl BridgeReceiver {
             }
             Event::Completed(epoch) => {
                 let retained_checkpoints = self.retained_checkpoints;
-                self.sites.values_mut().flat_map(|site| site.completed(epoch, retained_checkpoints)).collect()
+                self.sites
+                    .values_mut()
+                    .flat_map(|site| site.handle_completed_checkpoint(epoch, retained_checkpoints))
+                    .collect()
             }
         }
     }
 
-    #[deprecated(note = "RENAME hello handle_hello")]
-    fn hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
+    fn handle_hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
         let Some(last_start) = hello.starts.last().copied() else {
             return vec![Action::Close {
                 session,
@@ -258,14 +258,14 @@ impl BridgeReceiver {
             Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0, rewrite: None })
         });
         let cursor = &mut site.cursor;
-        let is_continuation = follows(&hello.starts, &cursor.read.starts);
+        let is_continuation = continues_history(&hello.starts, &cursor.read.starts);
 
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy
         // may send.
         let is_outdated = hello.generation > 0 && hello.generation < cursor.generation && !is_continuation;
         let has_other_session = site.session.as_ref().is_some_and(|other| other.id != session);
-        if is_outdated && (has_other_session || !cursor.is_copy(&hello.starts)) {
-            return vec![Action::Say { session, answer: Answer::Fenced(cursor.generation) }];
+        if is_outdated && (has_other_session || !cursor.is_copy_of_same_log(&hello.starts)) {
+            return vec![Action::Reply { session, answer: Answer::Fenced(cursor.generation) }];
         }
 
         let mut actions = Vec::new();
@@ -281,21 +281,21 @@ impl BridgeReceiver {
         } else {
             // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the
             // log.
-            let lacks_read_rows = !is_continuation || hello.end < cursor.next_of(&hello.starts);
+            let lacks_read_rows = !is_continuation || hello.end < cursor.first_unread_record(&hello.starts);
             is_outdated || (hello.generation == cursor.generation && lacks_read_rows)
         };
         let awaits_generation = needs_new_generation || hello.generation < cursor.generation;
         if needs_new_generation {
             cursor.generation = cursor.generation.max(self.generation_base) + 1;
-            cursor.turn_to(hello.starts, hello.end);
+            cursor.switch_to_history(hello.starts, hello.end);
         } else {
             cursor.generation = cursor.generation.max(hello.generation);
-            cursor.turn_to(hello.starts, u64::MAX);
+            cursor.switch_to_history(hello.starts, u64::MAX);
         }
 
         if awaits_generation {
             if site.durable_generation >= cursor.generation {
-                actions.push(Action::Say { session, answer: Answer::Renew(cursor.generation) });
+                actions.push(Action::Reply { session, answer: Answer::Renew(cursor.generation) });
             }
             site.session = Some(Session::new(session, hello.end, None));
             return actions;
@@ -304,7 +304,7 @@ impl BridgeReceiver {
         // The site may have deleted records that were not read yet.
         if hello.first > cursor.read.next {
             let rows = count_rows_in_gap(cursor.read.next, hello.first, &hello.silent);
-            actions.push(Action::Lost { site: hello.site, from: cursor.read.next, to: hello.first, rows });
+            actions.push(Action::ReportLostRows { site: hello.site, from: cursor.read.next, to: hello.first, rows });
             if self.on_gap == BridgeGapPolicy::Continue {
                 cursor.read.next = hello.first;
                 cursor.lost += rows;
@@ -314,7 +314,7 @@ impl BridgeReceiver {
         let next = cursor.read.next;
         let can_resume = hello.first <= next;
         let answer = if can_resume { Answer::Resume(next) } else { Answer::Gap(next) };
-        actions.push(Action::Say { session, answer });
+        actions.push(Action::Reply { session, answer });
         site.session = Some(Session::new(session, hello.end, can_resume.then_some(next)));
         actions
     }
@@ -374,14 +374,12 @@ impl Site {
         self.session.as_ref().is_some_and(|session| !session.queue.is_empty())
     }
 
-    #[deprecated(note = "RENAME is_waiting is_waiting_for_checkpoint")]
-    fn is_waiting(&self) -> bool {
+    fn is_waiting_for_checkpoint(&self) -> bool {
         self.session.is_some() && self.cursor.generation > self.durable_generation
     }
 
-    #[deprecated(note = "RENAME completed handle_completed_checkpoint")]
-    fn completed(&mut self, epoch: Epoch, retained_checkpoints: usize) -> Vec<Action> {
-        let was_waiting = self.is_waiting();
+    fn handle_completed_checkpoint(&mut self, epoch: Epoch, retained_checkpoints: usize) -> Vec<Action> {
+        let was_waiting = self.is_waiting_for_checkpoint();
         while let Some((_, position)) =
             self.pending_positions.pop_front_if(|(pending_epoch, _)| *pending_epoch <= epoch)
         {
@@ -401,7 +399,7 @@ impl Site {
         let session = *id;
         let mut actions = Vec::new();
         if was_waiting && self.cursor.generation <= self.durable_generation && received_end.is_none() {
-            actions.push(Action::Say { session, answer: Answer::Renew(self.cursor.generation) });
+            actions.push(Action::Reply { session, answer: Answer::Renew(self.cursor.generation) });
         }
 
         if self.retained_positions.len() == retained_checkpoints
@@ -409,7 +407,7 @@ impl Site {
         {
             let ack = Acked { start, next };
             if last_ack.replace(ack) != Some(ack) {
-                actions.push(Action::Say { session, answer: Answer::Acked(ack) });
+                actions.push(Action::Reply { session, answer: Answer::Acked(ack) });
             }
         }
         actions

@@ -22,8 +22,7 @@ struct ArrivedRows {
 
 impl ArrivedRows {
     /// Removes the hashes of rows up to this time.
-    #[deprecated(note = "RENAME forget forget_hashes_until")]
-    fn forget(&mut self, until_ms: Option<i64>) {
+    fn forget_hashes_until(&mut self, until_ms: Option<i64>) {
         let covered = self.ahead.partition_point(|(time_ms, _)| Some(*time_ms) <= until_ms);
         self.ahead.drain(..covered);
     }
@@ -39,8 +38,7 @@ pub struct ReplayFilter {
 impl ReplayFilter {
     /// Records that the site was restored to an older state. Returns the time up to which its rows had arrived, if
     /// known.
-    #[deprecated(note = "RENAME rewind expect_replay")]
-    pub fn rewind(&mut self) -> Option<i64> {
+    pub fn expect_replay(&mut self) -> Option<i64> {
         self.repeated = self.arrived.clone();
         self.arrived.until_ms
     }
@@ -62,20 +60,18 @@ impl ReplayFilter {
     }
 
     /// Records that the site's watermark has passed this time. Returns the time after which rows must be remembered.
-    #[deprecated(note = "RENAME pass advance_watermark")]
-    pub fn pass(&mut self, passed_ms: Option<i64>) -> Option<i64> {
+    pub fn advance_watermark(&mut self, passed_ms: Option<i64>) -> Option<i64> {
         self.repeated.until_ms.take_if(|until_ms| Some(*until_ms) < passed_ms);
-        self.repeated.forget(passed_ms);
+        self.repeated.forget_hashes_until(passed_ms);
 
         self.arrived.until_ms = self.arrived.until_ms.max(passed_ms);
-        self.arrived.forget(self.arrived.until_ms);
+        self.arrived.forget_hashes_until(self.arrived.until_ms);
         self.arrived.until_ms
     }
 
     /// Remembers new rows that are ahead of the watermark, at most `capacity` in all. Older ones are covered by time if
     /// that is at most `reach_ms`, and else forgotten.
-    #[deprecated(note = "RENAME remember remember_rows")]
-    pub fn remember(&mut self, rows: impl Iterator<Item = (i64, u32)>, capacity: usize, reach_ms: Option<i64>) {
+    pub fn remember_rows(&mut self, rows: impl Iterator<Item = (i64, u32)>, capacity: usize, reach_ms: Option<i64>) {
         let ArrivedRows { until_ms, ahead } = &mut self.arrived;
         ahead.extend(rows);
         ahead.sort_unstable();
@@ -83,6 +79,6 @@ impl ReplayFilter {
         let evicted = ahead.drain(..ahead.len().saturating_sub(capacity)).map(|(time_ms, _)| Some(time_ms));
         *until_ms = evicted.filter(|time_ms| *time_ms <= reach_ms).fold(*until_ms, Option::max);
         ahead.shrink_to(2 * capacity);
-        self.arrived.forget(self.arrived.until_ms);
+        self.arrived.forget_hashes_until(self.arrived.until_ms);
     }
 }

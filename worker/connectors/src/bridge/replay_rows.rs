@@ -35,7 +35,7 @@ pub fn drop_repeated_runs(
     let capacity = (PARTITIONS / site_count.max(1)).max(SITE_PARTITIONS_MIN);
     let mut is_new = Vec::with_capacity(batch.num_rows());
     for run in runs {
-        let repeated = arrived.record_run(run, capacity);
+        let repeated = arrived.record_run_and_count_repeats(run, capacity);
         is_new.extend((0..run.rows).map(|row| row >= repeated));
     }
     if !is_new.contains(&false) {
@@ -54,12 +54,15 @@ pub struct RepeatedRowDropper {
 
 impl RepeatedRowDropper {
     pub fn new(time: &BridgeRowTime) -> Result<RepeatedRowDropper> {
-        Ok(RepeatedRowDropper { time: time.clone(), zone: WindowTimeZone::of(time.zone.as_deref())?, dropped: 0 })
+        Ok(RepeatedRowDropper {
+            time: time.clone(),
+            zone: WindowTimeZone::from_name(time.zone.as_deref())?,
+            dropped: 0,
+        })
     }
 
     /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows.
-    #[deprecated(note = "RENAME apply drop_repeated_rows")]
-    pub fn apply(
+    pub fn drop_repeated_rows(
         &mut self,
         filter: &mut ReplayFilter,
         batch: RecordBatch,
@@ -89,8 +92,8 @@ impl RepeatedRowDropper {
         }
 
         let watermark = watermark.filter(|watermark| *watermark <= now_ms.saturating_add(AHEAD_MS));
-        let passed_ms = watermark.map(|watermark| self.zone.passed(watermark.saturating_sub(1)));
-        let until_ms = filter.pass(passed_ms);
+        let passed_ms = watermark.map(|watermark| self.zone.watermark_to_local(watermark.saturating_sub(1)));
+        let until_ms = filter.advance_watermark(passed_ms);
 
         // Rows are nearly in time order, so only the last ones of a batch need hashes.
         let is_ahead = |row: &usize| is_new[*row] && row_time_ms(*row) > until_ms;
@@ -104,7 +107,7 @@ impl RepeatedRowDropper {
             let capacity =
                 if self.time.slice_ms.is_some() { 0 } else { (HASHES / site_count.max(1)).max(SITE_HASHES_MIN) };
             let reach_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
-            filter.remember(rows_ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
+            filter.remember_rows(rows_ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
         }
 
         let repeated_rows = is_new.iter().filter(|is_new| !**is_new).count();
@@ -133,7 +136,7 @@ mod tests {
         let batch = RecordBatch::try_from_iter([("t", times), ("v", values)]).expect("two columns");
         let time = BridgeRowTime { column: 0, offset_ms: 0, zone: None, slice_ms };
         let mut dropper = RepeatedRowDropper::new(&time).expect("UTC");
-        let kept = dropper.apply(filter, batch, Some(watermark), 1, 0).expect("integers");
+        let kept = dropper.drop_repeated_rows(filter, batch, Some(watermark), 1, 0).expect("integers");
         *filter = serde_json::from_slice(&serde_json::to_vec(filter).expect("encodes")).expect("decodes");
         kept.column(1).as_primitive::<Int64Type>().values().to_vec()
     }
@@ -143,7 +146,7 @@ mod tests {
         let filter = &mut ReplayFilter::default();
         assert_eq!(send(filter, None, &[(10, 1), (30, 2), (25, 3), (25, 3)], 20), [1, 2, 3, 3]);
         assert_eq!(send(filter, None, &[(10, 1)], 20), [1], "a late row of a site that has not gone back");
-        assert_eq!(filter.rewind(), Some(19));
+        assert_eq!(filter.expect_replay(), Some(19));
         assert_eq!(send(filter, None, &[(10, 1), (25, 3), (25, 4)], 15), [4]);
         assert_eq!(send(filter, None, &[(30, 2), (25, 3), (25, 3), (22, 5), (50, 6)], 40), [3, 5, 6]);
         assert!(!filter.is_replaying());
@@ -154,7 +157,7 @@ mod tests {
     fn slice_that_was_sent_early_is_dropped_whatever_its_values() {
         let filter = &mut ReplayFilter::default();
         assert_eq!(send(filter, Some(10), &[(9, 1), (19, 2), (9 * AHEAD_MS, 3)], 12), [1, 2, 3]);
-        assert_eq!(filter.rewind(), Some(19));
+        assert_eq!(filter.expect_replay(), Some(19));
         assert_eq!(send(filter, Some(10), &[(9, 4), (19, 5), (29, 6)], 30), [6]);
     }
 
@@ -162,7 +165,7 @@ mod tests {
     fn clock_that_was_years_ahead_covers_no_rows() {
         let filter = &mut ReplayFilter::default();
         send(filter, None, &[(999 * AHEAD_MS, 1)], 999 * AHEAD_MS);
-        assert_eq!(filter.rewind(), None);
+        assert_eq!(filter.expect_replay(), None);
         assert_eq!(send(filter, None, &[(10, 2)], 10), [2]);
     }
 }

@@ -30,8 +30,7 @@ pub struct SiteEventTime {
 impl SiteEventTime {
     const BYTES: usize = 9;
 
-    #[deprecated(note = "RENAME write encode")]
-    fn write(self, output: &mut Vec<u8>) {
+    fn encode(self, output: &mut Vec<u8>) {
         if self != SiteEventTime::default() {
             output.extend_from_slice(&self.watermark.unwrap_or(i64::MIN).to_le_bytes());
             output.push(self.idle.into());
@@ -39,8 +38,7 @@ impl SiteEventTime {
     }
 
     /// Returns None if the bytes have a wrong length.
-    #[deprecated(note = "RENAME read decode")]
-    fn read(bytes: &[u8]) -> Option<SiteEventTime> {
+    fn decode(bytes: &[u8]) -> Option<SiteEventTime> {
         if bytes.is_empty() {
             return Some(SiteEventTime::default());
         }
@@ -93,14 +91,12 @@ impl ChunkEncoder {
     }
 
     /// Encodes a chunk that holds a watermark and no rows.
-    #[deprecated(note = "RENAME pack_time encode_event_time")]
-    pub fn pack_time(&mut self, time: SiteEventTime) -> Result<Vec<u8>> {
-        self.pack(&RecordBatch::new_empty(self.arrow_schema.clone()), time)
+    pub fn encode_event_time(&mut self, time: SiteEventTime) -> Result<Vec<u8>> {
+        self.encode_rows(&RecordBatch::new_empty(self.arrow_schema.clone()), time)
     }
 
     /// Encodes a chunk: the schema, the IPC metadata, the rows, and the event time.
-    #[deprecated(note = "RENAME pack encode_rows")]
-    pub fn pack(&mut self, batch: &RecordBatch, time: SiteEventTime) -> Result<Vec<u8>> {
+    pub fn encode_rows(&mut self, batch: &RecordBatch, time: SiteEventTime) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         if let Some(encoder) = &mut self.ipc_encoder {
             let EncodedBatch { metadata, body } = encoder.encode(batch)?;
@@ -109,7 +105,7 @@ impl ChunkEncoder {
             bytes.extend_from_slice(&body);
         } else {
             let mut body = Vec::new();
-            columns::write(batch, &mut body)?;
+            columns::encode_batch(batch, &mut body)?;
 
             let parts: [&[u8]; 3] =
                 if batch.num_rows() == 0 { [&[], &[], &[]] } else { [&self.encoded_schema, &[], &body] };
@@ -118,7 +114,7 @@ impl ChunkEncoder {
             }
         }
 
-        time.write(&mut bytes);
+        time.encode(&mut bytes);
         Ok(bytes)
     }
 }
@@ -128,8 +124,7 @@ impl ChunkEncoder {
 const SKIPPABLE_FRAME: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 
 /// Adds the source positions of its rows to a chunk in the encoding [`ChunkEncoding::Columns`].
-#[deprecated(note = "RENAME attach_runs attach_source_runs")]
-pub fn attach_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
+pub fn attach_source_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
     let mut rest = Bytes::from(chunk);
     let mut schema = SKIPPABLE_FRAME.to_vec();
     let encoded_runs: Vec<u8> = runs.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
@@ -143,8 +138,7 @@ pub fn attach_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
 }
 
 /// Removes the source positions from the front of a chunk's schema.
-#[deprecated(note = "RENAME take_runs take_source_runs")]
-fn take_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
+fn take_source_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
     let mut runs = Vec::new();
     if schema.starts_with(&SKIPPABLE_FRAME) {
         *schema = schema.slice(SKIPPABLE_FRAME.len()..);
@@ -157,8 +151,7 @@ fn take_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
 }
 
 /// Whether this chunk of the log holds no rows, only a watermark or the end of the input.
-#[deprecated(note = "RENAME is_silent is_rowless_chunk")]
-pub fn is_silent(record_count: u32, body: &[u8]) -> bool {
+pub fn is_rowless_chunk(record_count: u32, body: &[u8]) -> bool {
     record_count == 1 && (body.is_empty() || has_empty_batch(body) == Some(true))
 }
 
@@ -246,15 +239,14 @@ impl ChunkDecoder {
 
     /// Decodes a chunk from a child site into its rows, without the first `skipped_rows`, and the site's watermark
     /// after them.
-    #[deprecated(note = "RENAME unpack decode_chunk")]
-    pub fn unpack(
+    pub fn decode_chunk(
         &mut self,
         site: &str,
         mut bytes: Bytes,
         skipped_rows: usize,
     ) -> Result<(RecordBatch, SiteEventTime)> {
         let mut encoded_schema = take_length_prefixed(&mut bytes)?;
-        self.runs = take_runs(&mut encoded_schema)?;
+        self.runs = take_source_runs(&mut encoded_schema)?;
         let metadata = take_length_prefixed(&mut bytes)?;
         let encoding = if metadata.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let body = match encoding {
@@ -262,7 +254,7 @@ impl ChunkDecoder {
             ChunkEncoding::Message => take_ipc_body(&mut bytes, &metadata)?,
         };
 
-        let time = SiteEventTime::read(&bytes).ok_or_else(truncated_chunk_error)?;
+        let time = SiteEventTime::decode(&bytes).ok_or_else(truncated_chunk_error)?;
         if encoded_schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }
@@ -273,7 +265,7 @@ impl ChunkDecoder {
         let Some(mapping) = &mut self.mapping else { return Err(truncated_chunk_error()) };
 
         let sent = match encoding {
-            ChunkEncoding::Columns => columns::read(&mapping.sent_schema, &body)?,
+            ChunkEncoding::Columns => columns::decode_batch(&mapping.sent_schema, &body)?,
             ChunkEncoding::Message => {
                 decode(&mapping.sent_schema, EncodedBatch { metadata, body }).corrupt(|| "its rows".into())?
             }

@@ -6,7 +6,7 @@
 //! only frees the flow-control window. The driver must not pass in answers from an earlier connection.
 
 use super::WINDOW_BYTES;
-use super::history::agreed;
+use super::history::find_divergence_point;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello, Start};
 
@@ -18,11 +18,9 @@ pub enum Event {
     Connected {
         first: u64,
     },
-    #[deprecated(note = "RENAME Lost Disconnected")]
-    Lost,
+    Disconnected,
     /// The log of outgoing rows now begins at this record. Older records were deleted, perhaps before they were sent.
-    #[deprecated(note = "RENAME Begins Truncated")]
-    Begins(u64),
+    Truncated(u64),
     /// A completed checkpoint covers all log records below this number, so they may be sent.
     Committed(u64),
     Answered(Answer),
@@ -36,12 +34,13 @@ pub enum Event {
 /// An I/O action requested by the state machine that sends rows to the parent site.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    #[deprecated(note = "RENAME Say SendHello")]
-    Say(Hello),
+    SendHello(Hello),
     /// Persist the log's generation (fencing token) and its history of job starts. They must be durable before the
     /// following actions run.
-    #[deprecated(note = "RENAME Keep PersistIdentity")]
-    Keep { generation: u64, starts: Vec<Start> },
+    PersistIdentity {
+        generation: u64,
+        starts: Vec<Start>,
+    },
     /// Send the chunk of the log that begins with this record number, then report [`Event::Sent`].
     Send(u64),
     /// Log records below this number can be deleted.
@@ -111,16 +110,16 @@ impl BridgeSender {
             (Event::Committed(end), _) => self.committed_end = end,
             (Event::Connected { first }, _) => {
                 self.first = first;
-                actions.push(self.hello());
+                actions.push(self.start_handshake());
             }
-            (Event::Lost, phase) => *phase = Phase::Offline,
-            (Event::Begins(first), phase) => {
+            (Event::Disconnected, phase) => *phase = Phase::Offline,
+            (Event::Truncated(first), phase) => {
                 self.first = first;
 
                 // Records were deleted before they were sent. Repeat the handshake (Hello), so that the parent site
                 // answers where to continue.
                 if matches!(phase, Phase::Sending { next, .. } if *next < first) {
-                    actions.push(self.hello());
+                    actions.push(self.start_handshake());
                 }
             }
             (Event::Sent { end, bytes }, Phase::Sending { next, sent_bytes, is_sending, .. }) => {
@@ -128,7 +127,7 @@ impl BridgeSender {
                 *is_sending = false;
                 *sent_bytes += bytes;
             }
-            (Event::Answered(answer), _) => self.answered(answer, &mut actions),
+            (Event::Answered(answer), _) => self.handle_answer(answer, &mut actions),
             // Ignore the completion of a send that began on a connection which has since been lost.
             (Event::Sent { .. }, Phase::Offline | Phase::Handshaking) => {}
         }
@@ -144,11 +143,10 @@ impl BridgeSender {
         actions
     }
 
-    #[deprecated(note = "RENAME answered handle_answer")]
-    fn answered(&mut self, answer: Answer, actions: &mut Vec<Action>) {
+    fn handle_answer(&mut self, answer: Answer, actions: &mut Vec<Action>) {
         match (answer, &mut self.phase) {
             // The record that the parent site requests was deleted after the handshake (Hello) had announced it.
-            (Answer::Resume(next), Phase::Handshaking) if next < self.first => actions.push(self.hello()),
+            (Answer::Resume(next), Phase::Handshaking) if next < self.first => actions.push(self.start_handshake()),
             (Answer::Resume(next), phase @ Phase::Handshaking) => {
                 *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, is_sending: false };
             }
@@ -158,7 +156,7 @@ impl BridgeSender {
                 let last_id = self.starts.last().map_or(0, |start| start.id);
                 self.starts.push(Start { id: last_id.wrapping_add(1), from: self.announced_end });
                 self.generation = generation;
-                actions.extend([self.keep(), self.hello()]);
+                actions.extend([self.build_persist_action(), self.start_handshake()]);
             }
             (Answer::Gap(next), Phase::Handshaking) => actions.push(Action::Gap(next)),
             (Answer::Fenced(generation), phase @ Phase::Handshaking) if generation > self.generation => {
@@ -180,7 +178,7 @@ impl BridgeSender {
         // Drop the older job starts from the log's history: no checkpoint of the parent site needs them any more.
         self.starts.drain(..start_index);
 
-        let released = agreed(&self.starts, &self.starts[..1], ack.next).min(self.committed_end);
+        let released = find_divergence_point(&self.starts, &self.starts[..1], ack.next).min(self.committed_end);
         if released > self.released {
             self.released = released;
             actions.push(Action::Release(released));
@@ -188,21 +186,19 @@ impl BridgeSender {
 
         // Persist the shortened history only after old records are released, which frees the disk space for writing it.
         if start_index > 0 {
-            actions.push(self.keep());
+            actions.push(self.build_persist_action());
         }
     }
 
-    #[deprecated(note = "RENAME keep build_persist_action")]
-    fn keep(&self) -> Action {
-        Action::Keep { generation: self.generation, starts: self.starts.clone() }
+    fn build_persist_action(&self) -> Action {
+        Action::PersistIdentity { generation: self.generation, starts: self.starts.clone() }
     }
 
-    #[deprecated(note = "RENAME hello start_handshake")]
-    fn hello(&mut self) -> Action {
+    fn start_handshake(&mut self) -> Action {
         self.phase = Phase::Handshaking;
         self.announced_end = self.committed_end;
 
-        Action::Say(Hello {
+        Action::SendHello(Hello {
             stream: self.stream.clone(),
             site: self.site.clone(),
             generation: self.generation,

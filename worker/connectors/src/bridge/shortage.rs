@@ -20,8 +20,7 @@ pub enum ExhaustedSpace {
 pub enum ShortageRemedy {
     DropOldest,
     /// Write the rows anyway, into the disk space that is reserved for checkpoints.
-    #[deprecated(note = "RENAME TakeKept UseReserve")]
-    TakeKept,
+    UseReserve,
     /// Wait until disk space is freed, by sending rows or by another user of the disk.
     Wait,
     /// Fail: no space will become free.
@@ -32,32 +31,29 @@ pub enum ShortageRemedy {
 #[derive(Clone, Copy, Debug)]
 pub struct LogShortage {
     /// The table allows unsent rows to be deleted to free disk space.
-    #[deprecated(note = "RENAME drops may_drop_rows")]
-    pub drops: bool,
+    pub may_drop_rows: bool,
     /// The log's oldest file could be dropped: a completed checkpoint covers all its rows, and it is not the only file.
-    #[deprecated(note = "RENAME has_old has_droppable_file")]
-    pub has_old: bool,
+    pub has_droppable_file: bool,
     /// Rows are being sent to the parent site, which will free space in the log.
-    #[deprecated(note = "RENAME sends is_sending")]
-    pub sends: bool,
+    pub is_sending: bool,
     /// The rows to write are needed to finish a checkpoint in progress, and fit into the disk space reserved for
     /// checkpoints.
-    #[deprecated(note = "RENAME is_kept may_use_reserve")]
-    pub is_kept: bool,
+    pub may_use_reserve: bool,
 }
 
 impl LogShortage {
-    #[deprecated(note = "RENAME remedy choose_remedy")]
-    pub fn remedy(self, exhausted: ExhaustedSpace) -> ShortageRemedy {
-        if self.drops && self.has_old {
+    pub fn choose_remedy(self, exhausted: ExhaustedSpace) -> ShortageRemedy {
+        if self.may_drop_rows && self.has_droppable_file {
             return ShortageRemedy::DropOldest;
         }
 
         match exhausted {
             // Write into the disk space reserved for checkpoints: the next checkpoint then commits rows that can be
             // sent or deleted to free space.
-            ExhaustedSpace::Share if self.is_kept || self.drops || !self.sends => ShortageRemedy::TakeKept,
-            ExhaustedSpace::Log if self.drops || !self.sends => ShortageRemedy::Fail,
+            ExhaustedSpace::Share if self.may_use_reserve || self.may_drop_rows || !self.is_sending => {
+                ShortageRemedy::UseReserve
+            }
+            ExhaustedSpace::Log if self.may_drop_rows || !self.is_sending => ShortageRemedy::Fail,
             ExhaustedSpace::Share | ExhaustedSpace::Disk | ExhaustedSpace::Log => ShortageRemedy::Wait,
         }
     }
@@ -70,14 +66,15 @@ mod tests {
     #[test]
     fn oldest_rows_are_dropped_first_and_a_log_waits_only_if_space_will_be_freed() {
         let all = [ExhaustedSpace::Share, ExhaustedSpace::Disk, ExhaustedSpace::Log];
-        let remedies = |shortage: LogShortage| all.map(|lack| shortage.remedy(lack));
-        let waits = LogShortage { drops: false, has_old: true, sends: true, is_kept: false };
+        let remedies = |shortage: LogShortage| all.map(|lack| shortage.choose_remedy(lack));
+        let waits =
+            LogShortage { may_drop_rows: false, has_droppable_file: true, is_sending: true, may_use_reserve: false };
         assert_eq!(remedies(waits), [ShortageRemedy::Wait; 3], "what is on its way is not dropped");
-        assert_eq!(remedies(LogShortage { drops: true, ..waits }), [ShortageRemedy::DropOldest; 3]);
-        let in_no_checkpoint = [ShortageRemedy::TakeKept, ShortageRemedy::Wait, ShortageRemedy::Fail];
-        assert_eq!(remedies(LogShortage { sends: false, ..waits }), in_no_checkpoint);
-        assert_eq!(remedies(LogShortage { drops: true, has_old: false, ..waits }), in_no_checkpoint);
-        let at_barrier = remedies(LogShortage { is_kept: true, ..waits });
-        assert_eq!(at_barrier, [ShortageRemedy::TakeKept, ShortageRemedy::Wait, ShortageRemedy::Wait]);
+        assert_eq!(remedies(LogShortage { may_drop_rows: true, ..waits }), [ShortageRemedy::DropOldest; 3]);
+        let in_no_checkpoint = [ShortageRemedy::UseReserve, ShortageRemedy::Wait, ShortageRemedy::Fail];
+        assert_eq!(remedies(LogShortage { is_sending: false, ..waits }), in_no_checkpoint);
+        assert_eq!(remedies(LogShortage { may_drop_rows: true, has_droppable_file: false, ..waits }), in_no_checkpoint);
+        let at_barrier = remedies(LogShortage { may_use_reserve: true, ..waits });
+        assert_eq!(at_barrier, [ShortageRemedy::UseReserve, ShortageRemedy::Wait, ShortageRemedy::Wait]);
     }
 }

@@ -195,7 +195,7 @@ impl World {
         let site = &mut self.sites[at];
         let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed() };
         match site.drop_oldest(end) {
-            Some(first) if self.bug != Bug::DropsSilently => self.notify_sender(at, sender::Event::Begins(first)),
+            Some(first) if self.bug != Bug::DropsSilently => self.notify_sender(at, sender::Event::Truncated(first)),
             _ => Ok(()),
         }
     }
@@ -263,7 +263,7 @@ impl World {
 
         // A fenced site's job fails, and restarts once the parent has noticed that its last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
-            (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
+            (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Disconnected { session })));
             let site = &mut self.sites[at];
             let random_id = self.rng.random();
             site.stop(site.rows.len() as u64);
@@ -289,7 +289,7 @@ impl World {
             for action in self.sites[at].sender.step(event) {
                 let site = &mut self.sites[at];
                 match action {
-                    sender::Action::Say(mut hello) => {
+                    sender::Action::SendHello(mut hello) => {
                         if self.bug != Bug::CountsRecords {
                             hello.silent = site.silent();
                         }
@@ -297,7 +297,7 @@ impl World {
                             link.up.push_back(receiver::Event::Hello { session: link.session, hello });
                         }
                     }
-                    sender::Action::Keep { generation, starts } => {
+                    sender::Action::PersistIdentity { generation, starts } => {
                         (site.generation, site.starts) = (generation, starts)
                     }
                     sender::Action::Send(next) => {
@@ -384,7 +384,7 @@ impl World {
             _ => None,
         };
         let mut actions = self.receiver.step(event);
-        for lost in actions.extract_if(.., |action| matches!(action, Action::Lost { .. })) {
+        for lost in actions.extract_if(.., |action| matches!(action, Action::ReportLostRows { .. })) {
             self.lose(at, &lost)?;
         }
 
@@ -398,19 +398,19 @@ impl World {
     fn answer(&mut self, actions: Vec<receiver::Action>) -> Checked {
         for action in actions {
             match action {
-                receiver::Action::Say { session, answer } => {
+                receiver::Action::Reply { session, answer } => {
                     let links = self.sites.iter_mut().filter_map(|site| site.link.as_mut());
                     if let Some(link) = links.into_iter().find(|link| link.session == session) {
                         link.down.push_back(answer);
                     }
                 }
                 receiver::Action::Close { session, .. } => {
-                    self.receiver.step(receiver::Event::Lost { session });
+                    self.receiver.step(receiver::Event::Disconnected { session });
                     for site in &mut self.sites {
                         site.link.take_if(|link| link.session == session);
                     }
                 }
-                receiver::Action::Lost { from, to, .. } => {
+                receiver::Action::ReportLostRows { from, to, .. } => {
                     return Err(format!("records {from} to {to} are reported as lost by the receiver"));
                 }
             }
@@ -421,7 +421,7 @@ impl World {
     // The following methods simulate the parent site.
 
     fn read(&mut self) -> Checked {
-        let Some((chunk, from, action)) = self.receiver.take("a") else { return Ok(()) };
+        let Some((chunk, from, action)) = self.receiver.take_chunk("a") else { return Ok(()) };
         if self.one_in(30) {
             let lost = self.state.lost.clone();
             let counted = self.lost;
@@ -440,7 +440,7 @@ impl World {
 
             let session = match self.bug {
                 Bug::ForgetsRefused => self.sites.last().and_then(|site| site.link.as_ref()).map(|link| link.session),
-                _ => self.receiver.give_back("a"),
+                _ => self.receiver.roll_back_last_chunk("a"),
             };
             (self.state.lost, self.lost) = (lost, counted);
             return self.answer(session.map(|session| Action::Close { session, why: "refused" }).into_iter().collect());

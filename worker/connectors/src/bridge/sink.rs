@@ -10,7 +10,7 @@ use super::dropped::DroppedRecords;
 use super::identity::StreamIdentity;
 use super::progress::SharedProgress;
 use super::rate::HourlyWriteRate;
-use super::rows::{ChunkEncoder, SiteEventTime, attach_runs};
+use super::rows::{ChunkEncoder, SiteEventTime, attach_source_runs};
 use super::shortage::{ExhaustedSpace, ShortageRemedy};
 use super::source_positions::SourceRunRecorder;
 use super::waiting::{Backlog, BacklogTracker};
@@ -124,21 +124,19 @@ pub struct BridgeSink {
 impl BridgeSink {
     /// The size at which buffered rows are cut into chunks. Rows lose their source position if they are cut, so
     /// chunks with positions may be larger.
-    #[deprecated(note = "RENAME chunk_bytes target_chunk_bytes")]
-    fn chunk_bytes(&self) -> usize {
+    fn target_chunk_bytes(&self) -> usize {
         if self.positions.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
     }
 
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
-    #[deprecated(note = "RENAME flush flush_rows")]
-    fn flush(&mut self) -> Result<()> {
+    fn flush_rows(&mut self) -> Result<()> {
         let Some(first_batch) = self.buffered.first() else { return Ok(()) };
         let batch = concat_batches(first_batch.schema_ref(), &self.buffered)
             .internal(|| "cannot concatenate the rows for the parent site".into())?;
         let runs = std::mem::take(&mut self.positions.runs);
 
         let row_count = batch.num_rows();
-        let chunks_by_size = self.buffered_bytes.div_ceil(self.chunk_bytes()).clamp(1, row_count);
+        let chunks_by_size = self.buffered_bytes.div_ceil(self.target_chunk_bytes()).clamp(1, row_count);
         let chunk_count = chunks_by_size.max(row_count.div_ceil(ROWS_MAX));
         self.buffered = Vec::new();
         self.buffered_bytes = 0;
@@ -149,11 +147,11 @@ impl BridgeSink {
             let is_last = offset + length == row_count;
             let event_time = if is_last { self.event_time } else { SiteEventTime::default() };
 
-            let mut body = self.encoder.pack(&batch.slice(offset, length), event_time)?;
+            let mut body = self.encoder.encode_rows(&batch.slice(offset, length), event_time)?;
             if chunk_count == 1 && !runs.is_empty() {
-                body = attach_runs(body, &runs)?;
+                body = attach_source_runs(body, &runs)?;
             }
-            self.append(length as u32, length as u64, &body)?;
+            self.append_chunk(length as u32, length as u64, &body)?;
         }
 
         self.logged_event_time = self.event_time;
@@ -161,22 +159,20 @@ impl BridgeSink {
     }
 
     /// Also writes the event time, if no rows have carried it.
-    #[deprecated(note = "RENAME flush_with_time flush_rows_and_event_time")]
-    fn flush_with_time(&mut self) -> Result<()> {
-        self.flush()?;
+    fn flush_rows_and_event_time(&mut self) -> Result<()> {
+        self.flush_rows()?;
         if self.logged_event_time != self.event_time && self.input_end == BridgeInputEnd::NotEnded {
             self.logged_event_time = self.event_time;
-            let body = self.encoder.pack_time(self.event_time)?;
-            self.append(1, 0, &body)?;
+            let body = self.encoder.encode_event_time(self.event_time)?;
+            self.append_chunk(1, 0, &body)?;
         }
         Ok(())
     }
 
     /// Cleans up the log of outgoing rows when no job will resume it. Unsent rows are retained if the job has finished,
     /// and deleted if it was cancelled.
-    #[deprecated(note = "RENAME clear clean_up_log_directory")]
-    fn clear(&self) {
-        let rows = self.backlog.estimate_backlog(self.progress.released(), self.journal.next()).rows;
+    fn clean_up_log_directory(&self) {
+        let rows = self.backlog.estimate_backlog(self.progress.released_end(), self.journal.next_record()).rows;
         if rows > 0 && self.input_end != BridgeInputEnd::NotEnded {
             let directory = self.directory.display();
             return tracing::warn!(
@@ -199,7 +195,7 @@ impl BridgeSink {
 
 impl Sink for BridgeSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        self.progress.check()?;
+        self.progress.check_for_failure()?;
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -209,7 +205,7 @@ impl Sink for BridgeSink {
         self.buffered_bytes += bytes.sum::<usize>();
         self.buffered.push(batch.clone());
         self.positions.record_rows(batch.num_rows() as u64);
-        if self.buffered_bytes >= self.chunk_bytes() { self.flush() } else { Ok(()) }
+        if self.buffered_bytes >= self.target_chunk_bytes() { self.flush_rows() } else { Ok(()) }
     }
 
     fn begin_span(&mut self, span: Option<SourceSpan>) -> Result<()> {
@@ -220,7 +216,7 @@ impl Sink for BridgeSink {
         let buffered_rows: u64 = self.positions.runs.iter().map(|run| run.rows).sum();
         let is_half_full = self.buffered_bytes >= CHUNK_BYTES / 2 || buffered_rows >= ROWS_MAX as u64 / 2;
         if changes_labelling || (span.is_some() && is_half_full) {
-            self.flush()?;
+            self.flush_rows()?;
         }
 
         self.positions.span = span;
@@ -239,9 +235,9 @@ impl Sink for BridgeSink {
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
-        self.progress.check()?;
+        self.progress.check_for_failure()?;
         self.is_at_barrier = true;
-        self.flush_with_time()?;
+        self.flush_rows_and_event_time()?;
         self.is_at_barrier = false;
 
         let end = self.sync_log()?;
@@ -250,7 +246,7 @@ impl Sink for BridgeSink {
         self.has_requested_checkpoint = false;
 
         let identity = self.progress.identity();
-        let released = self.progress.released();
+        let released = self.progress.released_end();
         let position = Position {
             version: VERSION,
             log: self.journal.id(),
@@ -266,7 +262,7 @@ impl Sink for BridgeSink {
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         while let Some((_, end)) = self.prepared.pop_front_if(|(epoch, _)| *epoch <= permit.epoch()) {
-            self.progress.commit(end);
+            self.progress.commit_records_before(end);
         }
         Ok(())
     }
@@ -274,19 +270,19 @@ impl Sink for BridgeSink {
     /// Rows normally count as published once they may be sent. After the end of the input the job is not started again,
     /// so the last rows count as published only when the parent site has them.
     fn published(&mut self) -> Result<PublishProgress> {
-        self.progress.check()?;
-        self.floor(self.progress.released());
+        self.progress.check_for_failure()?;
+        self.delete_released_records(self.progress.released_end());
         let must_deliver = matches!(self.input_end, BridgeInputEnd::Finished | BridgeInputEnd::Draining);
-        let is_waiting = must_deliver && self.progress.released() < self.journal.next();
+        let is_waiting = must_deliver && self.progress.released_end() < self.journal.next_record();
         Ok(if is_waiting { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
     }
 
     fn ended(&mut self) -> Result<()> {
-        self.flush_with_time()?;
+        self.flush_rows_and_event_time()?;
         self.input_end = BridgeInputEnd::Finished;
 
         // An empty record marks the end of the input.
-        self.append(1, 0, &[])
+        self.append_chunk(1, 0, &[])
     }
 
     fn stopped(&mut self) {
@@ -300,8 +296,8 @@ impl Sink for BridgeSink {
             self.refresh_free_space()?;
         }
 
-        self.floor(self.progress.released());
-        self.progress.check()
+        self.delete_released_records(self.progress.released_end());
+        self.progress.check_for_failure()
     }
 
     fn wants_checkpoint(&mut self) -> bool {
@@ -324,17 +320,17 @@ impl Sink for BridgeSink {
                 break;
             };
 
-            let released = self.progress.released();
-            match self.remedy(exhausted, next_bytes, released) {
-                ShortageRemedy::DropOldest => self.drop_oldest()?,
+            let released = self.progress.released_end();
+            match self.choose_shortage_remedy(exhausted, next_bytes, released) {
+                ShortageRemedy::DropOldest => self.drop_oldest_log_file()?,
                 ShortageRemedy::Wait => {
                     self.report_shortage(exhausted);
-                    self.floor(released);
+                    self.delete_released_records(released);
                     return Ok(true);
                 }
                 // Only a checkpoint can free space here, so hold back rows only after enough were written to trigger an
                 // early checkpoint.
-                ShortageRemedy::TakeKept | ShortageRemedy::Fail => {
+                ShortageRemedy::UseReserve | ShortageRemedy::Fail => {
                     if self.bytes_since_barrier > self.bytes_since_barrier_max {
                         return Ok(true);
                     }
@@ -349,7 +345,7 @@ impl Sink for BridgeSink {
 
     fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let progress = self.progress.clone();
-        Some(Box::new(move || progress.leave()))
+        Some(Box::new(move || progress.cancel_waits()))
     }
 
     fn bytes_written(&self) -> u64 {
@@ -358,9 +354,9 @@ impl Sink for BridgeSink {
 
     fn backlog(&self) -> Option<SinkBacklog> {
         let Backlog { rows, bytes, since_ms } =
-            self.backlog.estimate_backlog(self.progress.released(), self.journal.next());
+            self.backlog.estimate_backlog(self.progress.released_end(), self.journal.next_record());
         let dropped_rows = self.dropped.as_ref().map_or(0, |dropped| dropped.rows);
-        let (rows_per_hour, bytes_per_hour) = self.write_rate.per_hour(self.now_ms);
+        let (rows_per_hour, bytes_per_hour) = self.write_rate.rows_and_bytes_per_hour(self.now_ms);
         Some(SinkBacklog {
             rows,
             bytes,
@@ -377,7 +373,7 @@ impl Sink for BridgeSink {
 
 impl Drop for BridgeSink {
     fn drop(&mut self) {
-        self.progress.stop();
+        self.progress.stop_sender();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!(
                 "{}: {}",
@@ -386,7 +382,7 @@ impl Drop for BridgeSink {
             );
         }
         if self.is_last_run.load(Ordering::Acquire) {
-            self.clear();
+            self.clean_up_log_directory();
         }
     }
 }

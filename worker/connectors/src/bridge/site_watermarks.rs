@@ -97,34 +97,31 @@ impl SiteWatermarks {
 
             watermarks.partitions.insert(site.clone(), SitePartition { state, joined_ms, ..SitePartition::default() });
             if !state.ended {
-                watermarks.open(&site);
+                watermarks.open_partition(&site);
             }
         }
 
         // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
         let sites: Vec<String> = watermarks.partitions.keys().cloned().collect();
         for site in &sites {
-            watermarks.report(site);
+            watermarks.emit_watermark_if_changed(site);
         }
         watermarks
     }
 
     /// Applies the table option `'watermark.max-behind'`: None for the default, and 0 for no limit.
-    #[deprecated(note = "RENAME limit_past set_max_behind")]
-    pub fn limit_past(&mut self, max_behind_ms: Option<u64>) {
+    pub fn set_max_behind(&mut self, max_behind_ms: Option<u64>) {
         self.past_limit = PastTimeLimit::new(max_behind_ms);
     }
 
     /// Restores the deadline until which a new job's event time waits for child sites that have not connected yet.
-    #[deprecated(note = "RENAME settle_at restore_startup_deadline")]
-    pub fn settle_at(&mut self, startup_end_ms: i64, now_ms: i64) {
+    pub fn restore_startup_deadline(&mut self, startup_end_ms: i64, now_ms: i64) {
         self.startup_end_ms = startup_end_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
     }
 
     /// The deadline until which event time waits for child sites that have not connected yet, to store in a checkpoint.
     /// None: it has passed.
-    #[deprecated(note = "RENAME settles_ms pending_startup_deadline_ms")]
-    pub fn settles_ms(&self, now_ms: i64) -> Option<i64> {
+    pub fn pending_startup_deadline_ms(&self, now_ms: i64) -> Option<i64> {
         (self.startup_end_ms > now_ms).then_some(self.startup_end_ms)
     }
 
@@ -139,14 +136,12 @@ impl SiteWatermarks {
         open.peek().is_some() && open.all(SitePartition::is_idle)
     }
 
-    #[deprecated(note = "RENAME knows has_site")]
-    pub fn knows(&self, site: &str) -> bool {
+    pub fn has_site(&self, site: &str) -> bool {
         self.partitions.contains_key(site)
     }
 
     /// The number of the source partition that represents this child site, if it is open.
-    #[deprecated(note = "RENAME number partition_number")]
-    pub fn number(&self, site: &str) -> Option<usize> {
+    pub fn partition_number(&self, site: &str) -> Option<usize> {
         self.partitions.get(site)?.number
     }
 
@@ -155,10 +150,9 @@ impl SiteWatermarks {
     }
 
     /// Registers a site that has connected for the first time, or again after its input had ended.
-    #[deprecated(note = "RENAME meet register_site")]
-    pub fn meet(&mut self, site: &str, now_ms: i64) {
+    pub fn register_site(&mut self, site: &str, now_ms: i64) {
         let joins_running_job = self.uses_site_watermarks && now_ms >= self.startup_end_ms;
-        let is_new = !self.knows(site);
+        let is_new = !self.has_site(site);
         let previous = self.partitions.get(site).copied().unwrap_or_default();
 
         let partition = SitePartition {
@@ -170,29 +164,27 @@ impl SiteWatermarks {
             ..SitePartition::default()
         };
         self.partitions.insert(site.to_owned(), partition);
-        self.open(site);
+        self.open_partition(site);
     }
 
     /// Opens a source partition for the site, with the lowest free partition number.
-    #[deprecated(note = "RENAME open open_partition")]
-    fn open(&mut self, site: &str) {
+    fn open_partition(&mut self, site: &str) {
         let used_numbers: BTreeSet<usize> = self.partitions.values().filter_map(|partition| partition.number).collect();
         let number = (0..).find(|number| !used_numbers.contains(number)).unwrap_or_default();
         let Some(partition) = self.partitions.get_mut(site) else { return };
         partition.number = Some(number);
         self.events.push_back(PollResult::Opened(number));
-        self.merger.open_at(number, partition.state.watermark.unwrap_or(i64::MIN));
+        self.merger.open_channel_at(number, partition.state.watermark.unwrap_or(i64::MIN));
 
         // End the source's idleness as soon as a partition opens, without waiting for its first rows.
         if std::mem::take(&mut self.is_idle) {
             self.events.push_back(PollResult::Watermark(number, i64::MIN));
-            self.merger.advance(number, i64::MIN);
+            self.merger.advance_channel(number, i64::MIN);
         }
     }
 
     /// Closes the site's partition: its input has ended, or the site will not return.
-    #[deprecated(note = "RENAME end close_partition")]
-    pub fn end(&mut self, site: &str) {
+    pub fn close_partition(&mut self, site: &str) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
         let SitePartition { number, unreported_late_rows, late_rows_report, .. } = *partition;
         *partition = SitePartition {
@@ -203,13 +195,12 @@ impl SiteWatermarks {
         };
         if let Some(number) = number {
             self.events.push_back(PollResult::Closed(number));
-            self.merger.close(number);
+            self.merger.close_channel(number);
         }
     }
 
     /// Counts rows that were read from a site. [`SiteWatermarks::record_event_time`] is called next.
-    #[deprecated(note = "RENAME read record_rows_read")]
-    pub fn read(&mut self, site: &str, rows: u64) {
+    pub fn record_rows_read(&mut self, site: &str, rows: u64) {
         if let Some(partition) = self.partitions.get_mut(site) {
             partition.rows_since_watermark += rows;
         }
@@ -217,16 +208,22 @@ impl SiteWatermarks {
 
     /// Records the site's event time after the last rows that were read. `others_ms`: the highest watermark of the
     /// job's other inputs.
-    #[deprecated(note = "RENAME hear record_event_time")]
-    pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
+    pub fn record_event_time(
+        &mut self,
+        site: &str,
+        time: SiteEventTime,
+        has_backlog: bool,
+        now_ms: i64,
+        others_ms: Option<i64>,
+    ) {
         if !self.uses_site_watermarks || time == SiteEventTime::default() {
             return;
         }
 
-        let merged_ms = self.merger.current();
+        let merged_ms = self.merger.merged_watermark();
         if let Some(watermark) = time.watermark {
-            let lead_ms = merged_ms.max(self.merger.lead()).max(others_ms);
-            self.check_clock(site, watermark, has_backlog, now_ms, lead_ms);
+            let lead_ms = merged_ms.max(self.merger.leading_watermark()).max(others_ms);
+            self.detect_slow_clock(site, watermark, has_backlog, now_ms, lead_ms);
         }
 
         let is_alone = !self.has_other_active_site(site);
@@ -251,8 +248,8 @@ impl SiteWatermarks {
         }
 
         let is_near = partition.is_awaited() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
-        self.catch_up(is_near, others_ms);
-        self.report(site);
+        self.reattach_if_caught_up(is_near, others_ms);
+        self.emit_watermark_if_changed(site);
     }
 
     /// Whether another site has an open partition that was not reported as idle.
@@ -262,8 +259,7 @@ impl SiteWatermarks {
 
     /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest
     /// watermark.
-    #[deprecated(note = "RENAME check_clock detect_slow_clock")]
-    fn check_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
+    fn detect_slow_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
 
         // After a restart, a site's watermark may be a little lower than before. If it is far lower, its clock may be
@@ -297,8 +293,7 @@ impl SiteWatermarks {
     /// Ends this source's catch-up on old rows, so that the job's event time waits for it again. That happens when one
     /// of its sites is near the other sources' event time, or no old rows are left. Sites that still lag far behind are
     /// not waited for.
-    #[deprecated(note = "RENAME catch_up reattach_if_caught_up")]
-    fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
+    fn reattach_if_caught_up(&mut self, is_near: bool, others_ms: Option<i64>) {
         if !self.is_detached {
             return;
         }
@@ -321,15 +316,19 @@ impl SiteWatermarks {
 
             // Force the watermark to be sent again, because only a watermark makes the task wait for this source again.
             partition.reported = SiteEventTime::default();
-            self.report(&site);
+            self.emit_watermark_if_changed(&site);
         }
     }
 
     /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
     /// input is connected.
-    #[deprecated(note = "RENAME look check_site_links")]
-    pub fn look(&mut self, now_ms: i64, others_connected: bool, link_status: impl Fn(&str) -> SiteLinkStatus) {
-        if !self.offline_sites.is_due(now_ms) {
+    pub fn check_site_links(
+        &mut self,
+        now_ms: i64,
+        others_connected: bool,
+        link_status: impl Fn(&str) -> SiteLinkStatus,
+    ) {
+        if !self.offline_sites.is_check_due(now_ms) {
             return;
         }
 
@@ -339,7 +338,11 @@ impl SiteWatermarks {
             .filter(|(_, partition)| partition.is_open())
             .map(|(site, _)| (site.clone(), link_status(site)))
             .collect();
-        self.offline_sites.step(now_ms, links.iter().map(|(site, link)| (site, link.is_connected)), others_connected);
+        self.offline_sites.update_offline_times(
+            now_ms,
+            links.iter().map(|(site, link)| (site, link.is_connected)),
+            others_connected,
+        );
         for (site, link) in &links {
             self.apply_link_status(site, *link, now_ms);
         }
@@ -352,7 +355,7 @@ impl SiteWatermarks {
             }
         }
 
-        self.catch_up(false, None);
+        self.reattach_if_caught_up(false, None);
 
         if self.uses_site_watermarks && !self.is_idle && !self.partitions.values().any(SitePartition::is_open) {
             // If all known child sites were deleted, end the startup period in which event time waits for more sites to
@@ -362,7 +365,7 @@ impl SiteWatermarks {
             if are_all_gone || now_ms >= self.startup_end_ms {
                 self.is_idle = true;
                 self.events.push_back(PollResult::Idle);
-                self.merger.rest();
+                self.merger.mark_task_idle();
             }
         }
     }
@@ -372,21 +375,20 @@ impl SiteWatermarks {
 
         let is_first_watermark_overdue =
             partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
-        if is_first_watermark_overdue || self.offline_sites.is_over(site) {
+        if is_first_watermark_overdue || self.offline_sites.has_timed_out(site) {
             partition.mark_behind();
         }
         partition.is_fully_read = link.is_connected && !link.has_backlog;
 
         if link.is_gone {
-            self.end(site);
+            self.close_partition(site);
         } else {
-            self.report(site);
+            self.emit_watermark_if_changed(site);
         }
     }
 
     /// Reports the partition's watermark and idleness to the task, if either has changed.
-    #[deprecated(note = "RENAME report emit_watermark_if_changed")]
-    fn report(&mut self, site: &str) {
+    fn emit_watermark_if_changed(&mut self, site: &str) {
         if !self.uses_site_watermarks {
             return;
         }
@@ -406,15 +408,15 @@ impl SiteWatermarks {
         if time.watermark.is_some() || !time.idle {
             let watermark = time.watermark.unwrap_or(i64::MIN);
             self.events.push_back(PollResult::Watermark(number, watermark));
-            self.merger.advance(number, watermark);
+            self.merger.advance_channel(number, watermark);
         }
         if time.idle {
             self.events.push_back(PollResult::Quiet(number));
-            self.merger.idle(number);
+            self.merger.mark_channel_idle(number);
         }
         if self.is_detached {
             self.events.push_back(PollResult::Apart);
-            self.merger.rest();
+            self.merger.mark_task_idle();
         }
     }
 
@@ -440,13 +442,21 @@ impl SiteWatermarks {
     }
 
     /// The event-time state of each child site, to store in a checkpoint.
-    #[deprecated(note = "RENAME kept snapshot_sites")]
-    pub fn kept(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
+    pub fn snapshot_sites(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
         self.partitions.iter().map(|(site, partition)| {
             let joins = partition.joined_ms.is_some() && !partition.state.behind;
             let behind = partition.state.behind || joins;
             let apart = self.is_detached && partition.is_awaited();
-            (site, SiteTimeSnapshot { away: self.offline_sites.of(site), behind, joins, apart, ..partition.state })
+            (
+                site,
+                SiteTimeSnapshot {
+                    away: self.offline_sites.offline_time(site),
+                    behind,
+                    joins,
+                    apart,
+                    ..partition.state
+                },
+            )
         })
     }
 }

@@ -171,20 +171,20 @@ impl BridgeSource {
         let sites =
             if context.index == 0 { RestoredSites::decode(restored, options)? } else { RestoredSites::default() };
 
-        let receiver =
-            BridgeReceiver::new(sites.cursors, options.on_gap, context.incarnation).retaining(context.retained);
+        let receiver = BridgeReceiver::new(sites.cursors, options.on_gap, context.incarnation)
+            .with_retained_checkpoints(context.retained);
         let hub = Arc::new(Mutex::new(ReceiverHub::new(receiver, options)));
         let (listener, registration) = match options.listen.as_str() {
-            "" => (None, Some(context.bridges.register(&options.stream, hub.clone()))),
+            "" => (None, Some(context.bridges.register_source(&options.stream, hub.clone()))),
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
 
         let now_ms = clock();
         let mut partitions =
             SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, sites.times, &options.sites, now_ms);
-        partitions.limit_past(options.max_behind_ms);
+        partitions.set_max_behind(options.max_behind_ms);
         if let Some(startup_end_ms) = sites.startup_end_ms {
-            partitions.settle_at(startup_end_ms, now_ms);
+            partitions.restore_startup_deadline(startup_end_ms, now_ms);
         }
 
         Ok(BridgeSource {
@@ -210,24 +210,22 @@ impl BridgeSource {
     }
 
     /// Opens partitions for sites that have connected for the first time.
-    #[deprecated(note = "RENAME meet register_new_sites")]
-    fn meet(&mut self, receiver: &BridgeReceiver) {
+    fn register_new_sites(&mut self, receiver: &BridgeReceiver) {
         for (site, _) in receiver.cursors() {
-            if !self.partitions.knows(site) {
-                self.partitions.meet(site, (self.clock)());
+            if !self.partitions.has_site(site) {
+                self.partitions.register_site(site, (self.clock)());
             }
         }
     }
 
     /// Prepares for the rows that restored sites send again, and reports these sites.
-    #[deprecated(note = "RENAME note_rewrites handle_log_rewrites")]
-    fn note_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
+    fn handle_log_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
         for (site, rewrite) in receiver.take_rewrites() {
-            let arrived_ms = self.replay_filters.get_mut(site).and_then(ReplayFilter::rewind);
+            let arrived_ms = self.replay_filters.get_mut(site).and_then(ReplayFilter::expect_replay);
             let positions = self.positions.get_mut(site);
             let has_positions = positions.is_some();
             if let Some(positions) = positions {
-                positions.rewind();
+                positions.expect_replay();
             }
 
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
@@ -236,10 +234,9 @@ impl BridgeSource {
         }
     }
 
-    #[deprecated(note = "RENAME position_at encode_position")]
-    fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
+    fn encode_position(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
         let mut times: BTreeMap<String, SiteTimeSnapshot> =
-            self.partitions.kept().map(|(site, time)| (site.clone(), time)).collect();
+            self.partitions.snapshot_sites().map(|(site, time)| (site.clone(), time)).collect();
 
         let mut sites = BTreeMap::new();
         for (site, cursor) in receiver.cursors() {
@@ -253,7 +250,7 @@ impl BridgeSource {
         }
 
         // The sites that remain in `times` have no cursor, because they have never connected.
-        let settled_ms = self.partitions.settles_ms((self.clock)());
+        let settled_ms = self.partitions.pending_startup_deadline_ms((self.clock)());
         let position =
             Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(times), settled_ms };
         serde_json::to_vec(&position).internal(|| {
@@ -262,8 +259,7 @@ impl BridgeSource {
     }
 
     /// The highest watermark of the job's other inputs.
-    #[deprecated(note = "RENAME others_ms max_watermark_of_other_sources")]
-    fn others_ms(&self) -> Option<i64> {
+    fn max_watermark_of_other_sources(&self) -> Option<i64> {
         self.other_sources
             .iter()
             .map(|source| source.watermark_ms.load(Ordering::Relaxed))
@@ -283,7 +279,7 @@ impl BridgeSource {
         if let Some(dropper) = &mut self.repeat_dropper {
             let site_count = self.replay_filters.len();
             let filter = self.replay_filters.entry(site.to_owned()).or_default();
-            return dropper.apply(filter, batch, watermark, site_count, now_ms);
+            return dropper.drop_repeated_rows(filter, batch, watermark, site_count, now_ms);
         }
         if self.decoder.runs.is_empty() {
             return Ok(batch);
@@ -298,15 +294,14 @@ impl BridgeSource {
     }
 
     /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
-    #[deprecated(note = "RENAME refuse reject_chunk")]
-    fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, first_unread: u64, error: &Error) {
+    fn reject_chunk(&mut self, site: &str, chunk: &ReceivedChunk, first_unread: u64, error: &Error) {
         let table = &self.table;
         let first = chunk.first.max(first_unread);
         let last = chunk.end - 1;
         let reason = format!(
             "table \"{table}\" cannot take rows {first} to {last}, which stay in the sending site's log: {error}"
         );
-        lock(&self.hub).refuse(site, &reason);
+        lock(&self.hub).reject_last_chunk(site, &reason);
         self.notices.push(SourceNotice { place: format!("site '{site}'"), what: reason });
     }
 }
@@ -341,32 +336,33 @@ impl Source for BridgeSource {
             return Err(error);
         }
 
-        self.meet(&hub.receiver);
+        self.register_new_sites(&hub.receiver);
         let now_ms = (self.clock)();
-        self.note_rewrites(&mut hub.receiver, now_ms);
-        self.partitions.look(now_ms, hub.others_connected, |site| SiteLinkStatus {
+        self.handle_log_rewrites(&mut hub.receiver, now_ms);
+        self.partitions.check_site_links(now_ms, hub.others_connected, |site| SiteLinkStatus {
             is_connected: hub.receiver.is_connected(site),
             has_backlog: hub.receiver.has_backlog(site),
-            is_gone: hub.is_gone(site),
+            is_gone: hub.is_site_removed(site),
         });
 
         if let Some(event) = self.partitions.next_event() {
             return Ok(event);
         }
 
-        let site = read_order::next(&hub.receiver, &self.partitions, watermarks, &self.last_read_site).cloned();
+        let site =
+            read_order::choose_next_site(&hub.receiver, &self.partitions, watermarks, &self.last_read_site).cloned();
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last_read_site.clone_from(&site);
-        let Some(partition) = self.partitions.number(&site) else {
+        let Some(partition) = self.partitions.partition_number(&site) else {
             // Reopen the site's partition, which was closed because the site was deleted or its input had ended.
-            self.partitions.meet(&site, now_ms);
+            self.partitions.register_site(&site, now_ms);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
 
-        let Some((chunk, first_unread, flow_control)) = hub.receiver.take(&site) else {
+        let Some((chunk, first_unread, flow_control)) = hub.receiver.take_chunk(&site) else {
             return Ok(PollResult::Wait(WAIT_MS));
         };
-        hub.carry_out([flow_control]);
+        hub.execute_actions([flow_control]);
         let has_backlog = hub.receiver.has_backlog(&site);
         drop(hub);
 
@@ -374,15 +370,15 @@ impl Source for BridgeSource {
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
             // An empty record marks the end of the site's input.
-            self.partitions.end(&site);
+            self.partitions.close_partition(&site);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
 
         let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
-        let (batch, mut time) = match self.decoder.unpack(&site, body, skipped_rows) {
+        let (batch, mut time) = match self.decoder.decode_chunk(&site, body, skipped_rows) {
             Ok(decoded) => decoded,
             Err(error) => {
-                self.refuse(&site, &chunk, first_unread, &error);
+                self.reject_chunk(&site, &chunk, first_unread, &error);
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
@@ -392,8 +388,8 @@ impl Source for BridgeSource {
         }
 
         let batch = self.drop_repeated_rows(&site, batch, time.watermark, now_ms)?;
-        self.partitions.read(&site, batch.num_rows() as u64);
-        self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
+        self.partitions.record_rows_read(&site, batch.num_rows() as u64);
+        self.partitions.record_event_time(&site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
         Ok(PollResult::Batch(SourceBatch {
             lane: partition,
             batch,
@@ -405,7 +401,7 @@ impl Source for BridgeSource {
     }
 
     fn position(&self) -> Result<Vec<u8>> {
-        self.position_at(&lock(&self.hub).receiver)
+        self.encode_position(&lock(&self.hub).receiver)
     }
 
     fn bounded(&self) -> bool {
@@ -417,12 +413,12 @@ impl Source for BridgeSource {
 
         // Hold the lock during the whole snapshot, so that no message of a child site is handled in between.
         let mut hub = lock(&hub);
-        self.meet(&hub.receiver);
+        self.register_new_sites(&hub.receiver);
 
         // A site that connects under a deleted name counts as new, so none of its rows are repeats.
-        self.replay_filters.retain(|site, _| !hub.is_gone(site));
-        self.positions.retain(|site, _| !hub.is_gone(site));
-        let position = self.position_at(&hub.receiver)?;
+        self.replay_filters.retain(|site, _| !hub.is_site_removed(site));
+        self.positions.retain(|site, _| !hub.is_site_removed(site));
+        let position = self.encode_position(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
     }
@@ -445,15 +441,15 @@ impl Source for BridgeSource {
     }
 
     fn absent(&self) -> Vec<SiteAbsence> {
-        [self.partitions.absent((self.clock)()), self.rewinds.clone()].concat()
+        [self.partitions.list_absent_sites((self.clock)()), self.rewinds.clone()].concat()
     }
 
     fn waits_for(&self) -> Option<LaggingSite> {
-        self.partitions.waits_for()
+        self.partitions.find_slowest_site()
     }
 
     fn count(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::LostRows, lock(&self.hub).receiver.lost());
+        metrics.set(Counter::LostRows, lock(&self.hub).receiver.count_lost_rows());
         metrics.set(
             Counter::Duplicates,
             self.repeat_dropper.as_ref().map_or(self.repeated_rows, |dropper| dropper.dropped),

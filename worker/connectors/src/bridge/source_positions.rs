@@ -93,16 +93,14 @@ pub struct ArrivedPositions(Vec<ArrivedPartition>);
 
 impl ArrivedPositions {
     /// Records that the site was restored to an older state, so that it may repeat rows.
-    #[deprecated(note = "RENAME rewind expect_replay")]
-    pub fn rewind(&mut self) {
+    pub fn expect_replay(&mut self) {
         for partition in &mut self.0 {
             partition.repeats = true;
         }
     }
 
     /// Records a run, and returns how many of its first rows have arrived before. Remembers `capacity` partitions.
-    #[deprecated(note = "RENAME record_run record_run_and_count_repeats")]
-    pub fn record_run(&mut self, run: &SourceRun, capacity: usize) -> u64 {
+    pub fn record_run_and_count_repeats(&mut self, run: &SourceRun, capacity: usize) -> u64 {
         let ArrivedPositions(partitions) = self;
         let mut repeated_rows = 0;
 
@@ -135,7 +133,7 @@ mod tests {
         let offsets: Vec<u64> = (span.start..span.end).filter(|offset| offset % 3 > 0).collect();
         recorder.span = Some(span);
         recorder.record_rows(offsets.len() as u64);
-        let repeated = arrived.record_run(&recorder.runs.pop().expect("a run"), 8);
+        let repeated = arrived.record_run_and_count_repeats(&recorder.runs.pop().expect("a run"), 8);
         offsets[repeated as usize..].to_vec()
     }
 
@@ -153,7 +151,7 @@ mod tests {
                     0 | 1 => image = (next, recorder.sent_rows.clone()),
                     2 => {
                         (next, recorder.sent_rows) = image.clone();
-                        arrived.rewind();
+                        arrived.expect_replay();
                     }
                     step => {
                         let partition = step % 3;
@@ -175,7 +173,7 @@ mod tests {
         let mut arrived = ArrivedPositions::default();
         let span = |end| SourceSpan { partition: 1, start: 0, end, available: end };
         send(&mut SourceRunRecorder::default(), &mut arrived, span(50));
-        arrived.rewind();
+        arrived.expect_replay();
         assert_eq!(send(&mut SourceRunRecorder::default(), &mut arrived, span(3)), [1, 2]);
     }
 }

@@ -105,7 +105,12 @@ fn open(
     let blobs: Vec<Vec<u8>> = restored.iter().map(|(_, blob)| blob.to_vec()).collect();
     let permit = restored.map(|(epoch, _)| CommitPermit::for_recorded(Epoch(epoch)));
     let room = DiskBudget::on(directory, None);
-    let place = SubtaskContext { durable: Some(directory.to_path_buf()), room, bridges: at.bridges.clone(), ..place() };
+    let place = SubtaskContext {
+        durable: Some(directory.to_path_buf()),
+        disk_budget: room,
+        bridges: at.bridges.clone(),
+        ..place()
+    };
     BridgeSink::open(options, schema, &place, &SinkRestore { blobs: &blobs, permit, ..SinkRestore::default() })
 }
 
@@ -470,7 +475,7 @@ fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
     {
         let directory = root.path().join(job).join("1");
         let last = Arc::new(AtomicBool::new(is_last));
-        let place = SubtaskContext { durable: Some(directory.clone()), last, ..place() };
+        let place = SubtaskContext { durable: Some(directory.clone()), is_last_run: last, ..place() };
         let options = options("a", &at.address);
         let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
         write(&mut sink, 1, 0..3);

@@ -109,8 +109,8 @@ impl BridgeUplink {
             let url = urls[attempt % urls.len()].clone();
             let mut has_resumed = false;
             let Err(disconnect) = self.run_connection(&url, &mut has_resumed).await;
-            self.sender.step(Event::Lost);
-            self.rate_limit.rest();
+            self.sender.step(Event::Disconnected);
+            self.rate_limit.mark_idle();
 
             let reason = match &disconnect {
                 DisconnectReason::Transient(reason) | DisconnectReason::Refused(reason) => reason,
@@ -161,7 +161,7 @@ impl BridgeUplink {
         actions.extend(self.sender.step(Event::Connected { first: sendable.start }));
 
         // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
-        if let Some(Action::Say(hello)) = actions.pop_front_if(|action| matches!(action, Action::Say(_))) {
+        if let Some(Action::SendHello(hello)) = actions.pop_front_if(|action| matches!(action, Action::SendHello(_))) {
             to_parent.try_send(self.build_hello_message(hello)).internal(|| "a new call".into())?;
         }
 
@@ -171,7 +171,7 @@ impl BridgeUplink {
         loop {
             while let Some(action) = actions.pop_front() {
                 match action {
-                    Action::Say(hello) => {
+                    Action::SendHello(hello) => {
                         pending = None;
 
                         // If sending fails, the gRPC call has ended, and its response has the reason.
@@ -188,7 +188,7 @@ impl BridgeUplink {
                             pending = Some(chunk);
                         }
                     }
-                    Action::Keep { generation, starts } => {
+                    Action::PersistIdentity { generation, starts } => {
                         self.stall_reporter.clear();
                         self.persist_identity(generation, starts).map_err(DisconnectReason::Fatal)?;
                     }
@@ -213,7 +213,7 @@ impl BridgeUplink {
             let latest = self.progress.sendable_records();
             if sendable != latest {
                 sendable = latest;
-                actions.extend(self.sender.step(Event::Begins(sendable.start)));
+                actions.extend(self.sender.step(Event::Truncated(sendable.start)));
                 actions.extend(self.sender.step(Event::Committed(sendable.end)));
                 continue;
             }
@@ -240,7 +240,7 @@ impl BridgeUplink {
 
     /// Returns None if the record was deleted to free space. The sender state machine learns that in its next step.
     fn read_chunk_from_log(&mut self, record: u64) -> Result<Option<PendingChunk>> {
-        match self.reader.chunk(record) {
+        match self.reader.read_chunk(record) {
             Ok(bytes) => {
                 let end = ChunkHeader::read(&bytes).map_or(record, |header| header.end());
                 Ok(Some(PendingChunk { end, bytes }))

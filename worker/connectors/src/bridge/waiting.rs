@@ -41,8 +41,7 @@ pub struct BacklogTracker {
 
 impl BacklogTracker {
     /// Records that a chunk was written to the log.
-    #[deprecated(note = "RENAME written record_written_chunk")]
-    pub fn written(&mut self, first_record: u64, rows: u64, bytes: u64, at_ms: u64) {
+    pub fn record_written_chunk(&mut self, first_record: u64, rows: u64, bytes: u64, at_ms: u64) {
         if self.chunks_in_sample == 0 {
             if self.samples.len() == SAMPLES_MAX {
                 self.drop_every_second_sample();
@@ -65,8 +64,7 @@ impl BacklogTracker {
     }
 
     /// Removes the records before `next` from the backlog.
-    #[deprecated(note = "RENAME released release_records_before")]
-    pub fn released(&mut self, next: u64) {
+    pub fn release_records_before(&mut self, next: u64) {
         while self.samples.get(1).is_some_and(|second| second.first <= next) {
             self.samples.pop_front();
         }
@@ -109,25 +107,25 @@ mod tests {
         let mut waiting = BacklogTracker::default();
         assert_eq!(estimate(&waiting, 0, 0), (0, 0, 0));
         for chunk in 0..5 {
-            waiting.written(chunk * 10, 10, 100, 1000 + chunk);
+            waiting.record_written_chunk(chunk * 10, 10, 100, 1000 + chunk);
         }
         assert_eq!(estimate(&waiting, 0, 50), (50, 500, 1000));
-        waiting.released(25);
+        waiting.release_records_before(25);
         assert_eq!(estimate(&waiting, 25, 50), (30, 300, 1002), "the chunk with record 25 is not released whole");
-        waiting.released(50);
+        waiting.release_records_before(50);
         assert_eq!(estimate(&waiting, 50, 50), (0, 0, 0));
-        waiting.written(50, 0, 40, 2000);
+        waiting.record_written_chunk(50, 0, 40, 2000);
         assert_eq!(estimate(&waiting, 50, 51), (0, 0, 0), "a chunk without rows");
-        waiting.written(51, 2, 40, 3000);
+        waiting.record_written_chunk(51, 2, 40, 3000);
         assert_eq!(estimate(&waiting, 50, 53), (2, 40, 3000));
     }
 
     #[test]
     fn list_stays_short_and_its_answer_is_never_too_small() {
         let mut waiting = BacklogTracker::default();
-        (0..100_000).for_each(|row| waiting.written(row, 1, 1, row));
+        (0..100_000).for_each(|row| waiting.record_written_chunk(row, 1, 1, row));
         assert!(waiting.samples.len() <= SAMPLES_MAX);
-        waiting.released(60_000);
+        waiting.release_records_before(60_000);
         let (rows, bytes, since_ms) = estimate(&waiting, 60_000, 100_000);
         assert!((40_000..41_000).contains(&rows) && rows == bytes && since_ms <= 60_000, "{rows} since {since_ms}");
     }

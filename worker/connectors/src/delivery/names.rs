@@ -6,7 +6,7 @@ use crate::connector::TableDeclaration;
 use crate::expr::pattern::{DateTimePattern, PatternZone};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::format::encode::view::{TypedColumnView, TypedValuesView};
-use crate::time::civil::split;
+use crate::time::civil::split_ticks;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
@@ -119,16 +119,16 @@ impl NameTemplate {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
                 Piece::Column(at) | Piece::Time(at, _) if views[*at].is_null(row) => return Err(*at),
                 Piece::Column(at) => texts.write(views, *at, row, out),
-                Piece::Now(pattern) => self.write_instant(pattern, split(self.now_ms, TimestampUnit::Milli), out),
+                Piece::Now(pattern) => self.write_instant(pattern, split_ticks(self.now_ms, TimestampUnit::Milli), out),
                 Piece::Time(at, pattern) => {
                     let (seconds, nanos) = match &views[*at].values {
                         TypedValuesView::Timestamp(ticks, unit, true) => {
-                            self.write_instant(pattern, split(ticks[row], *unit), out);
+                            self.write_instant(pattern, split_ticks(ticks[row], *unit), out);
                             continue;
                         }
-                        TypedValuesView::Timestamp(ticks, unit, false) => split(ticks[row], *unit),
+                        TypedValuesView::Timestamp(ticks, unit, false) => split_ticks(ticks[row], *unit),
                         TypedValuesView::Date(days) => (i64::from(days[row]) * 86_400, 0),
-                        TypedValuesView::Time(millis) => split(millis[row].into(), TimestampUnit::Milli),
+                        TypedValuesView::Time(millis) => split_ticks(millis[row].into(), TimestampUnit::Milli),
                         _ => unreachable!("checked by `parse`"),
                     };
                     pattern.format(seconds, nanos, out);

@@ -19,7 +19,7 @@ fn rows_for_the_parent_stop_growing_first() {
     let asked = |megabytes: u64| {
         free.store(megabytes * MB, Ordering::Relaxed);
         [(DiskUse::Uplink, 20 * MB), (DiskUse::Uplink, 0), (DiskUse::Input, 20 * MB), (DiskUse::Input, 0)]
-            .map(|(need, held)| room.left(need, held) / MB)
+            .map(|(need, held)| room.available_bytes(need, held) / MB)
     };
     assert_eq!(asked(32), [28, 30, 30, 31]);
     assert_eq!(asked(4), [0, 2, 2, 3], "a backlog waits, alarms and inputs go on");
@@ -37,7 +37,7 @@ fn unread_input_leaves_space_for_the_rows_computed_from_it() {
     let (free, room) = disk(32 * MB, None);
     let asked = |megabytes: u64, unread: u64| {
         free.store(megabytes * MB, Ordering::Relaxed);
-        (room.intake(10 * MB, unread) / MB, room.left(DiskUse::Uplink, 10 * MB) / MB)
+        (room.intake(10 * MB, unread) / MB, room.available_bytes(DiskUse::Uplink, 10 * MB) / MB)
     };
     assert_eq!([asked(8, 10 * MB), asked(6, 10 * MB)], [(2, 4), (0, 2)]);
     assert_eq!([asked(6, 0), asked(4, 0)], [(4, 2), (2, 0)], "a job that keeps up goes on while a backlog waits");
@@ -49,12 +49,12 @@ fn part_of_a_disk_is_like_a_disk_of_that_size() {
     room.measured(12 * MB, 0);
     assert_eq!(room.space(), Some(DiskSpace { total: 32 * MB, free: 20 * MB }));
     let mut log = 0;
-    room.changed(&mut log, 15 * MB);
-    assert_eq!(room.left(DiskUse::Uplink, log), MB);
-    room.changed(&mut log, 5 * MB);
-    assert_eq!(room.left(DiskUse::Uplink, log), 11 * MB);
+    room.record_log_size(&mut log, 15 * MB);
+    assert_eq!(room.available_bytes(DiskUse::Uplink, log), MB);
+    room.record_log_size(&mut log, 5 * MB);
+    assert_eq!(room.available_bytes(DiskUse::Uplink, log), 11 * MB);
     free.store(6 * MB, Ordering::Relaxed);
-    assert_eq!(room.left(DiskUse::Uplink, log), 2 * MB, "others have filled the disk");
+    assert_eq!(room.available_bytes(DiskUse::Uplink, log), 2 * MB, "others have filled the disk");
 }
 
 #[test]
@@ -62,10 +62,10 @@ fn files_and_bytes_between_checkpoints_are_small_on_a_small_disk() {
     let (free, small) = disk(32 * MB, None);
     assert_eq!((small.file_bytes(1 << 30), small.file_bytes(4 * MB)), (MB / 2, MB / 4));
     assert_eq!(disk(1 << 40, None).1.file_bytes(1 << 30), 16 * MB);
-    assert_eq!(small.between_checkpoints(), 28 * MB / 16);
+    assert_eq!(small.max_bytes_between_checkpoints(), 28 * MB / 16);
     free.store(0, Ordering::Relaxed);
-    assert_eq!(small.between_checkpoints(), MB / 2);
-    assert_eq!(DiskBudget::default().left(DiskUse::Uplink, 0), u64::MAX);
+    assert_eq!(small.max_bytes_between_checkpoints(), MB / 2);
+    assert_eq!(DiskBudget::default().available_bytes(DiskUse::Uplink, 0), u64::MAX);
 }
 
 /// Simulates logs that grow and shrink in any order beside other users of the disk. A log's writes must never use the
@@ -82,7 +82,7 @@ fn run(seed: u64, asks: bool) -> Result<(), String> {
         match random.random_range(0..100) {
             0..80 => {
                 let bytes = random.random_range(1..256 << 10);
-                if left < bytes || asks && room.left(need, logs[at]) < bytes {
+                if left < bytes || asks && room.available_bytes(need, logs[at]) < bytes {
                     continue;
                 }
                 logs[at] += bytes;

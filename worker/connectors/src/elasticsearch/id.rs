@@ -4,7 +4,7 @@ use super::options::DocumentIdFormat;
 use crate::expr::write_float;
 use crate::format::encode::text::PlainTextFormatter;
 use crate::format::encode::view::{TypedColumnView, TypedValuesView};
-use crate::time::civil::{split, write_date};
+use crate::time::civil::{split_ticks, write_date};
 use ef_proto::schema::TimestampUnit;
 use std::io::Write as _;
 
@@ -56,10 +56,12 @@ fn as_in_java(view: &TypedColumnView<'_>, row: usize) -> Option<String> {
         _ if view.is_null(row) => return None,
         TypedValuesView::Float32(values) => write_float(&mut out, values[row].into(), true),
         TypedValuesView::Float64(values) => write_float(&mut out, values[row], false),
-        TypedValuesView::Time(millis) => write_local_time(&mut out, split(millis[row].into(), TimestampUnit::Milli)),
+        TypedValuesView::Time(millis) => {
+            write_local_time(&mut out, split_ticks(millis[row].into(), TimestampUnit::Milli))
+        }
         // Flink writes an instant as its local time in UTC, whatever the session's time zone is.
         TypedValuesView::Timestamp(ticks, unit, _) => {
-            let (seconds, nanos) = split(ticks[row], *unit);
+            let (seconds, nanos) = split_ticks(ticks[row], *unit);
             write_date(&mut out, seconds.div_euclid(SECONDS_PER_DAY));
             out.push(b'T');
             write_local_time(&mut out, (seconds.rem_euclid(SECONDS_PER_DAY), nanos));

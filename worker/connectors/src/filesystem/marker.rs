@@ -8,7 +8,7 @@
 use super::file::cannot;
 use crate::error::{ErrorContext, Result};
 use std::fs::{self};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The marker files in which each subtask of a file sink records the newest checkpoint epoch whose output it has

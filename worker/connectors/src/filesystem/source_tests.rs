@@ -441,7 +441,6 @@ fn a_row_over_the_limit_is_one_bad_row_and_one_at_the_limit_is_none() {
 
 #[test]
 fn empty_pipe_does_not_block_the_task() {
-    use std::os::unix::ffi::OsStrExt;
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("pipe");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).expect("a named pipe");

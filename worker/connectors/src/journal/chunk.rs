@@ -65,8 +65,7 @@ pub fn is_whole(chunk: &[u8]) -> bool {
 }
 
 /// The first record, the number of records, and the body. None: these bytes are not one complete chunk with records.
-#[deprecated(note = "RENAME body parse_chunk")]
-pub fn body(chunk: &[u8]) -> Option<(u64, u32, &[u8])> {
+pub fn parse_chunk(chunk: &[u8]) -> Option<(u64, u32, &[u8])> {
     let head = ChunkHeader::read(chunk).filter(|head| head.count > 0 && is_whole(chunk))?;
     Some((head.first, head.count, &chunk[CHUNK_HEAD..]))
 }
@@ -85,13 +84,13 @@ mod tests {
     #[test]
     fn no_changed_or_missing_byte_of_a_chunk_goes_unseen() {
         let sealed = seal(7, 2, b"temperature");
-        assert_eq!(body(&sealed), Some((7, 2, &b"temperature"[..])));
+        assert_eq!(parse_chunk(&sealed), Some((7, 2, &b"temperature"[..])));
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 0x10;
-            assert!(body(&changed).is_none(), "byte {at}");
-            assert!(body(&sealed[..at]).is_none(), "cut at {at}");
+            assert!(parse_chunk(&changed).is_none(), "byte {at}");
+            assert!(parse_chunk(&sealed[..at]).is_none(), "cut at {at}");
         }
-        assert!(is_whole(&mark(7)) && body(&mark(7)).is_none());
+        assert!(is_whole(&mark(7)) && parse_chunk(&mark(7)).is_none());
     }
 }

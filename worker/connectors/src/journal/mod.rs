@@ -27,7 +27,7 @@ pub mod rules {
     pub use super::segment_index::{Action, Event, JournalSegment, SegmentIndex};
 }
 
-pub use chunk::{CHUNK_HEAD, ChunkHeader, body, is_whole, seal, seal_filled};
+pub use chunk::{CHUNK_HEAD, ChunkHeader, is_whole, parse_chunk, seal, seal_filled};
 pub(crate) use disk::read as read_at;
 pub use disk::{JournalDirectory, JournalStorage};
 pub use open::{JournalOpenReport, JournalSyncMode, RecoveredItem};
@@ -78,20 +78,17 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// The number of the oldest record, or of the next one to be written if the log is empty.
-    #[deprecated(note = "RENAME first first_record")]
-    pub fn first(&self) -> u64 {
+    pub fn first_record(&self) -> u64 {
         self.index.first()
     }
 
     /// The number after the last record of the oldest file, if all its records are below `upto` and it is not the only file.
-    #[deprecated(note = "RENAME old oldest_file_end")]
-    pub fn old(&self, upto: u64) -> Option<u64> {
+    pub fn oldest_file_end(&self, upto: u64) -> Option<u64> {
         self.index.old(upto)
     }
 
     /// The number after the last written record.
-    #[deprecated(note = "RENAME next next_record")]
-    pub fn next(&self) -> u64 {
+    pub fn next_record(&self) -> u64 {
         self.index.next()
     }
 
@@ -101,8 +98,7 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// Size of the log's files.
-    #[deprecated(note = "RENAME bytes size_bytes")]
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.index.bytes()
     }
 
@@ -116,7 +112,7 @@ impl<D: JournalStorage> DurableLog<D> {
     pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> JournalWriteResult {
         let head = ChunkHeader::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
         let head = head.expect("the owner seals its chunks, and each has a record");
-        assert_eq!(head.first, self.next(), "records are numbered without holes");
+        assert_eq!(head.first, self.next_record(), "records are numbered without holes");
         let event = Event::Chunk { bytes: chunk.len() as u64 };
         let mut actions = self.index.step(event);
         if actions == [Action::Sync] {
@@ -171,7 +167,7 @@ impl<D: JournalStorage> DurableLog<D> {
     /// Makes everything that was written durable, and returns the sequence number of the next record. On failure,
     /// the records after [`Self::durable`] are discarded.
     pub fn sync(&mut self) -> io::Result<u64> {
-        if self.next() > self.durable() {
+        if self.next_record() > self.durable() {
             if let Err(error) = self.disk.sync() {
                 self.fall_back();
                 return Err(error);
@@ -216,11 +212,12 @@ impl<D: JournalStorage> DurableLog<D> {
     pub fn rewind(&mut self, to: u64) -> Result<()> {
         let failed = || format!("log: cannot rewind to record {to}");
         let synced = self.sync();
-        if to > self.next() {
+        if to > self.next_record() {
             synced.unavailable(failed)?;
         }
-        if to < self.first() || to > self.next() {
-            let what = format!("the log has records {} to {}; cannot rewind to {to}", self.first(), self.next());
+        if to < self.first_record() || to > self.next_record() {
+            let what =
+                format!("the log has records {} to {}; cannot rewind to {to}", self.first_record(), self.next_record());
             return Err(Error::corrupt(what));
         }
 
@@ -253,8 +250,7 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// Allows the durable records before number `floor` to be deleted. A failed deletion is retried on the next call.
-    #[deprecated(note = "RENAME floor delete_before")]
-    pub fn floor(&mut self, floor: u64) -> io::Result<()> {
+    pub fn delete_before(&mut self, floor: u64) -> io::Result<()> {
         while let [Action::Delete { segment }] = self.index.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;
             self.index.step(Event::Deleted);

@@ -22,8 +22,7 @@ impl JournalReader {
     }
 
     /// The chunk with record `next`. The caller makes sure that it is durable, and not removed by a rewind meanwhile.
-    #[deprecated(note = "RENAME chunk read_chunk")]
-    pub fn chunk(&mut self, next: u64) -> Result<Vec<u8>> {
+    pub fn read_chunk(&mut self, next: u64) -> Result<Vec<u8>> {
         // First read from the file that is already open; if that has ended, look for the file that has the record.
         for fresh in [false, true] {
             // Prefer another file that begins with this record: the end of the open file may be left over from a failed

@@ -23,7 +23,7 @@ fn chunk_of(first: u64, count: u32, id: u32, filler: usize) -> Vec<u8> {
 }
 
 fn read(chunk: &[u8]) -> (u64, (u32, u32)) {
-    let (first, count, content) = body(chunk).expect("a whole chunk");
+    let (first, count, content) = parse_chunk(chunk).expect("a whole chunk");
     (first, (count, u32::from_le_bytes(content[..4].try_into().expect("four bytes"))))
 }
 
@@ -81,16 +81,16 @@ impl World {
         let (journal, _) =
             DurableLog::open(self.disk.clone(), self.starts, LIMIT).map_err(|error| error.to_string())?;
         let model = &mut self.model;
-        if journal.next() < model.durable {
-            return Err(format!("{} records were durable, {} are there", model.durable, journal.next()));
+        if journal.next_record() < model.durable {
+            return Err(format!("{} records were durable, {} are there", model.durable, journal.next_record()));
         }
-        if journal.first() > model.floor {
-            return Err(format!("record {} is needed, the first is {}", model.floor, journal.first()));
+        if journal.first_record() > model.floor {
+            return Err(format!("record {} is needed, the first is {}", model.floor, journal.first_record()));
         }
         if model.log.is_some_and(|id| id != journal.id()) {
             return Err("it is another log".into());
         }
-        let chunks = self.disk.chunks(journal.next()).ok_or("a file is not whole")?;
+        let chunks = self.disk.chunks(journal.next_record()).ok_or("a file is not whole")?;
         let found: BTreeMap<u64, (u32, u32)> = chunks.iter().map(|chunk| read(chunk)).collect();
         for (first, chunk) in &found {
             let expected = model.chunks.get(first).filter(|_| *first < model.durable);
@@ -99,7 +99,7 @@ impl World {
                 return Err(format!("record {first} is of chunk {chunk:?}, not {expected:?}"));
             }
         }
-        (model.chunks, model.durable) = (found, journal.next());
+        (model.chunks, model.durable) = (found, journal.next_record());
         model.loose.clear();
         self.journal = Some(journal);
         Ok(())
@@ -108,7 +108,7 @@ impl World {
     /// Copies the log's reported state into the test's reference model, after checking that this state is possible.
     fn follow(&mut self) {
         let journal = self.journal.as_ref().expect("it is open");
-        let (next, durable) = (journal.next(), journal.durable());
+        let (next, durable) = (journal.next_record(), journal.durable());
         let model = &mut self.model;
         assert!(durable >= model.durable && next >= durable);
         model.chunks.split_off(&next);
@@ -125,7 +125,7 @@ impl World {
         let (count, id) = (self.random.random_range(1..5), self.chunks);
         let filler = if self.random.random_bool(0.2) { 70_000 } else { self.random.random_range(0..300) };
         self.chunks += 1;
-        let first = self.journal().next();
+        let first = self.journal().next_record();
         match self.journal().write(&chunk_of(first, count, id, filler)) {
             JournalWriteResult::Ok => drop(self.model.chunks.insert(first, (count, id))),
             JournalWriteResult::Full => self.full += 1,
@@ -137,7 +137,7 @@ impl World {
 
     fn rewind(&mut self) -> Checked {
         let mut places: Vec<u64> = self.model.chunks.range(self.model.floor..).map(|(first, _)| *first).collect();
-        places.push(self.journal().next());
+        places.push(self.journal().next_record());
         let to = places[self.random.random_range(places.len().saturating_sub(40)..places.len())];
         let files = numbers(&self.disk).map_or(0, |files| files.len());
         let mut result = self.journal().rewind(to);
@@ -149,9 +149,9 @@ impl World {
             self.failed += 1;
             self.disk.flaky(None);
             // Records that were not durable may be lost.
-            let to = to.min(self.journal().next());
+            let to = to.min(self.journal().next_record());
             // After a failed truncation of the log a write may or may not be accepted, so this chunk is never synced.
-            let chunk = chunk_of(self.journal().next(), 1, self.chunks, 0);
+            let chunk = chunk_of(self.journal().next_record(), 1, self.chunks, 0);
             let _ = self.journal().write(&chunk);
             self.model.loose.insert(self.chunks);
             self.chunks += 1;
@@ -187,12 +187,12 @@ impl World {
                     let end = self.journal().sync();
                     self.failed += usize::from(end.is_err());
                     self.follow();
-                    assert!(end.is_err() || self.model.durable == self.journal().next());
+                    assert!(end.is_err() || self.model.durable == self.journal().next_record());
                 }
                 85..87 => self.rewind()?,
                 87..90 => {
                     let floor = self.random.random_range(self.model.floor..=self.model.durable.max(self.model.floor));
-                    let _ = self.journal().floor(floor);
+                    let _ = self.journal().delete_before(floor);
                     self.model.floor = floor;
                 }
                 90..95 => {
@@ -250,7 +250,7 @@ fn damage_of_durable_records_is_an_error_with_their_numbers_and_a_torn_batch_is_
     drop(six_records(&disk));
     // Damage the last synced chunks. No sync marker follows them, so the damage looks like an incomplete write.
     disk.damage(0, chunk + 1);
-    assert_eq!(open(&disk).expect("its end is torn").next(), 4);
+    assert_eq!(open(&disk).expect("its end is torn").next_record(), 4);
     let disk = SimDisk::default();
     drop(six_records(&disk));
     // Damage the second of three synced groups of chunks. The sync marker after it proves that it was durable.
@@ -283,11 +283,11 @@ fn reader_beside_the_writer_gets_what_is_durable_over_rewinds_and_deleted_files(
         let mut written = BTreeMap::new();
         let mut next = 0;
         for id in 0..600 {
-            let (first, count) = (journal.next(), random.random_range(1..4));
+            let (first, count) = (journal.next_record(), random.random_range(1..4));
             let chunk = chunk_of(first, count, id, random.random_range(0..20_000));
             match journal.write(&chunk) {
                 JournalWriteResult::Ok => drop(written.insert(first, chunk)),
-                JournalWriteResult::Full => journal.floor(next).expect("files can be deleted"),
+                JournalWriteResult::Full => journal.delete_before(next).expect("files can be deleted"),
                 JournalWriteResult::Failed(error) => panic!("{error}"),
             }
             if random.random_bool(0.3) {
@@ -295,19 +295,19 @@ fn reader_beside_the_writer_gets_what_is_durable_over_rewinds_and_deleted_files(
             }
             while next < journal.durable() && random.random_bool(0.7) {
                 let (first, expected) = written.range(..=next).next_back().expect("it was written");
-                assert!(reader.chunk(next).expect("it is durable") == *expected, "seed {seed}, record {next}");
+                assert!(reader.read_chunk(next).expect("it is durable") == *expected, "seed {seed}, record {next}");
                 next = first + u64::from(read(expected).1.0);
             }
             if random.random_bool(0.05) {
                 // Truncating the log may remove records that were already read; the reader then goes back as well.
-                let last = written.range(journal.first()..).rev().take(20);
+                let last = written.range(journal.first_record()..).rev().take(20);
                 let to = *last.choose(&mut random).expect("some").0;
                 journal.rewind(to).expect("a chunk begins there");
                 written.split_off(&to);
                 next = next.min(to);
             }
         }
-        assert!(journal.first() > 0, "seed {seed}: no file was deleted");
+        assert!(journal.first_record() > 0, "seed {seed}: no file was deleted");
     }
 }
 
@@ -322,25 +322,25 @@ fn disk_that_is_full_now_and_then_costs_time_and_no_record() {
         for id in 0..300 {
             // Sync first, as a connector does on a full disk, so that a failed write loses no earlier record.
             journal.sync().expect("that takes no room");
-            let chunk = chunk_of(journal.next(), random.random_range(1..4), id, random.random_range(0..20_000));
+            let chunk = chunk_of(journal.next_record(), random.random_range(1..4), id, random.random_range(0..20_000));
             loop {
                 match journal.write(&chunk) {
                     JournalWriteResult::Ok => break,
                     JournalWriteResult::Failed(error) if error.kind() == io::ErrorKind::StorageFull => {
                         waits += 1;
-                        assert_eq!(journal.next(), ChunkHeader::read(&chunk).expect("a chunk").first);
+                        assert_eq!(journal.next_record(), ChunkHeader::read(&chunk).expect("a chunk").first);
                         match random.random_range(0..3) {
                             0 => disk.resize(None),
                             1 => {
                                 floor = journal.durable();
-                                journal.floor(floor).expect("that takes no room");
+                                journal.delete_before(floor).expect("that takes no room");
                             }
                             _ => journal = open(&disk).expect("it starts on a full disk"),
                         }
                     }
                     JournalWriteResult::Full => {
                         floor = journal.durable();
-                        journal.floor(floor).expect("files can be deleted");
+                        journal.delete_before(floor).expect("files can be deleted");
                     }
                     JournalWriteResult::Failed(error) => panic!("{error}"),
                 }
@@ -353,7 +353,10 @@ fn disk_that_is_full_now_and_then_costs_time_and_no_record() {
         disk.resize(None);
         let end = journal.sync().expect("it works");
         let found = disk.chunks(end).expect("all files are whole");
-        assert!(journal.first() <= floor.max(1) && !found.is_empty(), "seed {seed}: only what was let go is gone");
+        assert!(
+            journal.first_record() <= floor.max(1) && !found.is_empty(),
+            "seed {seed}: only what was let go is gone"
+        );
         assert!(expected.ends_with(&found), "seed {seed}: each chunk once, in order");
     }
     assert!(waits > 100, "{waits} writes found it full");

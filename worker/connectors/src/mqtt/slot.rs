@@ -117,12 +117,14 @@ impl MqttSessionSlot {
             let opened = open_log(&name, &directory, options, place, old)?;
             let journal = &opened.journal;
             emit_from = match old {
-                Some(old) if old.log == Some(journal.id()) => position.max(journal.first()),
-                Some(_) => journal.first(),
-                None => covered::read(&directory, journal.id()).unwrap_or(0).clamp(journal.first(), journal.next()),
+                Some(old) if old.log == Some(journal.id()) => position.max(journal.first_record()),
+                Some(_) => journal.first_record(),
+                None => covered::read(&directory, journal.id())
+                    .unwrap_or(0)
+                    .clamp(journal.first_record(), journal.next_record()),
             };
-            keep = old.map_or(journal.first(), |old| old.keep).clamp(journal.first(), emit_from);
-            start = (journal.next(), opened.outstanding().clone());
+            keep = old.map_or(journal.first_record(), |old| old.keep).clamp(journal.first_record(), emit_from);
+            start = (journal.next_record(), opened.outstanding().clone());
             reader = Some(JournalReader::new(directory.clone()));
             kept_in = Some(directory);
             log = Some(opened);
@@ -133,7 +135,7 @@ impl MqttSessionSlot {
         let inflight = options.connection.redelivered() as u16;
         let dedup = options.dedup.as_ref().map(|dedup| MqttDeduplicator::new(inflight, dedup.window_ms, dedup.bytes));
         let next = if dedup.is_some() && id.is_some() { keep } else { emit_from };
-        let log = log.map(|log| (log, place.room.clone()));
+        let log = log.map(|log| (log, place.disk_budget.clone()));
         let ingest =
             MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
 
@@ -153,7 +155,7 @@ impl MqttSessionSlot {
             dedup,
             spans: VecDeque::new(),
             spans_bytes: 0,
-            spans_most: keys_bytes(options.log_bytes, place.room.space().map_or(u64::MAX, |disk| disk.total)),
+            spans_most: keys_bytes(options.log_bytes, place.disk_budget.space().map_or(u64::MAX, |disk| disk.total)),
             on_gap: options.on_gap,
             outstanding,
             client: (!named).then_some(client_id),
@@ -202,7 +204,7 @@ impl MqttSessionSlot {
             let failed = match (self.ingest.shared.take(self.next)?, &mut self.reader) {
                 (NextChunk::Nothing, _) => return Ok(None),
                 (NextChunk::Chunk(chunk), _) => break chunk,
-                (NextChunk::OnDisk, Some(reader)) => match reader.chunk(self.next) {
+                (NextChunk::OnDisk, Some(reader)) => match reader.read_chunk(self.next) {
                     Ok(chunk) => break Arc::new(chunk),
                     Err(error) => error,
                 },
@@ -307,7 +309,7 @@ fn open_log(
         |old| hash_bytes(format!("{}/{}/{:?}/{}", place.job, old.slot, old.log, old.next).as_bytes()),
     );
     let id = known.unwrap_or(begun);
-    let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
+    let size = JournalLimits { limit: options.log_bytes, file_bytes: place.disk_budget.file_bytes(options.log_bytes) };
     let (mut log, opened) = IngestLog::open(disk, id, size).map_err(in_log)?;
     if opened.cut > 0 {
         tracing::warn!("{}: {} bytes at the end of the log were not synced, and are cut off", shown(), opened.cut);
@@ -334,20 +336,20 @@ fn open_log(
              that were acknowledged after the checkpoint",
             old.next
         ))
-    } else if next < log.journal.first() {
+    } else if next < log.journal.first_record() {
         Some(format!(
             "this checkpoint is too old: it needs the MQTT messages from number {next} on, but the log on disk starts at {}. {} \
              messages are gone, because a later checkpoint had completed",
-            log.journal.first(),
-            log.journal.first() - next
+            log.journal.first_record(),
+            log.journal.first_record() - next
         ))
     } else {
-        if next > log.journal.next() {
+        if next > log.journal.next_record() {
             tracing::warn!(
                 "{}: the log ends at message {}, but the checkpoint has read up to {next}; the disk has lost \
                  only messages that were already read",
                 shown(),
-                log.journal.next()
+                log.journal.next_record()
             );
             log.journal.skip_to(next);
         }

@@ -191,7 +191,7 @@ impl MqttSourceReader {
             table: source.table.clone(),
             job: place.job.clone(),
             // A session whose client id is set in the table belongs to the user, and is not deleted.
-            last: if options.connection.client_id.is_some() { Arc::default() } else { place.last.clone() },
+            last: if options.connection.client_id.is_some() { Arc::default() } else { place.is_last_run.clone() },
             ack: options.ack,
             filters: current,
             old_filters,

@@ -154,7 +154,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
     let free = Arc::new(AtomicU64::new(1 << 30));
     let left = free.clone();
     let room = DiskBudget::new(move || Some(DiskSpace { total: 1 << 30, free: left.load(Ordering::Relaxed) }), None);
-    let place = SubtaskContext { room, retained, ..at("j", Some(directory.path())) };
+    let place = SubtaskContext { disk_budget: room, retained, ..at("j", Some(directory.path())) };
     let mut source = source(&broker, &[], &place, &[]).unwrap();
     let mut client = broker.accept(false);
     assert_eq!(client.next(), ClientPacket::Subscribe(vec!["a".into()], vec![]));
@@ -237,7 +237,7 @@ fn unresumable_session_is_deleted_and_others_stay() {
     for (version, last) in [("5", true), ("5", false), ("3.1.1", true), ("3.1.1", false)] {
         let broker = MockBroker::start();
         let place = at("j", None);
-        place.last.store(last, Ordering::Release);
+        place.is_last_run.store(last, Ordering::Release);
         let more = [("protocol.version", version), ("shared.group", "g")];
         let mut source = source(&broker, &more, &place, &[]).unwrap();
         let mut client = broker.accept(false);

@@ -47,17 +47,17 @@ pub fn run<D: JournalStorage>(
 ) {
     let mut broken = false;
     let mut times_full = 0u64;
-    let mut held = log.journal.bytes();
+    let mut held = log.journal.size_bytes();
     while let Ok(work) = work.recv() {
         trim(name, &mut log, shared);
-        room.changed(&mut held, log.journal.bytes());
+        room.record_log_size(&mut held, log.journal.size_bytes());
         let LogWriterRequest::Chunk(chunk, outstanding) = work else { continue };
         loop {
             let floor = shared.floor();
-            let free_bytes = room.intake(log.journal.bytes(), unread(&log.journal, shared.read()));
+            let free_bytes = room.intake(log.journal.size_bytes(), unread(&log.journal, shared.read()));
             shared.has_headroom.set(free_bytes.min(log.free_bytes()) >= chunk.len() as u64 + HEADROOM_BYTES);
             let (kind, lack) = if free_bytes < chunk.len() as u64 {
-                (SubtaskStallKind::Disk, room.shortage())
+                (SubtaskStallKind::Disk, room.describe_shortage())
             } else {
                 match log.append(&chunk, &outstanding) {
                     IngestAppendResult::Durable(end) => {
@@ -65,7 +65,7 @@ pub fn run<D: JournalStorage>(
                             tracing::warn!("{name}: the ingest log can be written again");
                         }
 
-                        room.changed(&mut held, log.journal.bytes());
+                        room.record_log_size(&mut held, log.journal.size_bytes());
                         shared.short.set(false);
                         disk.clear();
                         let first = ChunkHeader::read(&chunk).map_or(end, |head| head.first);
@@ -82,7 +82,7 @@ pub fn run<D: JournalStorage>(
                     }
                     // The failed write has left the log unchanged.
                     IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
-                        (SubtaskStallKind::Disk, room.shortage())
+                        (SubtaskStallKind::Disk, room.describe_shortage())
                     }
                     IngestAppendResult::Failed(next, error) => {
                         tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
@@ -117,20 +117,20 @@ pub fn run<D: JournalStorage>(
             }
 
             trim(name, &mut log, shared);
-            room.changed(&mut held, log.journal.bytes());
+            room.record_log_size(&mut held, log.journal.size_bytes());
         }
     }
 }
 
 /// Approximate bytes of the records from `read` on, assuming that all have the same size.
 fn unread<D: JournalStorage>(log: &DurableLog<D>, read: u64) -> u64 {
-    let all = log.next() - log.first();
-    let unread = log.next().saturating_sub(read.max(log.first()));
-    (u128::from(log.bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
+    let all = log.next_record() - log.first_record();
+    let unread = log.next_record().saturating_sub(read.max(log.first_record()));
+    (u128::from(log.size_bytes()) * u128::from(unread) / u128::from(all.max(1))) as u64
 }
 
 fn trim<D: JournalStorage>(name: &str, log: &mut IngestLog<D>, shared: &SharedSlotState) {
-    if let Err(error) = log.journal.floor(shared.floor()) {
+    if let Err(error) = log.journal.delete_before(shared.floor()) {
         tracing::warn!("{name}: cannot delete a file of the ingest log that is not needed any more: {error}");
     }
 }

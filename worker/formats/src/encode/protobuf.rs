@@ -209,7 +209,7 @@ fn number_of(values: &[(i32, String)], text: &str) -> std::result::Result<i32, B
 }
 
 fn timestamp(ticks: i64, unit: TimestampUnit, out: &mut Vec<u8>) {
-    let (seconds, nanos) = civil::split(ticks, unit);
+    let (seconds, nanos) = civil::split_ticks(ticks, unit);
     for (number, value) in [(1, seconds as u64), (2, u64::from(nanos))] {
         if value != 0 {
             write_tag(number, wire::VARINT, out);

@@ -1,6 +1,6 @@
 //! Describes a task's input channels: which are bounded, and which take their event time from the same sources.
 
-use crate::agent::wiring::{operator, senders_of};
+use crate::agent::wiring::{find_operator, sending_subtask_range};
 use crate::error::Result;
 use crate::task::{InputLayout, TableEnd};
 use crate::time::ChannelGroup;
@@ -14,8 +14,7 @@ use std::ops::Range;
 struct TimeSource {
     id: OperatorId,
     /// Whether each subtask of the operator follows all subtasks of the source, and not only the one with its index.
-    #[deprecated(note = "RENAME is_whole covers_all_subtasks")]
-    is_whole: bool,
+    covers_all_subtasks: bool,
 }
 
 /// The upstream subtask that sends on an input channel.
@@ -31,14 +30,16 @@ impl ChannelSender {
 
         !leader.time_sources.is_empty()
             && leader.time_sources.iter().all(|required| {
-                let is_same_subtask = !required.is_whole && is_same_index;
-                self.time_sources.iter().any(|source| source.id == required.id && (source.is_whole || is_same_subtask))
+                let is_same_subtask = !required.covers_all_subtasks && is_same_index;
+                self.time_sources
+                    .iter()
+                    .any(|source| source.id == required.id && (source.covers_all_subtasks || is_same_subtask))
             })
     }
 
     /// Whether all time sources of this sender feed the group, and it follows all subtasks of at least one.
     fn is_leader_of_group(&self, group_sources: &[TimeSource]) -> bool {
-        self.time_sources.iter().any(|source| source.is_whole)
+        self.time_sources.iter().any(|source| source.covers_all_subtasks)
             && self.time_sources.iter().all(|source| group_sources.iter().any(|other| other.id == source.id))
     }
 }
@@ -53,7 +54,7 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
     for edge in plan.inputs_of(op.id) {
         let sources = if table_input == Some(edge.input) { Vec::new() } else { list_time_sources(plan, edge.from) };
         let first_channel = senders.len();
-        for subtask_index in senders_of(edge, operator(plan, edge.from)?, index) {
+        for subtask_index in sending_subtask_range(edge, find_operator(plan, edge.from)?, index) {
             senders.push(ChannelSender { subtask_index, time_sources: sources.clone() });
         }
         siblings.resize(senders.len(), first_channel..senders.len());
@@ -61,9 +62,9 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
 
     Ok(InputLayout {
         inputs,
-        timeless: table_input,
-        waits: plan.is_bounded(op.id),
-        table_end: find_table_end(plan, op),
+        broadcast_input: table_input,
+        waits_for_first_frames: plan.is_bounded(op.id),
+        table_end: choose_broadcast_table_end(plan, op),
         leaders: (0..senders.len()).map(|channel| list_leader_channels(&senders, channel)).collect(),
         groups: list_channel_groups(&senders, &siblings),
         siblings,
@@ -91,7 +92,7 @@ fn list_channel_groups(senders: &[ChannelSender], siblings: &[Range<usize>]) -> 
         let leaders: Vec<usize> = (0..senders.len())
             .filter(|other| !members.contains(other) && senders[*other].is_leader_of_group(sources))
             .collect();
-        if !leaders.is_empty() && sources.iter().any(|source| !source.is_whole) {
+        if !leaders.is_empty() && sources.iter().any(|source| !source.covers_all_subtasks) {
             groups.push(ChannelGroup { members: members.clone(), leaders });
         }
     }
@@ -104,8 +105,7 @@ pub(super) fn is_broadcast_table_edge(plan: &Plan, edge: &PlanEdge) -> bool {
 }
 
 /// Decides how the join's task detects that it has read its whole broadcast table.
-#[deprecated(note = "RENAME find_table_end choose_broadcast_table_end")]
-fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
+fn choose_broadcast_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
     let mut upstream: Vec<OperatorId> =
         plan.inputs_of(join.id).filter(|edge| is_broadcast_table_edge(plan, edge)).map(|edge| edge.from).collect();
     if !upstream.iter().all(|id| plan.is_bounded(*id)) {
@@ -136,11 +136,11 @@ fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
 
 /// Walks upstream from an operator, and collects the unbounded sources whose watermarks reach it.
 fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
-    let mut upstream = vec![TimeSource { id, is_whole: false }];
+    let mut upstream = vec![TimeSource { id, covers_all_subtasks: false }];
     let mut sources = Vec::new();
     for op in plan.operators.iter().rev() {
         let Some(covers_all_subtasks) =
-            upstream.iter().filter(|visited| visited.id == op.id).map(|visited| visited.is_whole).max()
+            upstream.iter().filter(|visited| visited.id == op.id).map(|visited| visited.covers_all_subtasks).max()
         else {
             continue;
         };
@@ -152,13 +152,14 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
                 _ => std::slice::from_ref(&op.id),
             };
             sources.extend(
-                ids.iter().map(|id| TimeSource { id: *id, is_whole: covers_all_subtasks || op.parallelism == 1 }),
+                ids.iter()
+                    .map(|id| TimeSource { id: *id, covers_all_subtasks: covers_all_subtasks || op.parallelism == 1 }),
             );
         }
 
         for edge in plan.inputs_of(op.id).filter(|edge| op.kind.shared_input() != Some(edge.input)) {
             let is_shuffled = edge.exchange != ExchangeStrategy::Forward;
-            upstream.push(TimeSource { id: edge.from, is_whole: covers_all_subtasks || is_shuffled });
+            upstream.push(TimeSource { id: edge.from, covers_all_subtasks: covers_all_subtasks || is_shuffled });
         }
     }
     sources
@@ -207,7 +208,7 @@ mod tests {
                 ..plan.edges[0].clone()
             })
             .collect();
-        find_table_end(&plan, &plan.operators[2])
+        choose_broadcast_table_end(&plan, &plan.operators[2])
     }
 
     #[test]

@@ -1,14 +1,16 @@
 //! Builds the operators and sinks of a task, with their restored state.
 
 use super::TaskBuilder;
-use super::plan_analysis::{announces_newest_result, describe_downstream, follows_clock, plan_idle_release};
+use super::plan_analysis::{
+    describe_downstream, must_announce_newest_result_time, plan_idle_release, takes_time_from_wall_clock,
+};
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
 use crate::operator::FailedRows;
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, StateMigration, StreamOperator, lookup_join::LookupJoinOperator};
-use crate::state::{DownloadedState, KeyedStateStore, rewrite};
+use crate::state::{DownloadedState, KeyedStateStore, rewrite_entries};
 use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
@@ -21,21 +23,25 @@ use std::ops::Range;
 
 impl<'a> TaskBuilder<'a> {
     /// Builds subtask `index` of an operator with the fused operators downstream, and appends their ids to `subtasks`.
-    #[deprecated(note = "RENAME node build_node")]
-    pub(super) fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<TaskNode> {
+    pub(super) fn build_node(
+        &mut self,
+        op: &'a PlanOperator,
+        index: u32,
+        subtasks: &mut Vec<SubtaskId>,
+    ) -> Result<TaskNode> {
         let subtask = SubtaskId { operator: op.id, index };
         subtasks.push(subtask);
-        let blobs = self.blobs(op.id);
+        let blobs = self.list_restored_blobs(op.id);
         let inputs = input_schemas(self.plan, op)?;
 
-        let mut store = self.stores.none();
+        let mut store = self.stores.create_empty_store();
         let mut idle_release = None;
         let body = if let OperatorKind::Sink(sink) = &op.kind {
             OperatorOrSink::Sink(self.open_sink(op, sink, subtask, &blobs).map_err(|e| prefix_operator_name(op, e))?)
         } else {
             let mut operator = self.create_operator(op, subtask, &inputs).map_err(|e| prefix_operator_name(op, e))?;
             let idle_time = IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id));
-            operator.set_position(idle_time);
+            operator.set_idle_event_time(idle_time);
             self.configure_operator(op, operator.as_mut(), !blobs.is_empty());
 
             if op.kind.has_state() {
@@ -52,15 +58,15 @@ impl<'a> TaskBuilder<'a> {
             OperatorOrSink::Operator(operator)
         };
 
-        let outputs = self.outputs(op, subtask, subtasks)?;
+        let outputs = self.build_outputs(op, subtask, subtasks)?;
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         node.batch_budget = self.batch_budget;
         node.in_flight = self.in_flight.clone();
         node.idle_release = idle_release;
-        node.announces_newest_result = announces_newest_result(self.plan, op);
+        node.announces_newest_result = must_announce_newest_result_time(self.plan, op);
 
-        let restored_epoch = self.command.restore.as_ref().map(|manifest| manifest.epoch);
-        Ok(node.keyed(op.kind.has_state()).restored(restored_epoch))
+        let restored_epoch = self.request.restore.as_ref().map(|manifest| manifest.epoch);
+        Ok(node.with_keyed_state(op.kind.has_state()).with_restored_epoch(restored_epoch))
     }
 
     fn open_sink(
@@ -70,9 +76,9 @@ impl<'a> TaskBuilder<'a> {
         subtask: SubtaskId,
         restored_blobs: &[Vec<u8>],
     ) -> Result<Box<dyn connector::Sink>> {
-        let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
-        let resolved = self.values.sink(op.id, sink)?;
-        let subtask_context = self.place(&sink.table, op, subtask.index);
+        let permit = self.request.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
+        let resolved = self.option_resolver.resolve_sink_options(op.id, sink)?;
+        let subtask_context = self.create_subtask_context(&sink.table, op, subtask.index);
 
         // Use the sink table's schema, because the upstream operator may name the columns differently.
         let mut schema = op.schema.clone();
@@ -82,14 +88,14 @@ impl<'a> TaskBuilder<'a> {
         }
 
         let requirements = connector::SinkRequirements::of(&self.plan.config);
-        let files = self.restored.remove(&subtask).unwrap_or_default();
+        let files = self.downloaded_states.remove(&subtask).unwrap_or_default();
         let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
         let restore = SinkRestore { blobs: restored_blobs, permit, files, projection };
 
-        match &self.with.stand_ins {
+        match &self.context.stand_ins {
             Some(stand_ins) => stand_ins.open_sink(&resolved, &subtask_context, restored_blobs),
             None => {
-                connector::sink(&resolved, &schema, &subtask_context, restore, requirements, &self.with.config.bugs)
+                connector::sink(&resolved, &schema, &subtask_context, restore, requirements, &self.context.config.bugs)
             }
         }
     }
@@ -107,15 +113,15 @@ impl<'a> TaskBuilder<'a> {
             OperatorKind::LookupJoin(spec) => self.create_lookup_join(op, spec, subtask.index, inputs),
             kind if Feature::Learning.is_built()
                 && kind.uses_registry()
-                && let Some(models) = &self.held.models =>
+                && let Some(models) = &self.resources.models =>
             {
-                let stall_reasons = self.no_stall_reasons();
-                let operator = models.operator(
-                    (self.plan, &self.with.id.job),
+                let stall_reasons = self.create_empty_stall_reasons();
+                let operator = models.create_model_operator(
+                    (self.plan, &self.context.id.job),
                     (op, subtask.index),
                     &inputs[0],
-                    (stall_reasons.reporter(), &self.with.bridges),
-                    self.with.config.bugs.switch_at_once,
+                    (stall_reasons.reporter(), &self.context.bridges),
+                    self.context.config.bugs.switch_at_once,
                 );
                 self.stall_reasons.insert(subtask, stall_reasons);
                 operator
@@ -138,12 +144,12 @@ impl<'a> TaskBuilder<'a> {
         subtask_index: u32,
         inputs: &[Schema],
     ) -> Result<Box<dyn StreamOperator>> {
-        let resolved = self.values.lookup(op.id, spec)?;
-        let table = match &self.with.stand_ins {
+        let resolved = self.option_resolver.resolve_lookup_options(op.id, spec)?;
+        let table = match &self.context.stand_ins {
             Some(stand_ins) => stand_ins.open_lookup(&resolved)?,
             None => {
-                let clock = self.with.clock.clone();
-                let subtask_context = self.place(&resolved.table, op, subtask_index);
+                let clock = self.context.clock.clone();
+                let subtask_context = self.create_subtask_context(&resolved.table, op, subtask_index);
                 connector::lookup(&resolved, &subtask_context, Box::new(move || clock()))?
             }
         };
@@ -163,7 +169,9 @@ impl<'a> TaskBuilder<'a> {
         if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
             operator.set_downstream(describe_downstream(self.plan, op));
         }
-        operator.set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
+        operator.set_percentile_fractions(&|column| {
+            operator::percentiles::find_percentile_fractions_read(self.plan, op.id, column)
+        });
     }
 
     fn restore_state_store(
@@ -173,13 +181,13 @@ impl<'a> TaskBuilder<'a> {
         operator: &mut dyn StreamOperator,
     ) -> Result<Box<dyn KeyedStateStore>> {
         let key_groups = range_of(subtask.index, op.parallelism, self.plan.max_parallelism);
-        let downloaded = self.restored.remove(&subtask).unwrap_or_default();
+        let downloaded = self.downloaded_states.remove(&subtask).unwrap_or_default();
         let migrated = self
             .migrate_state(op, subtask, &key_groups, downloaded, operator)
             .map_err(|e| prefix_operator_name(op, e))?;
-        let store = self.stores.create(subtask, key_groups, migrated).map_err(|e| prefix_operator_name(op, e))?;
+        let store = self.stores.create_store(subtask, key_groups, migrated).map_err(|e| prefix_operator_name(op, e))?;
 
-        match &self.with.stand_ins {
+        match &self.context.stand_ins {
             Some(stand_ins) => stand_ins.wrap_store(store),
             None => Ok(store),
         }
@@ -187,12 +195,18 @@ impl<'a> TaskBuilder<'a> {
 
     /// Restores the checkpointed watermark, unless it was read from a clock that has since been set back.
     fn restore_operator_watermark(&self, op: &PlanOperator, operator: &mut dyn StreamOperator) {
-        let watermarks =
-            self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks).map(|subtask| subtask.watermark);
+        let watermarks = self
+            .find_restored_state(op.id)
+            .into_iter()
+            .flat_map(|state| &state.subtasks)
+            .map(|subtask| subtask.watermark);
         let restored =
             if matches!(op.kind, OperatorKind::SetEventTime(_)) { watermarks.max() } else { watermarks.min() };
-        let clock_ms =
-            if op.kind.has_state() && follows_clock(self.plan, op) { Some((self.with.clock)()) } else { None };
+        let clock_ms = if op.kind.has_state() && takes_time_from_wall_clock(self.plan, op) {
+            Some((self.context.clock)())
+        } else {
+            None
+        };
 
         if let Some(watermark) = restored.flatten()
             && !clock_ms.is_some_and(|now_ms| is_ahead(watermark, now_ms))
@@ -244,8 +258,8 @@ impl<'a> TaskBuilder<'a> {
         let mut migrated = Vec::new();
         for old in restored {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
-            let directory = self.held.scratch.path().join(name);
-            migrated.push(rewrite(old, key_groups, directory, &mut |key, value, new_key, new_value| {
+            let directory = self.resources.scratch.path().join(name);
+            migrated.push(rewrite_entries(old, key_groups, directory, &mut |key, value, new_key, new_value| {
                 migration.migrate_entry(key, value, new_key, new_value)
             })?);
         }

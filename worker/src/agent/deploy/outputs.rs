@@ -1,7 +1,7 @@
 //! Builds the outputs of an operator's subtask: its metrics, its fused operators, and its exchanges to other tasks.
 
 use super::TaskBuilder;
-use crate::agent::wiring::operator;
+use crate::agent::wiring::find_operator;
 use crate::error::Result;
 use crate::exchange::KeyGroupPartitioner;
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, WithheldMessages};
@@ -15,11 +15,10 @@ use ef_proto::schema::DataType;
 use std::sync::Arc;
 
 impl<'a> TaskBuilder<'a> {
-    #[deprecated(note = "RENAME meter register_subtask_metrics")]
-    fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
+    fn register_subtask_metrics(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
         // Every subtask can report why it is stalled, even one without a connector, because the upload of its state can
         // stall.
-        let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.no_stall_reasons());
+        let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.create_empty_stall_reasons());
         let metrics = OperatorMetrics::with(stall_reasons);
         if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
             metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
@@ -33,7 +32,7 @@ impl<'a> TaskBuilder<'a> {
             OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
             _ => OperatorRole::Operator,
         };
-        self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
+        self.subtask_metrics.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
         metrics
     }
 
@@ -42,7 +41,7 @@ impl<'a> TaskBuilder<'a> {
         let Some((_, changelog)) = op.kind.sampled() else { return };
 
         let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
-        let is_previewed = self.with.id.job.is_preview() && matches!(op.kind, OperatorKind::Sink(_));
+        let is_previewed = self.context.id.job.is_preview() && matches!(op.kind, OperatorKind::Sink(_));
         metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
         metrics.tap.withhold_columns(self.plan.list_withheld_columns(op.id));
 
@@ -55,22 +54,21 @@ impl<'a> TaskBuilder<'a> {
         }
     }
 
-    #[deprecated(note = "RENAME outputs build_outputs")]
-    pub(super) fn outputs(
+    pub(super) fn build_outputs(
         &mut self,
         op: &'a PlanOperator,
         subtask: SubtaskId,
         subtasks: &mut Vec<SubtaskId>,
     ) -> Result<OperatorOutputs> {
-        let metrics = self.meter(op, subtask);
+        let metrics = self.register_subtask_metrics(op, subtask);
 
         let mut output_edges = Vec::new();
         for (edge_index, edge) in self.plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == op.id) {
-            let receiver = operator(self.plan, edge.to)?;
+            let receiver = find_operator(self.plan, edge.to)?;
             let target = if self.plan.is_fused(edge) {
-                OutputTarget::Node(Box::new(self.node(receiver, subtask.index, subtasks)?))
+                OutputTarget::Node(Box::new(self.build_node(receiver, subtask.index, subtasks)?))
             } else {
-                OutputTarget::Exchange(self.exchange(edge_index, receiver, subtask)?)
+                OutputTarget::Exchange(self.build_exchange_output(edge_index, receiver, subtask)?)
             };
             output_edges.push(OutputEdge {
                 output: edge.output,
@@ -79,11 +77,15 @@ impl<'a> TaskBuilder<'a> {
             });
         }
 
-        Ok(OperatorOutputs { operator: op.id, outs: output_edges, metrics, now_ms: (self.with.clock)() })
+        Ok(OperatorOutputs { operator: op.id, edges: output_edges, metrics, now_ms: (self.context.clock)() })
     }
 
-    #[deprecated(note = "RENAME exchange build_exchange_output")]
-    fn exchange(&mut self, edge_index: usize, receiver: &PlanOperator, subtask: SubtaskId) -> Result<ExchangeOutput> {
+    fn build_exchange_output(
+        &mut self,
+        edge_index: usize,
+        receiver: &PlanOperator,
+        subtask: SubtaskId,
+    ) -> Result<ExchangeOutput> {
         use plan::ExchangeStrategy::{Broadcast, Forward, Gather, Hash, Rebalance};
 
         let strategy = &self.plan.edges[edge_index].exchange;
@@ -92,8 +94,14 @@ impl<'a> TaskBuilder<'a> {
             Gather => 0..1,
             Hash(_) | Broadcast | Rebalance => 0..receiver.parallelism,
         };
-        let mut channels =
-            self.wiring.senders(self.with, self.plan, edge_index, subtask.index, targets, &mut self.outlets)?;
+        let mut channels = self.wiring.open_output_channels(
+            self.context,
+            self.plan,
+            edge_index,
+            subtask.index,
+            targets,
+            &mut self.send_queues,
+        )?;
 
         Ok(match strategy {
             Hash(keys) if receiver.parallelism != 1 => {

@@ -6,8 +6,7 @@ use crate::time::IdleEventTime;
 use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, PlanOperator, TimeDomain};
 
 /// Whether an operator's time is read from the worker's clock.
-#[deprecated(note = "RENAME follows_clock takes_time_from_wall_clock")]
-pub(super) fn follows_clock(plan: &Plan, op: &PlanOperator) -> bool {
+pub(super) fn takes_time_from_wall_clock(plan: &Plan, op: &PlanOperator) -> bool {
     if op.kind.about().facts().time == Some(TimeDomain::Processing) {
         return true;
     }
@@ -29,7 +28,7 @@ pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamS
     DownstreamState {
         exists: plan.feeds_state(op.id) || downstream.iter().any(|next| matches!(next.kind, OperatorKind::Guard(_))),
         expires: downstream.iter().any(|next| has_expiring_state(&next.kind)) && may_repeat_results(plan, op),
-        reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
+        reads_order: downstream.iter().any(|next| depends_on_arrival_order(&next.kind)),
         awaits_results: has_time_limit && downstream.iter().any(|next| next.kind.has_state() || next.kind.is_bridge()),
     }
 }
@@ -61,8 +60,7 @@ fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
 
 /// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an
 /// operator.
-#[deprecated(note = "RENAME reads_arrival_order depends_on_arrival_order")]
-fn reads_arrival_order(kind: &OperatorKind) -> bool {
+fn depends_on_arrival_order(kind: &OperatorKind) -> bool {
     use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
 
     let mut calls = kind.aggregates().unwrap_or_default().iter();
@@ -72,8 +70,7 @@ fn reads_arrival_order(kind: &OperatorKind) -> bool {
 }
 
 /// See [`crate::task::TaskNode::announces_newest_result`].
-#[deprecated(note = "RENAME announces_newest_result must_announce_newest_result_time")]
-pub(super) fn announces_newest_result(plan: &Plan, op: &PlanOperator) -> bool {
+pub(super) fn must_announce_newest_result_time(plan: &Plan, op: &PlanOperator) -> bool {
     let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
 
     (sets_time || op.kind.has_state())

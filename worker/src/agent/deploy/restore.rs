@@ -26,8 +26,11 @@ pub(super) fn download_boxed(
 
 /// Lists the checkpointed state to download: pairs each subtask on this worker with each checkpointed subtask whose key
 /// groups it takes over.
-#[deprecated(note = "RENAME to_download list_states_to_download")]
-pub(super) fn to_download(request: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec<(SubtaskId, SubtaskState)> {
+pub(super) fn list_states_to_download(
+    request: &DeployRequest,
+    plan: &Plan,
+    wiring: &TaskWiring,
+) -> Vec<(SubtaskId, SubtaskState)> {
     let mut downloads = Vec::new();
     let Some(manifest) = &request.restore else { return downloads };
 
@@ -35,7 +38,7 @@ pub(super) fn to_download(request: &DeployRequest, plan: &Plan, wiring: &TaskWir
         let Some(op) = plan.operator(operator_state.id) else { continue };
         for index in 0..op.parallelism {
             let subtask = SubtaskId { operator: op.id, index };
-            if !wiring.is_here(subtask) {
+            if !wiring.is_on_this_worker(subtask) {
                 continue;
             }
 
@@ -57,17 +60,15 @@ fn should_restore_state(plan: &Plan, op: &PlanOperator, subtask_index: u32, stat
         return !state.keyed.is_empty() && state.index % op.parallelism == subtask_index;
     }
 
-    overlaps(&state.key_groups, &range_of(subtask_index, op.parallelism, plan.max_parallelism))
+    ranges_overlap(&state.key_groups, &range_of(subtask_index, op.parallelism, plan.max_parallelism))
 }
 
-#[deprecated(note = "RENAME overlaps ranges_overlap")]
-fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
+fn ranges_overlap(a: &Range<u16>, b: &Range<u16>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
 /// Files the restored state under the ids of the plan's operators.
-#[deprecated(note = "RENAME assign_states assign_states_to_operators")]
-pub(super) fn assign_states(restore: Option<&mut Manifest>, plan: &Plan) -> StateTransfer {
+pub(super) fn assign_states_to_operators(restore: Option<&mut Manifest>, plan: &Plan) -> StateTransfer {
     let Some(manifest) = restore else { return StateTransfer::default() };
     let transfer = plan_state_transfer(manifest, plan);
     transfer.assign_states(manifest);

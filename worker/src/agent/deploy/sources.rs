@@ -2,7 +2,7 @@
 
 use super::TaskBuilder;
 use super::input_layout::is_broadcast_table_edge;
-use crate::agent::wiring::operator;
+use crate::agent::wiring::find_operator;
 use crate::connector::sync::lock;
 use crate::connector::{self, SubtaskContext};
 use crate::debloat::BufferDebloater;
@@ -22,10 +22,9 @@ use ef_proto::plan::{EdgeOutput, ON_TRIAL, OperatorKind, Plan};
 
 impl<'a> TaskBuilder<'a> {
     /// Gives a source the metrics of the job's other sources in this process.
-    #[deprecated(note = "RENAME introduce link_source_to_other_sources")]
-    pub(super) fn introduce(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
+    pub(super) fn link_source_to_other_sources(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
         let mut other_sources = Vec::new();
-        for labelled in &self.metered {
+        for labelled in &self.subtask_metrics {
             let id = labelled.subtask.operator;
             if id != root.operator && matches!(labelled.role, OperatorRole::Source { .. }) && !self.reads_table_copy(id)
             {
@@ -34,13 +33,14 @@ impl<'a> TaskBuilder<'a> {
         }
         task.source.set_other_sources(other_sources);
 
-        for copy_source in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
-            let Some(labelled) = self.metered.iter().find(|labelled| labelled.subtask.operator == copy_source) else {
+        for copy_source in self.plan.copies_joined_by(find_operator(self.plan, root.operator)?) {
+            let Some(labelled) = self.subtask_metrics.iter().find(|labelled| labelled.subtask.operator == copy_source)
+            else {
                 return Err(Error::invalid(
                     "a job that joins a copy of a table must run on one worker of its site; lower its parallelism",
                 ));
             };
-            task.awaited_copies.push(labelled.metrics.clone());
+            task.awaited_table_copies.push(labelled.metrics.clone());
         }
         Ok(())
     }
@@ -51,25 +51,23 @@ impl<'a> TaskBuilder<'a> {
     }
 
     /// Gives each sink that publishes a table the sources in this process that feed it.
-    #[deprecated(note = "RENAME link_published_tables link_published_tables_to_sources")]
-    pub(super) fn link_published_tables(&self) {
+    pub(super) fn link_published_tables_to_sources(&self) {
         for op in &self.plan.operators {
             let Some(stream) = op.kind.published_stream() else { continue };
             let sources = self
-                .metered
+                .subtask_metrics
                 .iter()
                 .filter(|labelled| self.plan.list_sources_of(op.id).any(|(id, _)| id == labelled.subtask.operator))
                 .map(|labelled| labelled.metrics.clone())
                 .collect();
             let interval_ms =
                 JobConfig::parse(&self.plan.config).ok().and_then(|config| config.checkpoints.interval_ms);
-            self.with.bridges.set_table_inputs(stream, sources, interval_ms);
+            self.context.bridges.set_table_inputs(stream, sources, interval_ms);
         }
     }
 
     /// The positions from which the subtasks of a source resume.
-    #[deprecated(note = "RENAME positions list_restored_positions")]
-    fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
+    fn list_restored_positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
         // A new broadcast table needs all rows of its source, including those that an earlier revision has read.
         if self.plan.feeds_only_broadcasts(id)
             && self.plan.downstream(id).iter().all(|op| self.starts_without_state(op))
@@ -77,12 +75,12 @@ impl<'a> TaskBuilder<'a> {
             return Vec::new();
         }
 
-        let mut blobs = self.blobs(id);
+        let mut blobs = self.list_restored_blobs(id);
         // A bug that tests inject: the source does not rewind to the checkpoint.
-        if let Some(positions) = &self.with.config.bugs.skip_replay {
+        if let Some(positions) = &self.context.config.bugs.skip_replay {
             let positions = lock(positions);
             for (index, blob) in (0..).zip(&mut blobs) {
-                let key = (self.with.id.job.clone(), SubtaskId { operator: id, index });
+                let key = (self.context.id.job.clone(), SubtaskId { operator: id, index });
                 if let Some(position) = positions.get(&key) {
                     *blob = position.clone();
                 }
@@ -93,44 +91,42 @@ impl<'a> TaskBuilder<'a> {
 
     fn starts_without_state(&self, op: &PlanOperator) -> bool {
         let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
-        is_stateless || self.restored_state(op.id).is_none()
+        is_stateless || self.find_restored_state(op.id).is_none()
     }
 
     /// The greatest watermark that a source subtask had reached. After a rescale, it may have any partition.
     fn find_restored_watermark(&self, source: &PlanOperator, index: u32) -> Option<i64> {
-        let state = self.restored_state(source.id)?;
+        let state = self.find_restored_state(source.id)?;
         let is_rescaled = state.parallelism != source.parallelism;
         state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
     }
 
     /// Whether an operator downstream of a source continues with state by event time. A new time column resets these,
     /// and the old column's watermark would make its rows late.
-    #[deprecated(note = "RENAME keeps_event_time has_restored_event_time_state_downstream")]
-    fn keeps_event_time(&self, source: OperatorId) -> bool {
+    fn has_restored_event_time_state_downstream(&self, source: OperatorId) -> bool {
         self.plan.downstream(source).iter().any(|operator| {
             operator.kind.has_state()
                 && matches!(operator.kind.about().facts().time, Some(TimeDomain::Event { .. }))
-                && self.restored_state(operator.id).is_some()
+                && self.find_restored_state(operator.id).is_some()
         })
     }
 
     /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's
     /// wait for the table. And a checkpoint does not record which operators have the rows of a table that is read
     /// again.
-    #[deprecated(note = "RENAME must_finish_first must_finish_before_checkpoint")]
-    fn must_finish_first(&self, id: OperatorId, source: &Source) -> bool {
+    fn must_finish_before_checkpoint(&self, id: OperatorId, source: &Source) -> bool {
         let is_unthrottled = match &source.connector {
             SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
             _ => true,
         };
         source.connector.is_bounded()
-            && (self.transfer.rebuild.sources.contains(&id) || is_unthrottled && is_broadcast_table(self.plan, id))
+            && (self.transfer.rebuild.sources.contains(&id) || is_unthrottled && feeds_broadcast_table(self.plan, id))
     }
 
     /// None unless the source reads an unbounded broadcast table from its beginning.
     fn begin_table_load(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
-        let is_new = self.restored_state(op.id).is_none();
-        if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !is_broadcast_table(self.plan, op.id) {
+        let is_new = self.find_restored_state(op.id).is_none();
+        if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !feeds_broadcast_table(self.plan, op.id) {
             return None;
         }
 
@@ -157,8 +153,7 @@ impl<'a> TaskBuilder<'a> {
     }
 
     /// Builds a source subtask with the fused operators downstream, and appends their ids to `subtasks`.
-    #[deprecated(note = "RENAME source build_source_task")]
-    pub(super) fn source(
+    pub(super) fn build_source_task(
         &mut self,
         op: &'a PlanOperator,
         source: &Source,
@@ -166,19 +161,19 @@ impl<'a> TaskBuilder<'a> {
         subtasks: &mut Vec<SubtaskId>,
     ) -> Result<SourceTask> {
         subtasks.push(subtask);
-        let mut positions = self.positions(op.id);
-        if let Some(files) = self.restored.remove(&subtask)
+        let mut positions = self.list_restored_positions(op.id);
+        if let Some(files) = self.downloaded_states.remove(&subtask)
             && Feature::Site.is_built()
         {
             positions = files.iter().map(read_position).collect::<Result<_>>()?;
         }
         let parked = extract_parked_rows(op, subtask.index, &mut positions)?;
 
-        let resolved = self.values.source(op.id, source)?;
+        let resolved = self.option_resolver.resolve_source_options(op.id, source)?;
         let source = resolved.as_ref();
-        let subtask_context = self.place(&source.table, op, subtask.index);
+        let subtask_context = self.create_subtask_context(&source.table, op, subtask.index);
         let mut reader = self.open_source_reader(op.id, source, &subtask_context, &positions)?;
-        let position_readers = list_position_readers(self.plan, op, source);
+        let position_readers = list_sinks_needing_source_positions(self.plan, op, source);
         if !position_readers.is_empty() {
             reader.track_spans();
         }
@@ -196,18 +191,24 @@ impl<'a> TaskBuilder<'a> {
             subtask,
             name: op.name.clone(),
             source: reader,
-            bug: self.with.config.bugs.skip_replay.clone().map(|positions| (positions, self.with.id.job.clone())),
+            skip_replay_bug: self
+                .context
+                .config
+                .bugs
+                .skip_replay
+                .clone()
+                .map(|positions| (positions, self.context.id.job.clone())),
             project: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
             event_time,
-            outputs: self.outputs(op, subtask, subtasks)?,
+            outputs: self.build_outputs(op, subtask, subtasks)?,
             gate,
-            clock: self.with.clock.clone(),
-            events: self.with.events.clone(),
-            stop: self.command.stop,
+            clock: self.context.clock.clone(),
+            events: self.context.events.clone(),
+            stop_at_start: self.request.stop,
             debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
-            awaited_copies: Vec::new(),
+            awaited_table_copies: Vec::new(),
             outlasts_input: self.plan.feeds_broadcast(op.id),
-            defers_checkpoints: self.must_finish_first(op.id, source),
+            defers_checkpoints: self.must_finish_before_checkpoint(op.id, source),
             table_load: self.begin_table_load(op, source),
             position_readers,
             state: Default::default(),
@@ -221,8 +222,8 @@ impl<'a> TaskBuilder<'a> {
         subtask_context: &SubtaskContext,
         positions: &[Vec<u8>],
     ) -> Result<Box<dyn connector::Source>> {
-        let clock = self.with.clock.clone();
-        let mut reader = match &self.with.stand_ins {
+        let clock = self.context.clock.clone();
+        let mut reader = match &self.context.stand_ins {
             Some(stand_ins) => stand_ins.open_source(source, subtask_context, positions)?,
             None => connector::source(source, subtask_context, positions, Box::new(move || clock()))?,
         };
@@ -231,7 +232,7 @@ impl<'a> TaskBuilder<'a> {
             reader.check_ready()?;
         }
         if cfg!(feature = "parquet") {
-            reader.set_filters(list_filters(self.plan, id, source));
+            reader.set_filters(list_pushdown_filters(self.plan, id, source));
         }
         Ok(reader)
     }
@@ -241,7 +242,7 @@ impl<'a> TaskBuilder<'a> {
             event_time.record_restart();
         }
 
-        if self.keeps_event_time(source) {
+        if self.has_restored_event_time_state_downstream(source) {
             event_time.restore_watermark(watermark);
         } else if self.plan.downstream(source).iter().any(|operator| operator.kind.is_bridge()) {
             event_time.restore_newest_time(watermark);
@@ -254,15 +255,14 @@ impl<'a> TaskBuilder<'a> {
 fn extract_parked_rows(op: &PlanOperator, subtask_index: u32, positions: &mut [Vec<u8>]) -> Result<ParkedLateRows> {
     let mut parked = ParkedLateRows::default();
     for position in positions {
-        parked.take(position, &op.schema.to_arrow())?;
+        parked.restore_and_strip_from_blob(position, &op.schema.to_arrow())?;
     }
 
     Ok(if subtask_index == 0 { parked } else { ParkedLateRows::default() })
 }
 
 /// The sinks that send a source's rows to the parent site in the order of reading, and without their event time.
-#[deprecated(note = "RENAME list_position_readers list_sinks_needing_source_positions")]
-fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
+fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
     let mut readers = Vec::new();
     // A bounded source with event time reorders its rows.
     if !Feature::Site.is_built() || source.watermark.is_some() && source.connector.is_bounded() {
@@ -285,8 +285,7 @@ fn list_position_readers(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec
 }
 
 /// For each operator that reads a source, the conditions on the physical columns that a row must meet to be used.
-#[deprecated(note = "RENAME list_filters list_pushdown_filters")]
-fn list_filters(plan: &Plan, id: OperatorId, source: &Source) -> Vec<Vec<Expr>> {
+fn list_pushdown_filters(plan: &Plan, id: OperatorId, source: &Source) -> Vec<Vec<Expr>> {
     let mut filters = Vec::new();
     for reader in
         plan.outputs_of(id).filter(|edge| edge.output == EdgeOutput::Main).filter_map(|edge| plan.operator(edge.to))
@@ -311,8 +310,7 @@ fn split_conjunction(condition: Expr, parts: &mut Vec<Expr>) {
 }
 
 /// Whether a source contributes to the table of a broadcast join.
-#[deprecated(note = "RENAME is_broadcast_table feeds_broadcast_table")]
-fn is_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
+fn feeds_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
     plan.downstream(source)
         .into_iter()
         .map(|operator| operator.id)

@@ -1,10 +1,10 @@
 //! Runs all tasks of a job on the caller's thread. The caller owns the clock, chooses which task runs next, and takes
 //! the checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
 
-use super::restore::{assign_states, to_download};
+use super::restore::{assign_states_to_operators, list_states_to_download};
 use super::{BuiltTask, DeploymentContext, DeploymentResources, TaskBuilder};
 use crate::agent::models::DeploymentModels;
-use crate::agent::scratch::scratch;
+use crate::agent::scratch::deployment_scratch_dir;
 use crate::agent::stand_ins::StandIns;
 use crate::agent::wiring::TaskWiring;
 use crate::config::WorkerConfig;
@@ -76,21 +76,21 @@ impl SteppedDeployment {
             exchange: None,
             bridges: Default::default(),
             events: sender,
-            last: Arc::default(),
+            is_final_run: Arc::default(),
         };
         let resources = Arc::new(DeploymentResources {
-            scratch: scratch(&context.config.work_dir, &context.id),
+            scratch: deployment_scratch_dir(&context.config.work_dir, &context.id),
             _registration: None,
             _modules: LoadedModules::load(&plan.modules)?,
             models: Some(DeploymentModels::new(registry, models)),
         });
 
         await_fits_on_this_thread();
-        let transfer = assign_states(restore.as_mut(), plan);
-        let request = DeployRequest { stop, ..request_all_tasks(plan, restore) };
+        let transfer = assign_states_to_operators(restore.as_mut(), plan);
+        let request = DeployRequest { stop, ..build_single_worker_request(plan, restore) };
         let (wiring, _) = TaskWiring::new(&context, plan, request.placement.clone())?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
-        for (number, (subtask, state)) in to_download(&request, plan, &wiring).into_iter().enumerate() {
+        for (number, (subtask, state)) in list_states_to_download(&request, plan, &wiring).into_iter().enumerate() {
             let directory = resources.scratch.path().join(format!("restore-{number}"));
             restored.entry(subtask).or_default().push(download(state, directory)?);
         }
@@ -99,26 +99,31 @@ impl SteppedDeployment {
             .map_err(|(_, error)| error)?;
         builder.memory_share = memory_share.unwrap_or(builder.memory_share);
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
-        tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(describe_exit)?;
+        tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(error_from_exit)?;
 
         let deadlines_ms = vec![i64::MIN; tasks.len()];
-        Ok(SteppedDeployment { tasks, deadlines_ms, events, clock, metrics: builder.metered, _resources: resources })
+        Ok(SteppedDeployment {
+            tasks,
+            deadlines_ms,
+            events,
+            clock,
+            metrics: builder.subtask_metrics,
+            _resources: resources,
+        })
     }
 
     /// The first operator subtask of each task. A task's number is its position here.
-    #[deprecated(note = "RENAME roots list_task_roots")]
-    pub fn roots(&self) -> impl ExactSizeIterator<Item = SubtaskId> {
+    pub fn list_task_roots(&self) -> impl ExactSizeIterator<Item = SubtaskId> {
         self.tasks.iter().map(|built| built.root)
     }
 
     /// Sends a control message to all tasks.
     pub fn send_control(&self, message: &TaskControlMessage) {
-        self.tasks.iter().for_each(|built| built.control.control(message.clone()));
+        self.tasks.iter().for_each(|built| built.control.send_control(message.clone()));
     }
 
     /// Ends a task's wait, as when its source has new rows.
-    #[deprecated(note = "RENAME wake wake_task")]
-    pub fn wake(&mut self, task: usize) {
+    pub fn wake_task(&mut self, task: usize) {
         self.deadlines_ms[task] = i64::MIN;
     }
 
@@ -133,7 +138,7 @@ impl SteppedDeployment {
     /// Lets a task handle its input, and returns what it has reported.
     pub fn step(&mut self, task: usize, input: TaskInput) -> Result<Vec<TaskToAgentEvent>> {
         let now_ms = (self.clock)();
-        let timeout = self.tasks[task].task.step(input, now_ms).map_err(describe_exit)?;
+        let timeout = self.tasks[task].task.step(input, now_ms).map_err(error_from_exit)?;
         self.deadlines_ms[task] = now_ms + timeout.as_millis() as i64;
 
         Ok(std::iter::from_fn(|| self.events.try_recv().ok()).collect())
@@ -141,8 +146,7 @@ impl SteppedDeployment {
 }
 
 /// The request that places all tasks of a plan on one worker.
-#[deprecated(note = "RENAME request_all_tasks build_single_worker_request")]
-fn request_all_tasks(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
+fn build_single_worker_request(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
     let mut placement = RegionPlacement::default();
     for subtask in plan.tasks().tasks.iter().flat_map(PlanTask::subtasks) {
         placement.tasks.insert(subtask, placement.here.clone());
@@ -160,8 +164,7 @@ fn request_all_tasks(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
     }
 }
 
-#[deprecated(note = "RENAME describe_exit error_from_exit")]
-fn describe_exit(exit: TaskExit) -> Error {
+fn error_from_exit(exit: TaskExit) -> Error {
     match exit {
         TaskExit::Failed(_, error) => error,
         TaskExit::Cancelled => Error::new(ErrorCode::Unavailable, "a task was cancelled"),

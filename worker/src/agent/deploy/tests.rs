@@ -127,7 +127,7 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<NetworkExchange>>) -> 
 }
 
 async fn next(agent: &mut AgentHandle) -> DeploymentReport {
-    let event = tokio::time::timeout(Duration::from_secs(20), agent.events.recv()).await;
+    let event = tokio::time::timeout(Duration::from_secs(20), agent.reports.recv()).await;
     event.expect("something happens").expect("the agent is there")
 }
 
@@ -143,7 +143,8 @@ async fn all<T>(agent: &mut AgentHandle, count: usize, pick: impl Fn(&Deployment
 }
 
 fn rows(agents: &[AgentHandle], of: OperatorId, counter: Counter) -> u64 {
-    let metered = agents.iter().map(|agent| agent.metered.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    let metered =
+        agents.iter().map(|agent| agent.subtask_metrics.lock().unwrap_or_else(PoisonError::into_inner).clone());
     metered.flatten().filter(|m| m.subtask.operator == of).map(|m| m.metrics.get(counter)).sum()
 }
 
@@ -234,14 +235,14 @@ async fn unreachable_placement_fails_deployment_and_names_the_worker() {
 
 #[test]
 fn memory_is_divided_by_slots() {
-    assert_eq!(share(1000, 1, 1), 1000);
-    assert_eq!(share(1000, 1, 4), 250);
-    assert_eq!(share(1000, 3, 4), 750);
-    assert_eq!(share(u64::MAX, 2, 2), u64::MAX);
+    assert_eq!(compute_memory_share(1000, 1, 1), 1000);
+    assert_eq!(compute_memory_share(1000, 1, 4), 250);
+    assert_eq!(compute_memory_share(1000, 3, 4), 750);
+    assert_eq!(compute_memory_share(u64::MAX, 2, 2), u64::MAX);
     // A job's slot count is clamped to the range from 1 to the worker's total.
-    assert_eq!(share(1000, 0, 4), 250);
-    assert_eq!(share(1000, 9, 4), 1000);
-    assert_eq!(share(1000, 1, 0), 1000);
+    assert_eq!(compute_memory_share(1000, 0, 4), 250);
+    assert_eq!(compute_memory_share(1000, 9, 4), 1000);
+    assert_eq!(compute_memory_share(1000, 1, 0), 1000);
 }
 
 #[test]
@@ -269,10 +270,15 @@ fn local_phase_of_a_window_takes_no_share_of_the_memory() {
         plan
     };
     let here = |subtask: SubtaskId| subtask.index == 0;
-    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Single]), here), 1);
-    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), here), 1);
+    assert_eq!(count_local_stateful_subtasks(&with(&[plan::AggregationPhase::Single]), here), 1);
     assert_eq!(
-        keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), |_| true),
+        count_local_stateful_subtasks(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), here),
+        1
+    );
+    assert_eq!(
+        count_local_stateful_subtasks(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), |_| {
+            true
+        }),
         2,
         "two subtasks"
     );

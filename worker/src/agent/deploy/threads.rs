@@ -16,26 +16,26 @@ impl TaskBuilder<'_> {
             // On error, dropping `started` cancels the tasks that are already running.
             started.push(self.spawn_task_thread(task)?);
         }
-        Ok((started, self.metered))
+        Ok((started, self.subtask_metrics))
     }
 
     fn spawn_task_thread(&self, built: BuiltTask) -> std::result::Result<StartedTask, OperatorFailure> {
         let BuiltTask { root, control, task, subtasks } = built;
         let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
-        let metrics = match self.metered.iter().find(|labelled| labelled.subtask == root) {
+        let metrics = match self.subtask_metrics.iter().find(|labelled| labelled.subtask == root) {
             Some(labelled) => labelled.metrics.clone(),
             None => OperatorMetrics::new(),
         };
 
         // The `job` field of this tracing span routes the task's log lines to the job's log.
-        let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
-        let clock = self.with.clock.clone();
-        let events = self.with.events.clone();
-        let resources = self.held.clone();
-        let secrets = self.values.hidden();
+        let span = tracing::info_span!("task", job = %self.context.id.job, operator = name, subtask = root.index);
+        let clock = self.context.clock.clone();
+        let events = self.context.events.clone();
+        let resources = self.resources.clone();
+        let secrets = self.option_resolver.secrets_to_redact();
         let task_metrics = metrics.clone();
         let priority = self.priority;
-        let private_operators = self.list_private_operators();
+        let private_operators = self.list_operators_with_private_errors();
 
         let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
         let spawned = thread.spawn(move || {
@@ -62,8 +62,7 @@ impl TaskBuilder<'_> {
     }
 
     /// The operators whose error messages must not leave this machine.
-    #[deprecated(note = "RENAME list_private_operators list_operators_with_private_errors")]
-    fn list_private_operators(&self) -> Vec<OperatorId> {
+    fn list_operators_with_private_errors(&self) -> Vec<OperatorId> {
         if !Feature::Site.is_built() {
             return Vec::new();
         }

@@ -10,15 +10,14 @@ use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 use std::sync::Arc;
 
 impl HostLoop<'_> {
-    #[deprecated(note = "RENAME start start_agent")]
-    pub(super) fn start(&mut self, id: DeploymentId, request: Box<DeployRequest>) -> Option<session::Event> {
-        self.started += 1;
-        let number = self.started;
+    pub(super) fn start_agent(&mut self, id: DeploymentId, request: Box<DeployRequest>) -> Option<session::Event> {
+        self.started_agent_count += 1;
+        let number = self.started_agent_count;
         let region = id.region;
         let incarnation = id.incarnation;
         tracing::info!(job = %id.job, region, %incarnation, slots = request.slots, "a deployment starts");
 
-        let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
+        let copies = self.recovery.claim_job_copies(&id.job, self.clock.steady_ms());
         let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));
         let task_clock = clock.clone();
         let context =
@@ -29,7 +28,7 @@ impl HostLoop<'_> {
         let events = self.events.clone();
         let deployment = id.clone();
         tokio::spawn(async move {
-            while let Some(report) = agent.events.recv().await {
+            while let Some(report) = agent.reports.recv().await {
                 let event = AgentEvent { agent_number: number, deployment: deployment.clone(), report: Some(report) };
                 if events.send(event).await.is_err() {
                     return;
@@ -40,17 +39,16 @@ impl HostLoop<'_> {
         });
 
         let commands = agent.commands;
-        let metrics = agent.metered;
-        if let Some(shared_metrics) = &self.seen {
+        let metrics = agent.subtask_metrics;
+        if let Some(shared_metrics) = &self.shared_metrics {
             lock(shared_metrics).insert((id.job.clone(), region), metrics.clone());
         }
 
-        self.agents.insert(id.clone(), RunningAgent { number, commands, metered: metrics, clock });
-        self.command(id, AgentCommand::Deploy(request))
+        self.agents.insert(id.clone(), RunningAgent { number, commands, subtask_metrics: metrics, clock });
+        self.send_command_to_agent(id, AgentCommand::Deploy(request))
     }
 
-    #[deprecated(note = "RENAME command send_command_to_agent")]
-    pub(super) fn command(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
+    pub(super) fn send_command_to_agent(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
         let agent = self.agents.get(&id)?;
         if agent.commands.try_send(command).is_ok() {
             return None;
@@ -68,14 +66,13 @@ impl HostLoop<'_> {
         // unexpectedly.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
-            self.heartbeat();
+            self.send_heartbeat();
             self.agents.remove(id);
             tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "the job's tasks on this worker have ended");
         }
     }
 
-    #[deprecated(note = "RENAME agent handle_agent_event")]
-    pub(super) async fn agent(&mut self, event: AgentEvent) {
+    pub(super) async fn handle_agent_event(&mut self, event: AgentEvent) {
         let AgentEvent { agent_number, deployment, report } = event;
         if self.agents.get(&deployment).is_none_or(|agent| agent.number != agent_number) {
             return; // Ignore a late event from a job's tasks whose controller has already been removed.
@@ -84,7 +81,7 @@ impl HostLoop<'_> {
         // Log the failure, unless the worker is embedded in a process that shows metrics and failures to the user
         // itself.
         if let Some(rpc::DeploymentReport::Failed { error, .. }) = &report
-            && self.seen.is_none()
+            && self.shared_metrics.is_none()
         {
             tracing::warn!(job = %deployment.job, "{deployment} has failed: {error}");
         }

@@ -37,13 +37,12 @@ impl HostLoop<'_> {
     /// Sends a heartbeat, unless the stream to the coordinator is full: the next heartbeat has newer metrics anyway. No
     /// heartbeat is sent before the coordinator's `Welcome`, because the first message on a stream must be the
     /// `WorkerHello`.
-    #[deprecated(note = "RENAME heartbeat send_heartbeat")]
-    pub(super) fn heartbeat(&mut self) {
+    pub(super) fn send_heartbeat(&mut self) {
         if self.heartbeat_at.is_none() {
             return;
         }
 
-        let Some(reports) = self.line.as_ref().map(|stream| stream.reports.clone()) else { return };
+        let Some(reports) = self.report_stream.as_ref().map(|stream| stream.reports.clone()) else { return };
         let Ok(permit) = reports.try_reserve() else { return };
         permit.send(WorkerMessage::Heartbeat(self.measure_worker_load()));
 
@@ -70,7 +69,7 @@ impl HostLoop<'_> {
             let lead_ms = agent.clock.find_large_lead_ms();
             let clock_lead_ms = if self.agent_context.config.resumable { lead_ms } else { None };
 
-            for labelled in lock(&agent.metered).iter() {
+            for labelled in lock(&agent.subtask_metrics).iter() {
                 let sample = if CLUSTER { labelled.metrics.tap.take(sample_bytes) } else { None };
                 loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.load(id) });
             }
@@ -82,7 +81,7 @@ impl HostLoop<'_> {
     fn count_sampled_subtasks(&self) -> usize {
         self.agents
             .values()
-            .map(|agent| lock(&agent.metered).iter().filter(|labelled| labelled.metrics.tap.is_open()).count())
+            .map(|agent| lock(&agent.subtask_metrics).iter().filter(|labelled| labelled.metrics.tap.is_open()).count())
             .sum()
     }
 }

@@ -175,7 +175,7 @@ impl Worker {
         let exchange = crate::exchange::NetworkExchange::start(([127, 0, 0, 1], 0).into()).expect("a free port");
         let host = WorkerHost {
             bridges: BridgeRegistry::default(),
-            home,
+            data_dir: home,
             identity,
             coordinator,
             clock,
@@ -184,7 +184,7 @@ impl Worker {
             exchange: Some(exchange),
             secrets: Default::default(),
             resumable: true,
-            seen: None,
+            shared_metrics: None,
             bugs: PlantedWorkerBugs::default(),
         };
         let (shutdown, told) = oneshot::channel();
@@ -288,7 +288,8 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
     let published = std::fs::read_dir(&path).expect("made").flatten();
     assert!(published.into_iter().any(|file| file.file_name().to_string_lossy().starts_with("part-")));
     stream.order(3, 1, AgentCommand::Cancel).await;
-    let stopped = timeout(4 * LEAVE, stream.event()).await.expect("tasks leave soon, also on a busy machine");
+    let stopped =
+        timeout(4 * TASK_EXIT_TIMEOUT, stream.event()).await.expect("tasks leave soon, also on a busy machine");
     assert_eq!(stopped, (1, DeploymentReport::Stopped));
     assert_eq!(worker.stop().await, 0);
 }
@@ -378,7 +379,7 @@ async fn older_term_is_refused_also_after_a_restart() {
     let directory = worker.scratch.path().join("data");
     worker.running.abort();
     assert!(worker.running.await.expect_err("aborted").is_cancelled());
-    assert_eq!(WorkerDataDir::open(&directory).expect("free again").term(), Ok(9), "on disk");
+    assert_eq!(WorkerDataDir::open(&directory).expect("free again").load_term(), Ok(9), "on disk");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -487,7 +488,7 @@ async fn shutdown_sends_goodbye_without_waiting_for_hanging_tasks() {
         }
         while soon("the end of the stream", stream.reports.message()).await.expect("closed, not broken").is_some() {}
     };
-    let (left, ()) = tokio::join!(timeout(4 * LEAVE, worker.stop()), listen);
+    let (left, ()) = tokio::join!(timeout(4 * TASK_EXIT_TIMEOUT, worker.stop()), listen);
     assert_eq!(left, Ok(1), "in two seconds, or a few more on a busy machine, without the one that hangs");
     hanging.release();
 }

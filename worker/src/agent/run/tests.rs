@@ -1,6 +1,6 @@
 //! Tests cancelling a job's tasks at awkward moments, such as during a restore.
 
-use super::uploads::reporting_stalls;
+use super::uploads::await_reporting_stalls;
 use super::*;
 use crate::agent::testing::plan;
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
@@ -87,7 +87,7 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
         // The checkpoint's state file is a FIFO without a writer, so the restore blocks when it opens the file.
         agent.commands.send(deploy_from(scratch.path(), Some(manifest("pipe")))).await.expect("it listens");
         agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
-        let event = timeout(Duration::from_secs(4), agent.events.recv()).await.expect("nobody writes to it");
+        let event = timeout(Duration::from_secs(4), agent.reports.recv()).await.expect("nobody writes to it");
         assert_eq!(event, Some(DeploymentReport::Stopped));
     });
     // Unblock the thread that reads the FIFO, because the tokio runtime waits for that thread on shutdown.
@@ -110,7 +110,7 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
         let comes = async {
             while events.is_empty() && looks < looks_until_running * moment / MOMENTS {
                 tokio::task::yield_now().await;
-                events.extend(agent.events.try_recv());
+                events.extend(agent.reports.try_recv());
                 looks += 1;
             }
         };
@@ -120,7 +120,7 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
         }
         agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
         while events.last() != Some(&DeploymentReport::Stopped) {
-            events.push(timeout(SOON, agent.events.recv()).await.expect("it ends").expect("it says so"));
+            events.push(timeout(SOON, agent.reports.recv()).await.expect("it ends").expect("it says so"));
         }
         assert!(
             matches!(events[..], [DeploymentReport::Stopped] | [DeploymentReport::Running, DeploymentReport::Stopped]),
@@ -146,7 +146,7 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
         done.send(7).expect("it waits");
         stall_reasons.worst().expect("the stall is reported").what
     };
-    let (uploaded, stall_message) = tokio::join!(reporting_stalls(upload, trouble, &server), look);
+    let (uploaded, stall_message) = tokio::join!(await_reporting_stalls(upload, trouble, &server), look);
     assert_eq!(
         (uploaded, &*stall_message),
         (Ok(7), "the state store does not accept the checkpoint: Connection refused")
@@ -168,8 +168,8 @@ async fn stall_reason_of_any_operator_keeps_its_start_time() {
     plan.edges.push(below);
     let mut agent = start(scratch.path());
     agent.commands.send(deploy_of(scratch.path(), &plan, None)).await.expect("it listens");
-    assert_eq!(timeout(SOON, agent.events.recv()).await.expect("soon"), Some(DeploymentReport::Running));
-    let metered = lock(&agent.metered).clone();
+    assert_eq!(timeout(SOON, agent.reports.recv()).await.expect("soon"), Some(DeploymentReport::Running));
+    let metered = lock(&agent.subtask_metrics).clone();
     for id in plan.operators.iter().map(|op| op.id) {
         let of = metered.iter().find(|of| of.subtask.operator == id).expect("it runs here");
         let store = of.metrics.stall_reasons.reporter();
@@ -177,5 +177,5 @@ async fn stall_reason_of_any_operator_keeps_its_start_time() {
         assert_eq!(of.metrics.stall_reasons.worst().expect("it is met").since_ms, NOW_MS as u64, "{id}");
     }
     agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
-    while timeout(SOON, agent.events.recv()).await.expect("soon") != Some(DeploymentReport::Stopped) {}
+    while timeout(SOON, agent.reports.recv()).await.expect("soon") != Some(DeploymentReport::Stopped) {}
 }

@@ -19,8 +19,7 @@ const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl DeploymentAgent {
     /// Aborts the snapshot uploads of checkpoints up to `epoch`. They are no longer needed, and would pile up if the
     /// checkpoint store is unreachable.
-    #[deprecated(note = "RENAME abandon abort_uploads_up_to")]
-    pub(super) fn abandon(&mut self, epoch: Epoch) {
+    pub(super) fn abort_uploads_up_to(&mut self, epoch: Epoch) {
         let AgentStage::Deployed { uploads, .. } = &mut self.stage else { return };
         for (_, upload) in uploads.extract_if(.., |(upload_epoch, _)| *upload_epoch <= epoch) {
             upload.abort();
@@ -29,9 +28,12 @@ impl DeploymentAgent {
 
     /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with
     /// the ack), otherwise after its files are uploaded.
-    #[deprecated(note = "RENAME acknowledge upload_and_acknowledge")]
-    pub(super) fn acknowledge(&mut self, epoch: Epoch, snapshot: SubtaskSnapshot) -> Option<DeploymentReport> {
-        let copies = self.copies();
+    pub(super) fn upload_and_acknowledge(
+        &mut self,
+        epoch: Epoch,
+        snapshot: SubtaskSnapshot,
+    ) -> Option<DeploymentReport> {
+        let copies = self.local_state_copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
         let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = snapshot;
         let Some(staged) = staged else {
@@ -40,16 +42,16 @@ impl DeploymentAgent {
         };
 
         let task = job
-            .started
+            .tasks
             .iter()
             .find(|started| started.subtasks.contains(&subtask))
             .map(|task| (task.control.clone(), task.metrics.clone()));
-        let stall_reporter = match job.metered.iter().find(|labelled| labelled.subtask == subtask) {
+        let stall_reporter = match job.subtask_metrics.iter().find(|labelled| labelled.subtask == subtask) {
             Some(labelled) => labelled.metrics.stall_reasons.state_store_reporter(),
             None => StallReporter::default(),
         };
         let root = job.root.clone();
-        let reports = self.events.clone();
+        let reports = self.reports.clone();
         let origin = UploadOrigin {
             operator: subtask.operator,
             subtask: subtask.index,
@@ -60,13 +62,17 @@ impl DeploymentAgent {
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin, copies);
-            let report = match reporting_stalls(upload, || root.last_error(), &stall_reporter).await {
+            let report = match await_reporting_stalls(upload, || root.last_error(), &stall_reporter).await {
                 Ok(state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
                     // must know them when the checkpoint completes.
                     if let Some((control, metrics)) = task {
                         metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
-                        control.control(TaskControlMessage::Uploaded { subtask, sequence, files: state.keyed.clone() });
+                        control.send_control(TaskControlMessage::Uploaded {
+                            subtask,
+                            sequence,
+                            files: state.keyed.clone(),
+                        });
                     }
                     DeploymentReport::Acked {
                         epoch,
@@ -89,8 +95,7 @@ impl DeploymentAgent {
 
 /// Awaits an operation on the checkpoint store. While it is pending, the store's last error is reported as the reason
 /// why the subtask is stalled.
-#[deprecated(note = "RENAME reporting_stalls await_reporting_stalls")]
-pub(super) async fn reporting_stalls<T>(
+pub(super) async fn await_reporting_stalls<T>(
     operation: impl Future<Output = T>,
     last_error: impl Fn() -> Option<String>,
     stall_reporter: &StallReporter,

@@ -29,34 +29,26 @@ pub(super) struct TrackedDeployment {
     pub stage: DeploymentStage,
     /// Whether the tasks were cancelled, by a command or by a newer run that replaces them. If so, all their events
     /// except `Stopped` are ignored.
-    #[deprecated(note = "RENAME cancelled is_cancelled")]
-    pub cancelled: bool,
+    pub is_cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
-    #[deprecated(note = "RENAME warned_late has_warned_of_late_exit")]
-    pub warned_late: bool,
-    #[deprecated(note = "RENAME said retained")]
-    pub said: RetainedReports,
-    #[deprecated(note = "RENAME later deferred")]
-    later: DeferredCommands,
+    pub has_warned_of_late_exit: bool,
+    pub retained: RetainedReports,
+    deferred: DeferredCommands,
     /// The highest checkpoint epoch that was triggered or has ended. Its barrier must not be injected again.
-    #[deprecated(note = "RENAME triggered triggered_epoch")]
-    triggered: Epoch,
+    triggered_epoch: Epoch,
     /// The highest checkpoint epoch that completed or was aborted. Epochs are sequential, so all earlier ones have
     /// ended too.
-    #[deprecated(note = "RENAME over finished_epoch")]
-    over: Epoch,
+    finished_epoch: Epoch,
 }
 
 /// The reports about a job's tasks that are resent whenever the worker reconnects to the coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetainedReports {
-    #[deprecated(note = "RENAME running is_running")]
-    pub running: bool,
+    pub is_running: bool,
     pub ended: BTreeSet<SubtaskId>,
     pub committed: BTreeMap<SubtaskId, Epoch>,
     /// Acks and declines of the checkpoint in progress.
-    #[deprecated(note = "RENAME answers checkpoint_responses")]
-    pub answers: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
+    pub checkpoint_responses: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
     pub failed: Option<(OperatorId, Error)>,
     /// The response to the last `Prepare` command (load model versions). It is not resent after a reconnect, because
     /// the coordinator asks again.
@@ -72,16 +64,15 @@ struct DeferredCommands {
 }
 
 impl TrackedDeployment {
-    #[deprecated(note = "RENAME queued new_queued")]
-    pub fn queued(request: Box<DeployRequest>) -> TrackedDeployment {
+    pub fn new_queued(request: Box<DeployRequest>) -> TrackedDeployment {
         TrackedDeployment {
             stage: DeploymentStage::Queued(request),
-            cancelled: false,
-            warned_late: false,
-            said: RetainedReports::default(),
-            later: DeferredCommands::default(),
-            triggered: Epoch(0),
-            over: Epoch(0),
+            is_cancelled: false,
+            has_warned_of_late_exit: false,
+            retained: RetainedReports::default(),
+            deferred: DeferredCommands::default(),
+            triggered_epoch: Epoch(0),
+            finished_epoch: Epoch(0),
         }
     }
 
@@ -102,17 +93,15 @@ impl TrackedDeployment {
 
     /// The time at which to warn that the cancelled tasks have not stopped. The job's next tasks wait at most until
     /// then.
-    #[deprecated(note = "RENAME late_at exit_deadline_ms")]
-    pub fn late_at(&self) -> Option<u64> {
+    pub fn exit_deadline_ms(&self) -> Option<u64> {
         match self.stage {
-            DeploymentStage::Stopping { until_ms } if !self.warned_late => Some(until_ms),
+            DeploymentStage::Stopping { until_ms } if !self.has_warned_of_late_exit => Some(until_ms),
             _ => None,
         }
     }
 
     /// Marks the queued tasks as starting and returns their `DeployRequest`. None if they are not queued.
-    #[deprecated(note = "RENAME start start_if_queued")]
-    pub fn start(&mut self) -> Option<Box<DeployRequest>> {
+    pub fn start_if_queued(&mut self) -> Option<Box<DeployRequest>> {
         match std::mem::replace(&mut self.stage, DeploymentStage::Starting) {
             DeploymentStage::Queued(request) => Some(request),
             other => {
@@ -124,13 +113,12 @@ impl TrackedDeployment {
 
     /// Cancels the tasks. From now on only `Stopped` is reported for them.
     pub fn cancel(&mut self, now_ms: u64) {
-        self.cancelled = true;
-        self.said = RetainedReports::default();
-        self.leave(now_ms);
+        self.is_cancelled = true;
+        self.retained = RetainedReports::default();
+        self.begin_stopping(now_ms);
     }
 
-    #[deprecated(note = "RENAME leave begin_stopping")]
-    fn leave(&mut self, now_ms: u64) {
+    fn begin_stopping(&mut self, now_ms: u64) {
         match self.stage {
             DeploymentStage::Starting | DeploymentStage::Running => {
                 self.stage = DeploymentStage::Stopping { until_ms: now_ms + TASK_EXIT_TIMEOUT_MS }
@@ -143,16 +131,17 @@ impl TrackedDeployment {
 
     /// Filters a coordinator command and returns it if it should be forwarded to the tasks now. None if it is a
     /// duplicate, must wait until the tasks run, or they have ended.
-    #[deprecated(note = "RENAME command forward_or_defer_command")]
-    pub fn command(&mut self, command: AgentCommand) -> Option<AgentCommand> {
+    pub fn forward_or_defer_command(&mut self, command: AgentCommand) -> Option<AgentCommand> {
         match &command {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
-            AgentCommand::Trigger { epoch, .. } if *epoch <= self.triggered => return None,
-            AgentCommand::Trigger { epoch, .. } => self.triggered = *epoch,
+            AgentCommand::Trigger { epoch, .. } if *epoch <= self.triggered_epoch => return None,
+            AgentCommand::Trigger { epoch, .. } => self.triggered_epoch = *epoch,
             AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => {
-                self.triggered = self.triggered.max(*epoch);
-                self.over = self.over.max(*epoch);
-                self.said.answers.retain(|(response_epoch, _), _| *response_epoch > self.over);
+                self.triggered_epoch = self.triggered_epoch.max(*epoch);
+                self.finished_epoch = self.finished_epoch.max(*epoch);
+                self.retained
+                    .checkpoint_responses
+                    .retain(|(response_epoch, _), _| *response_epoch > self.finished_epoch);
             }
             AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
@@ -161,19 +150,18 @@ impl TrackedDeployment {
         match self.stage {
             DeploymentStage::Running => Some(command),
             DeploymentStage::Queued(_) | DeploymentStage::Starting => {
-                self.defer(command);
+                self.defer_command(command);
                 None
             }
             DeploymentStage::Stopping { .. } | DeploymentStage::Gone => None,
         }
     }
 
-    #[deprecated(note = "RENAME defer defer_command")]
-    fn defer(&mut self, command: AgentCommand) {
+    fn defer_command(&mut self, command: AgentCommand) {
         match command {
-            AgentCommand::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
-            AgentCommand::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
-            AgentCommand::Stop { drain } => self.later.stop = Some(drain),
+            AgentCommand::Trigger { epoch, generation } => self.deferred.trigger = Some((epoch, generation)),
+            AgentCommand::Complete { epoch } => self.deferred.complete = self.deferred.complete.max(Some(epoch)),
+            AgentCommand::Stop { drain } => self.deferred.stop = Some(drain),
             // Drop the command: the tasks are not running yet, so they have nothing to abort for this checkpoint.
             AgentCommand::Abort { .. } => {}
             // No need to keep this command for later: the coordinator sends `Prepare` (load model versions) only to
@@ -184,15 +172,14 @@ impl TrackedDeployment {
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
 
-        if self.later.trigger.is_some_and(|(epoch, _)| epoch <= self.over) {
-            self.later.trigger = None;
+        if self.deferred.trigger.is_some_and(|(epoch, _)| epoch <= self.finished_epoch) {
+            self.deferred.trigger = None;
         }
     }
 
     /// Returns the coordinator commands that were deferred until the tasks run.
-    #[deprecated(note = "RENAME take_later take_deferred_commands")]
-    pub fn take_later(&mut self) -> Vec<AgentCommand> {
-        let DeferredCommands { complete, trigger, stop } = std::mem::take(&mut self.later);
+    pub fn take_deferred_commands(&mut self) -> Vec<AgentCommand> {
+        let DeferredCommands { complete, trigger, stop } = std::mem::take(&mut self.deferred);
         let complete = complete.map(|epoch| AgentCommand::Complete { epoch });
         let trigger = trigger.map(|(epoch, generation)| AgentCommand::Trigger { epoch, generation });
         let stop = stop.map(|drain| AgentCommand::Stop { drain });
@@ -200,44 +187,43 @@ impl TrackedDeployment {
     }
 
     /// Records an event from a job's tasks and returns the report to queue for the coordinator.
-    #[deprecated(note = "RENAME event record_report")]
-    pub fn event(&mut self, id: &DeploymentId, report: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
-        if self.cancelled {
+    pub fn record_report(&mut self, id: &DeploymentId, report: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
+        if self.is_cancelled {
             return None;
         }
 
         match report {
             DeploymentReport::Running if self.stage == DeploymentStage::Starting => {
                 self.stage = DeploymentStage::Running;
-                self.said.running = true;
+                self.retained.is_running = true;
                 Some(QueuedReport::Running(id.clone()))
             }
             DeploymentReport::Running => None,
             DeploymentReport::Acked { epoch, subtask, .. } | DeploymentReport::Declined { epoch, subtask, .. } => {
-                if epoch <= self.over {
+                if epoch <= self.finished_epoch {
                     return None;
                 }
-                self.said.answers.entry((epoch, subtask)).or_insert(report);
-                Some(QueuedReport::Answer(id.clone(), epoch, subtask))
+                self.retained.checkpoint_responses.entry((epoch, subtask)).or_insert(report);
+                Some(QueuedReport::CheckpointResponse(id.clone(), epoch, subtask))
             }
             DeploymentReport::Committed { epoch, subtask } => {
-                let committed_epoch = self.said.committed.entry(subtask).or_insert(epoch);
+                let committed_epoch = self.retained.committed.entry(subtask).or_insert(epoch);
                 *committed_epoch = epoch.max(*committed_epoch);
                 Some(QueuedReport::Committed(id.clone(), subtask))
             }
             DeploymentReport::Ended { subtask } => {
-                self.said.ended.insert(subtask);
+                self.retained.ended.insert(subtask);
                 Some(QueuedReport::Ended(id.clone(), subtask))
             }
             DeploymentReport::Failed { operator, error } => {
-                self.leave(now_ms);
+                self.begin_stopping(now_ms);
                 // Keep the first error, which is the root cause.
-                self.said.failed.get_or_insert((operator, error));
+                self.retained.failed.get_or_insert((operator, error));
                 Some(QueuedReport::Failed(id.clone()))
             }
             DeploymentReport::CheckpointWanted => Some(QueuedReport::CheckpointWanted(id.clone())),
             DeploymentReport::Prepared { .. } => {
-                self.said.prepared = Some(report);
+                self.retained.prepared = Some(report);
                 Some(QueuedReport::Prepared(id.clone()))
             }
             DeploymentReport::Stopped => unreachable!("`Stopped` is handled by the session"),
@@ -245,18 +231,17 @@ impl TrackedDeployment {
     }
 
     /// Returns all reports that must be resent after a reconnect to the coordinator.
-    #[deprecated(note = "RENAME items list_reports_to_resend")]
-    pub fn items(&self, id: &DeploymentId) -> Vec<QueuedReport> {
-        let retained = &self.said;
+    pub fn list_reports_to_resend(&self, id: &DeploymentId) -> Vec<QueuedReport> {
+        let retained = &self.retained;
         let mut reports = Vec::new();
-        if retained.running {
+        if retained.is_running {
             reports.push(QueuedReport::Running(id.clone()));
         }
 
         reports.extend(retained.ended.iter().map(|subtask| QueuedReport::Ended(id.clone(), *subtask)));
         reports.extend(retained.committed.keys().map(|subtask| QueuedReport::Committed(id.clone(), *subtask)));
-        for (epoch, subtask) in retained.answers.keys() {
-            reports.push(QueuedReport::Answer(id.clone(), *epoch, *subtask));
+        for (epoch, subtask) in retained.checkpoint_responses.keys() {
+            reports.push(QueuedReport::CheckpointResponse(id.clone(), *epoch, *subtask));
         }
 
         if retained.failed.is_some() {

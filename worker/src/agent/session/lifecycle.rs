@@ -7,8 +7,7 @@ use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId};
 use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 
 impl CoordinatorSession {
-    #[deprecated(note = "RENAME deploy handle_deploy_request")]
-    pub(super) fn deploy(
+    pub(super) fn handle_deploy_request(
         &mut self,
         id: DeploymentId,
         request: Box<DeployRequest>,
@@ -19,23 +18,22 @@ impl CoordinatorSession {
             return; // ignore a duplicate command
         }
 
-        let known_runs = self.region(&id);
+        let known_runs = self.list_deployments_of_same_region(&id);
         if let Some(newest) = known_runs.last().filter(|newest| newest.incarnation > id.incarnation) {
             let message = format!("the request to start the job run {id} is ignored: the newer run {newest} exists");
             return actions.push(Action::Warn { job: Some(id.job), message });
         }
 
         for older_run in known_runs {
-            self.cancel_by(AgentCommand::Cancel, &older_run, now_ms, actions);
+            self.cancel_deployment(AgentCommand::Cancel, &older_run, now_ms, actions);
         }
 
-        self.deployments.insert(id.clone(), TrackedDeployment::queued(request));
-        self.start_if_free(&id.job, now_ms, actions);
+        self.deployments.insert(id.clone(), TrackedDeployment::new_queued(request));
+        self.start_queued_deployments_if_ready(&id.job, now_ms, actions);
     }
 
     /// The runs that this worker knows of the same part (region) of the same job as `id`, the newest last.
-    #[deprecated(note = "RENAME region list_deployments_of_same_region")]
-    pub(super) fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
+    pub(super) fn list_deployments_of_same_region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
         let first = DeploymentId { incarnation: Incarnation(0), ..id.clone() };
         let last = DeploymentId { incarnation: Incarnation(u64::MAX), ..id.clone() };
         self.deployments.range(first..=last).map(|(id, _)| id.clone()).collect()
@@ -43,27 +41,24 @@ impl CoordinatorSession {
 
     /// Starts a job's queued tasks, unless cancelled tasks of the same job are still within their time to stop. This
     /// check covers all parts (regions) of the job, because changing its SQL may move an operator from one to another.
-    #[deprecated(note = "RENAME start_if_free start_queued_deployments_if_ready")]
-    fn start_if_free(&mut self, job: &JobId, now_ms: u64, actions: &mut Vec<Action>) {
-        let has_stopping_tasks = self
-            .deployments
-            .iter()
-            .any(|(id, tracked)| id.job == *job && tracked.late_at().is_some_and(|deadline_ms| deadline_ms > now_ms));
+    fn start_queued_deployments_if_ready(&mut self, job: &JobId, now_ms: u64, actions: &mut Vec<Action>) {
+        let has_stopping_tasks = self.deployments.iter().any(|(id, tracked)| {
+            id.job == *job && tracked.exit_deadline_ms().is_some_and(|deadline_ms| deadline_ms > now_ms)
+        });
         if has_stopping_tasks {
             return;
         }
 
         for (id, tracked) in &mut self.deployments {
             if id.job == *job
-                && let Some(request) = tracked.start()
+                && let Some(request) = tracked.start_if_queued()
             {
                 actions.push(Action::StartAgent { deployment: id.clone(), deploy: request });
             }
         }
     }
 
-    #[deprecated(note = "RENAME cancel_by cancel_deployment")]
-    pub(super) fn cancel_by(
+    pub(super) fn cancel_deployment(
         &mut self,
         command: AgentCommand,
         id: &DeploymentId,
@@ -79,19 +74,17 @@ impl CoordinatorSession {
         if was_running {
             actions.push(Action::Command { deployment: id.clone(), command });
         } else if !tracked.has_agent() {
-            self.forget(id, now_ms, actions);
+            self.remove_stopped_deployment(id, now_ms, actions);
         }
     }
 
-    #[deprecated(note = "RENAME forget remove_stopped_deployment")]
-    fn forget(&mut self, id: &DeploymentId, now_ms: u64, actions: &mut Vec<Action>) {
+    fn remove_stopped_deployment(&mut self, id: &DeploymentId, now_ms: u64, actions: &mut Vec<Action>) {
         self.deployments.remove(id);
         self.queue_report(QueuedReport::Stopped(id.clone()));
-        self.start_if_free(&id.job, now_ms, actions);
+        self.start_queued_deployments_if_ready(&id.job, now_ms, actions);
     }
 
-    #[deprecated(note = "RENAME agent handle_agent_report")]
-    pub(super) fn agent(
+    pub(super) fn handle_agent_report(
         &mut self,
         id: &DeploymentId,
         report: rpc::DeploymentReport,
@@ -104,12 +97,12 @@ impl CoordinatorSession {
 
         let Some(tracked) = self.deployments.get_mut(id) else { return };
         let has_just_started = tracked.stage == DeploymentStage::Starting && report == rpc::DeploymentReport::Running;
-        if let Some(queued_report) = tracked.event(id, report, now_ms) {
+        if let Some(queued_report) = tracked.record_report(id, report, now_ms) {
             self.queue_report(queued_report);
         }
 
         if has_just_started && let Some(tracked) = self.deployments.get_mut(id) {
-            for command in tracked.take_later() {
+            for command in tracked.take_deferred_commands() {
                 actions.push(Action::Command { deployment: id.clone(), command });
             }
         }
@@ -122,43 +115,41 @@ impl CoordinatorSession {
         }
 
         actions.push(Action::DropAgent(id.clone()));
-        if tracked.cancelled {
-            return self.forget(id, now_ms, actions);
+        if tracked.is_cancelled {
+            return self.remove_stopped_deployment(id, now_ms, actions);
         }
 
         tracked.stage = DeploymentStage::Gone;
         self.queue_report(QueuedReport::Stopped(id.clone()));
-        self.start_if_free(&id.job, now_ms, actions);
+        self.start_queued_deployments_if_ready(&id.job, now_ms, actions);
     }
 
-    #[deprecated(note = "RENAME agent_lost handle_lost_agent")]
-    pub(super) fn agent_lost(&mut self, id: &DeploymentId, now_ms: u64, actions: &mut Vec<Action>) {
+    pub(super) fn handle_lost_agent(&mut self, id: &DeploymentId, now_ms: u64, actions: &mut Vec<Action>) {
         let error =
             Error::new(ErrorCode::Internal, format!("the controller of the tasks of {id} has ended unexpectedly"));
-        self.fail(id, error, now_ms);
+        self.fail_deployment(id, error, now_ms);
         self.handle_tasks_stopped(id, now_ms, actions);
     }
 
-    #[deprecated(note = "RENAME fail fail_deployment")]
-    fn fail(&mut self, id: &DeploymentId, error: Error, now_ms: u64) {
+    fn fail_deployment(&mut self, id: &DeploymentId, error: Error, now_ms: u64) {
         let Some(tracked) = self.deployments.get_mut(id) else { return };
         let failed = rpc::DeploymentReport::Failed { operator: OperatorId(0), error };
-        if let Some(queued_report) = tracked.event(id, failed, now_ms) {
+        if let Some(queued_report) = tracked.record_report(id, failed, now_ms) {
             self.queue_report(queued_report);
         }
     }
 
     pub(super) fn shut_down(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
-        self.shutdown = true;
-        self.drain_by_ms = None;
-        self.waiting = None;
+        self.is_shut_down = true;
+        self.drain_deadline_ms = None;
+        self.message_awaiting_term = None;
 
         let ids: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
         for id in ids {
             let tracked = &self.deployments[&id];
             let was_running = matches!(tracked.stage, DeploymentStage::Starting | DeploymentStage::Running);
             let error = format!("worker {} is shutting down", self.identity.worker);
-            self.fail(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
+            self.fail_deployment(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
             if was_running {
                 actions.push(Action::Command { deployment: id, command: AgentCommand::Cancel });
             } else if !self.deployments[&id].has_agent() {
@@ -167,12 +158,11 @@ impl CoordinatorSession {
         }
     }
 
-    #[deprecated(note = "RENAME tick handle_overdue_task_exits")]
-    pub(super) fn tick(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    pub(super) fn handle_overdue_task_exits(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let mut overdue = Vec::new();
         for (id, tracked) in &mut self.deployments {
-            if tracked.late_at().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-                tracked.warned_late = true;
+            if tracked.exit_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+                tracked.has_warned_of_late_exit = true;
                 let message =
                     format!("tasks of {id} have not stopped {TASK_EXIT_TIMEOUT_MS} ms after they were cancelled");
                 actions.push(Action::Warn { job: Some(id.job.clone()), message });
@@ -181,7 +171,7 @@ impl CoordinatorSession {
         }
 
         for id in overdue {
-            self.start_if_free(&id.job, now_ms, actions);
+            self.start_queued_deployments_if_ready(&id.job, now_ms, actions);
         }
     }
 }

@@ -9,36 +9,34 @@ use ef_proto::rpc::{self, HeldDeployment, WorkerHello, WorkerMessage};
 impl CoordinatorSession {
     /// Whether [`CoordinatorSession::take_next_report`] may return a report.
     pub fn has_reports(&self) -> bool {
-        match self.stream {
+        match self.handshake {
             HandshakeState::Open => true,
             HandshakeState::Welcomed => !self.outbox.is_empty(),
-            HandshakeState::Down | HandshakeState::Greeted => false,
+            HandshakeState::Down | HandshakeState::HelloSent => false,
         }
     }
 
     /// Returns the next report to send to the coordinator. The caller must already have reserved space for it in the
     /// stream.
-    #[deprecated(note = "RENAME pull take_next_report")]
-    pub fn pull(&mut self) -> Option<WorkerMessage> {
-        match self.stream {
-            HandshakeState::Down | HandshakeState::Greeted => None,
+    pub fn take_next_report(&mut self) -> Option<WorkerMessage> {
+        match self.handshake {
+            HandshakeState::Down | HandshakeState::HelloSent => None,
             HandshakeState::Open => {
-                self.stream = HandshakeState::Greeted;
-                Some(WorkerMessage::Hello(self.hello()))
+                self.handshake = HandshakeState::HelloSent;
+                Some(WorkerMessage::Hello(self.build_hello()))
             }
             HandshakeState::Welcomed => loop {
                 let queued_report = self.outbox.pop_front()?;
                 self.queued.remove(&queued_report);
                 // Skip reports that have become obsolete since they were queued.
-                if let Some(report) = self.report(queued_report) {
+                if let Some(report) = self.build_report_message(queued_report) {
                     return Some(report);
                 }
             },
         }
     }
 
-    #[deprecated(note = "RENAME hello build_hello")]
-    pub(super) fn hello(&self) -> WorkerHello {
+    pub(super) fn build_hello(&self) -> WorkerHello {
         let deployments = self
             .deployments
             .iter()
@@ -48,17 +46,16 @@ impl CoordinatorSession {
     }
 
     fn find_retained_reports(&self, id: &DeploymentId) -> Option<&RetainedReports> {
-        self.deployments.get(id).map(|tracked| &tracked.said)
+        self.deployments.get(id).map(|tracked| &tracked.retained)
     }
 
     /// Looks up the content of a queued report. None if it has become obsolete.
-    #[deprecated(note = "RENAME report build_report_message")]
-    fn report(&self, queued_report: QueuedReport) -> Option<WorkerMessage> {
+    fn build_report_message(&self, queued_report: QueuedReport) -> Option<WorkerMessage> {
         let (deployment, event) = match queued_report {
             QueuedReport::Prefetched(job, epoch) => return Some(WorkerMessage::Prefetched { job, epoch }),
             QueuedReport::ShuttingDown { within_ms } => return Some(WorkerMessage::ShuttingDown { within_ms }),
             QueuedReport::Running(id) => {
-                if !self.find_retained_reports(&id)?.running {
+                if !self.find_retained_reports(&id)?.is_running {
                     return None;
                 }
                 (id, rpc::DeploymentReport::Running)
@@ -73,8 +70,8 @@ impl CoordinatorSession {
                 let epoch = *self.find_retained_reports(&id)?.committed.get(&subtask)?;
                 (id, rpc::DeploymentReport::Committed { epoch, subtask })
             }
-            QueuedReport::Answer(id, epoch, subtask) => {
-                let event = self.find_retained_reports(&id)?.answers.get(&(epoch, subtask))?.clone();
+            QueuedReport::CheckpointResponse(id, epoch, subtask) => {
+                let event = self.find_retained_reports(&id)?.checkpoint_responses.get(&(epoch, subtask))?.clone();
                 (id, event)
             }
             QueuedReport::Failed(id) => {
@@ -101,13 +98,14 @@ impl CoordinatorSession {
     /// Queues a report for the coordinator. Does nothing while the stream is down, because all reports are resent on
     /// the next stream.
     pub(super) fn queue_report(&mut self, queued_report: QueuedReport) {
-        if self.stream != HandshakeState::Down && self.queued.insert(queued_report.clone()) {
+        if self.handshake != HandshakeState::Down && self.queued.insert(queued_report.clone()) {
             self.outbox.push_back(queued_report);
         }
     }
 
     pub(super) fn queue_all_reports(&mut self) {
-        let reports: Vec<QueuedReport> = self.deployments.iter().flat_map(|(id, tracked)| tracked.items(id)).collect();
+        let reports: Vec<QueuedReport> =
+            self.deployments.iter().flat_map(|(id, tracked)| tracked.list_reports_to_resend(id)).collect();
         for queued_report in reports {
             self.queue_report(queued_report);
         }

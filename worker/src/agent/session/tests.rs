@@ -72,9 +72,9 @@ impl SessionFixture {
     /// Opens a new stream to the coordinator, completes the handshake and returns the reports that the worker resends.
     fn connect(&mut self) -> Vec<rpc::DeploymentReport> {
         self.step(Event::Connected);
-        let hello = self.session.pull();
+        let hello = self.session.take_next_report();
         assert!(matches!(hello, Some(WorkerMessage::Hello(_))), "{hello:?}");
-        assert_eq!(self.session.pull(), None, "nothing before the Welcome");
+        assert_eq!(self.session.take_next_report(), None, "nothing before the Welcome");
         let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: 1000,
             heartbeat_timeout_ms: 10_000,
@@ -83,14 +83,14 @@ impl SessionFixture {
             site_connected: false,
             drains: true,
         };
-        let actions = self.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
+        let actions = self.step(Event::Message(CoordinatorMessage { term: 5, body: welcome }));
         assert_eq!(actions, [Action::Welcomed { heartbeat_interval_ms: 1000 }]);
         self.said()
     }
 
     fn order(&mut self, incarnation: u64, command: AgentCommand) -> Vec<Action> {
         let body = CoordinatorMessageBody::Command { deployment: id(incarnation), command };
-        self.step(Event::Order(CoordinatorMessage { term: 5, body }))
+        self.step(Event::Message(CoordinatorMessage { term: 5, body }))
     }
 
     fn event(&mut self, incarnation: u64, event: rpc::DeploymentReport) -> Vec<Action> {
@@ -98,7 +98,7 @@ impl SessionFixture {
     }
 
     fn said(&mut self) -> Vec<rpc::DeploymentReport> {
-        let reports = std::iter::from_fn(|| self.session.pull());
+        let reports = std::iter::from_fn(|| self.session.take_next_report());
         reports
             .map(|report| match report {
                 WorkerMessage::Event { event, .. } => event,
@@ -108,7 +108,7 @@ impl SessionFixture {
     }
 
     fn held(&self) -> Vec<(u64, DeploymentPhase)> {
-        self.session.hello().deployments.iter().map(|held| (held.deployment.incarnation.0, held.phase)).collect()
+        self.session.build_hello().deployments.iter().map(|held| (held.deployment.incarnation.0, held.phase)).collect()
     }
 
     fn running(&mut self, incarnation: u64) {
@@ -212,7 +212,7 @@ fn deployment_waits_for_other_stopping_regions_of_the_job() {
     let other = DeploymentId { region: 4, ..id(2) };
     let body = CoordinatorMessageBody::Command { deployment: other.clone(), command: deploy() };
     assert_eq!(
-        talk.step(Event::Order(CoordinatorMessage { term: 5, body })),
+        talk.step(Event::Message(CoordinatorMessage { term: 5, body })),
         [],
         "its operators may be those that are leaving"
     );
@@ -228,7 +228,7 @@ fn tasks_that_hang_hold_up_their_successor_for_a_second_only() {
     talk.running(1);
     talk.now = 100;
     talk.order(2, deploy());
-    assert_eq!(talk.session.wake_at(), Some(1100));
+    assert_eq!(talk.session.next_tick_ms(), Some(1100));
     talk.now = 1099;
     assert_eq!(talk.step(Event::Tick), []);
     talk.now = 1100;
@@ -236,7 +236,7 @@ fn tasks_that_hang_hold_up_their_successor_for_a_second_only() {
     assert!(
         matches!(&actions[..], [Action::Warn { .. }, Action::StartAgent { deployment, .. }] if *deployment == id(2))
     );
-    assert_eq!(talk.session.wake_at(), None, "told once");
+    assert_eq!(talk.session.next_tick_ms(), None, "told once");
     assert_eq!(talk.held(), [(1, DeploymentPhase::Leaving), (2, DeploymentPhase::Starting)], "it has not gone");
     assert_eq!(talk.event(1, rpc::DeploymentReport::Stopped), [Action::DropAgent(id(1))]);
     assert_eq!(talk.held(), [(2, DeploymentPhase::Starting)]);
@@ -259,15 +259,18 @@ fn deployment_that_waits_can_be_cancelled_and_superseded() {
 fn older_term_is_refused_and_a_new_term_is_persisted_first() {
     let mut talk = SessionFixture::new();
     let body = |command| CoordinatorMessageBody::Command { deployment: id(1), command };
-    let refused = talk.step(Event::Order(CoordinatorMessage { term: 4, body: body(deploy()) }));
+    let refused = talk.step(Event::Message(CoordinatorMessage { term: 4, body: body(deploy()) }));
     assert!(
         matches!(&refused[..], [Action::Warn { message, .. }] if message.contains("term 4") && message.contains("term 5"))
     );
     assert_eq!(talk.held(), []);
-    assert_eq!(talk.step(Event::Order(CoordinatorMessage { term: 7, body: body(deploy()) })), [Action::KeepTerm(7)]);
+    assert_eq!(
+        talk.step(Event::Message(CoordinatorMessage { term: 7, body: body(deploy()) })),
+        [Action::PersistTerm(7)]
+    );
     assert_eq!(talk.held(), [], "not before it is on disk");
-    assert!(matches!(&talk.step(Event::TermKept)[..], [Action::StartAgent { .. }]));
-    let refused = talk.step(Event::Order(CoordinatorMessage { term: 6, body: body(AgentCommand::Cancel) }));
+    assert!(matches!(&talk.step(Event::TermPersisted)[..], [Action::StartAgent { .. }]));
+    let refused = talk.step(Event::Message(CoordinatorMessage { term: 6, body: body(AgentCommand::Cancel) }));
     assert!(matches!(&refused[..], [Action::Warn { .. }]));
     let old = CoordinatorMessageBody::Welcome {
         heartbeat_interval_ms: 1,
@@ -277,8 +280,8 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
         site_connected: false,
         drains: true,
     };
-    assert!(matches!(&talk.step(Event::Order(CoordinatorMessage { term: 6, body: old }))[..], [Action::Hangup(_)]));
-    assert_eq!(talk.session.hello().term, 7);
+    assert!(matches!(&talk.step(Event::Message(CoordinatorMessage { term: 6, body: old }))[..], [Action::Hangup(_)]));
+    assert_eq!(talk.session.build_hello().term, 7);
 }
 
 #[test]
@@ -294,11 +297,11 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
         drains: true,
     };
     let welcomed = Action::Welcomed { heartbeat_interval_ms: 1 };
-    let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome() }));
+    let actions = talk.step(Event::Message(CoordinatorMessage { term: 5, body: welcome() }));
     assert_eq!(actions, [welcomed.clone(), Action::DeleteJobs(vec!["other".into()])]);
     talk.order(1, AgentCommand::End);
     talk.event(1, rpc::DeploymentReport::Stopped);
-    let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome() }));
+    let actions = talk.step(Event::Message(CoordinatorMessage { term: 5, body: welcome() }));
     assert_eq!(actions, [welcomed, Action::DeleteJobs(vec!["j".into(), "other".into()])]);
 }
 
@@ -314,7 +317,7 @@ fn sites_are_reported_only_on_change() {
             site_connected: connected,
             drains: true,
         };
-        let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
+        let actions = talk.step(Event::Message(CoordinatorMessage { term: 5, body: welcome }));
         actions.into_iter().find(|action| matches!(action, Action::Sites { .. }))
     };
     let sites = |deleted: &[&str], connected| {
@@ -329,10 +332,10 @@ fn command_has_no_effect_if_its_term_cannot_be_persisted() {
     let mut talk = SessionFixture::new();
     let order =
         CoordinatorMessage { term: 7, body: CoordinatorMessageBody::Command { deployment: id(1), command: deploy() } };
-    assert_eq!(talk.step(Event::Order(order)), [Action::KeepTerm(7)]);
+    assert_eq!(talk.step(Event::Message(order)), [Action::PersistTerm(7)]);
     talk.step(Event::Disconnected);
     talk.connect();
-    assert_eq!((talk.held(), talk.session.hello().term), (vec![], 5));
+    assert_eq!((talk.held(), talk.session.build_hello().term), (vec![], 5));
 }
 
 #[test]
@@ -371,10 +374,10 @@ fn shutdown_fails_running_deployments_and_ignores_commands() {
         if error.message.contains("shutting down")),
         "{said:?}"
     );
-    assert_eq!(talk.session.agents(), 1);
+    assert_eq!(talk.session.count_live_agents(), 1);
     assert_eq!(talk.order(3, deploy()), []);
     talk.event(1, rpc::DeploymentReport::Stopped);
-    assert_eq!(talk.session.agents(), 0);
+    assert_eq!(talk.session.count_live_agents(), 0);
 }
 
 #[test]
@@ -390,7 +393,7 @@ fn draining_worker_runs_its_tasks_until_the_coordinator_has_moved_them() {
     let mut talk = SessionFixture::new();
     talk.order(1, deploy());
     assert_eq!(talk.step(Event::Drain { within_ms: 25_000 }), []);
-    assert_eq!(talk.session.pull(), Some(WorkerMessage::ShuttingDown { within_ms: 25_000 }));
+    assert_eq!(talk.session.take_next_report(), Some(WorkerMessage::ShuttingDown { within_ms: 25_000 }));
     talk.order(1, AgentCommand::Cancel);
     assert!(!talk.session.is_shut_down());
     talk.event(1, rpc::DeploymentReport::Stopped);
@@ -413,6 +416,6 @@ fn drain_ends_when_nothing_can_move_the_tasks() {
     assert!(matches!(old_coordinator.said()[..], [rpc::DeploymentReport::Failed { .. }]), "only what it understands");
     assert_eq!(draining(true).0.step(Event::Disconnected), cancel);
     let (mut late, _) = draining(true);
-    late.now = late.session.wake_at().expect("the deadline");
+    late.now = late.session.next_tick_ms().expect("the deadline");
     assert_eq!((late.now, late.step(Event::Tick)), (25_000, cancel.to_vec()));
 }

@@ -10,7 +10,7 @@ fn given(directory: &Path) -> WorkerStartFlags {
 }
 
 async fn settled(given: WorkerStartFlags) -> Result<ResolvedWorkerSetup> {
-    given.settle(&Arc::new(ForwardOnlyClock::new())).await
+    given.resolve_setup(&Arc::new(ForwardOnlyClock::new())).await
 }
 
 async fn refused(given: WorkerStartFlags, expected: &str) {

@@ -46,29 +46,29 @@ fn nothing_is_sent_before_the_receiver_has_found_its_gate() {
     let remote = remote();
     remote.send(StreamElement::Data(batch(10))).expect("within the credit");
     assert!(next(&remote.outlet).is_pending());
-    remote.outlet.accept();
+    remote.outlet.mark_accepted();
     assert_eq!(ready(&remote.outlet), ["data"]);
 }
 
 #[test]
 fn sender_over_its_credit_waits_until_the_task_has_taken_enough() {
     let remote = remote();
-    let outlet = remote.outlet();
-    outlet.accept();
+    let outlet = remote.send_queue();
+    outlet.mark_accepted();
     // An empty channel accepts a batch larger than the whole credit.
     remote.send(StreamElement::Data(batch(CREDIT))).expect("nothing is in flight");
-    let first = outlet.in_flight();
+    let first = outlet.bytes_in_flight();
     assert!(first > CREDIT as u64);
     remote.send(barrier(1)).expect("costs nothing");
     let waiting = std::thread::spawn(move || remote.send(StreamElement::Data(batch(10))).map(|()| remote));
     while !outlet.lock().sender_waits {
         std::thread::yield_now();
     }
-    outlet.taken(first / 2);
-    assert_eq!(outlet.in_flight(), first - first / 2, "the second frame is not in");
-    outlet.taken(first);
+    outlet.record_consumed_bytes(first / 2);
+    assert_eq!(outlet.bytes_in_flight(), first - first / 2, "the second frame is not in");
+    outlet.record_consumed_bytes(first);
     let remote = waiting.join().expect("no panic").expect("there is credit");
-    assert!((1..1000).contains(&outlet.in_flight()));
+    assert!((1..1000).contains(&outlet.bytes_in_flight()));
     assert_eq!(ready(&outlet), ["data", "barrier 1", "data"]);
     drop(remote);
 }
@@ -92,7 +92,7 @@ fn unsent_watermarks_and_idle_marks_are_replaced_by_newer_ones() {
         StreamElement::End,
     ];
     frames.into_iter().for_each(|frame| remote.send(frame).expect("open"));
-    remote.outlet.accept();
+    remote.outlet.mark_accepted();
     let sent = ["watermark 3", "barrier 1", "watermark 4", "idle", "data", "watermark 6", "end"];
     assert_eq!(ready(&remote.outlet), sent);
     assert_eq!(next(&remote.outlet), Poll::Ready(None));
@@ -101,26 +101,26 @@ fn unsent_watermarks_and_idle_marks_are_replaced_by_newer_ones() {
 #[test]
 fn cancel_before_end_sends_left_and_cancel_after_end_drops_nothing() {
     let early = remote();
-    let outlet = early.outlet();
-    outlet.accept();
+    let outlet = early.send_queue();
+    outlet.mark_accepted();
     early.send(StreamElement::Data(batch(1))).expect("open");
     drop(early);
     assert_eq!(ready(&outlet), ["left"]);
     assert_eq!(next(&outlet), Poll::Ready(None));
 
     let never_accepted = remote();
-    let outlet = never_accepted.outlet();
+    let outlet = never_accepted.send_queue();
     never_accepted.send(StreamElement::Data(batch(1))).expect("open");
     drop(never_accepted);
     assert_eq!(ready(&outlet), ["left"], "the gate may just have been found");
     assert_eq!(next(&outlet), Poll::Ready(None));
 
     let ended = remote();
-    let outlet = ended.outlet();
+    let outlet = ended.send_queue();
     ended.send(StreamElement::Data(batch(1))).expect("open");
     ended.send(StreamElement::End).expect("open");
     drop(ended);
-    outlet.accept();
+    outlet.mark_accepted();
     assert_eq!(ready(&outlet), ["data", "end"]);
 }
 
@@ -144,7 +144,7 @@ fn blocked_sender_is_woken_by_cancel_receiver_exit_or_broken_channel() {
     ];
     for (free, expected) in frees {
         let remote = remote();
-        let outlet = remote.outlet();
+        let outlet = remote.send_queue();
         let waiting = waiting(&outlet, remote);
         free(&outlet);
         assert_eq!(waiting.join().expect("no panic"), Err(expected));
@@ -154,8 +154,8 @@ fn blocked_sender_is_woken_by_cancel_receiver_exit_or_broken_channel() {
 #[test]
 fn oversized_batch_is_split_without_losing_rows() {
     let remote = remote();
-    let outlet = remote.outlet();
-    outlet.accept();
+    let outlet = remote.send_queue();
+    outlet.mark_accepted();
     // At 8 bytes a row the batch has 80 MB, so it is sent in two halves of 40 MB.
     let rows = 10_000_000;
     let sending = std::thread::spawn(move || remote.send(StreamElement::Data(batch(rows))));
@@ -165,7 +165,7 @@ fn oversized_batch_is_split_without_losing_rows() {
             Poll::Ready(Some(Body::Data(data))) => {
                 assert!(data.body.len() <= BATCH_BYTES_MAX);
                 (parts, bytes) = (parts + 1, bytes + data.body.len());
-                outlet.taken(u64::MAX);
+                outlet.record_consumed_bytes(u64::MAX);
             }
             Poll::Pending => std::thread::yield_now(),
             other => panic!("{other:?}"),
@@ -183,6 +183,6 @@ fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
     let encoder = IpcBatchEncoder::new(whole.schema(), BatchCompression::None).expect("texts");
     let remote = RemoteSender::new(RemoteSendQueue::new(CREDIT), Arc::new(Mutex::new(encoder)));
     remote.send_batch(whole.slice(0, 10), 100).expect("nothing is in flight");
-    assert!(remote.outlet.in_flight() > 1 << 20, "{}", remote.outlet.in_flight());
+    assert!(remote.outlet.bytes_in_flight() > 1 << 20, "{}", remote.outlet.bytes_in_flight());
     assert_eq!(whole.column(0).len(), 1000);
 }

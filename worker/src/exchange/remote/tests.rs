@@ -5,7 +5,7 @@ mod proxy;
 mod random;
 mod tls;
 
-use super::super::{GateInput, InputGate, RemoteInputChannel, SendError, gate};
+use super::super::{GateInput, InputGate, RemoteInputChannel, SendError, create_input_gate};
 use super::*;
 use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder};
 use crate::error::{Error, ErrorCode, ErrorKind};
@@ -90,13 +90,14 @@ impl WorkerPair {
         channels: usize,
         schema: SchemaRef,
     ) -> (Vec<InputGate<()>>, GateRegistration) {
-        let gates: Vec<InputGate<()>> = tasks.iter().map(|_| gate(channels, CHANNEL_CREDIT_BYTES)).collect();
+        let gates: Vec<InputGate<()>> =
+            tasks.iter().map(|_| create_input_gate(channels, CHANNEL_CREDIT_BYTES)).collect();
         let incoming =
             Some(RemoteInputChannel { schema, worker: WorkerId("w1".into()), from: "Source(t)/0 on worker w1".into() });
         let inbound = tasks.iter().zip(&gates).map(|(operator, gate)| {
             (task(*operator), InboundGate { inlet: gate.inlet(), channels: vec![incoming.clone(); channels] })
         });
-        let registration = self.receiver.register(id, inbound.collect()).expect("a new incarnation");
+        let registration = self.receiver.register_gates(id, inbound.collect()).expect("a new incarnation");
         (gates, registration)
     }
 
@@ -115,7 +116,7 @@ impl WorkerPair {
     ) -> RemoteSender {
         let name = format!("Sink(t)/{} on worker w2", to.index);
         let dial = RemoteChannelTarget { deployment: id.clone(), to, channel, address: address.to_string(), name };
-        self.sender.dial(dial, Arc::new(Mutex::new(encoder)))
+        self.sender.open_channel(dial, Arc::new(Mutex::new(encoder)))
     }
 
     fn remote(&self) -> RemoteSender {
@@ -224,7 +225,7 @@ fn channel_that_is_not_read_stalls_no_other_on_the_same_connection() {
     let (gates, _registration) = two.gates(&deployment(1), &[1, 2], 1, numbers(1).schema());
     let dial = |operator| two.dial(&deployment(1), task(operator), 0, two.receiver.local_addr(), encoder());
     let (slow, quick) = (dial(1), dial(2));
-    let stuck = slow.outlet();
+    let stuck = slow.send_queue();
     let flooding = std::thread::spawn(move || send_on(&slow));
     // Send more data than the connection's HTTP/2 flow-control window holds.
     let batches = (2 * CONNECTION_WINDOW_BYTES as usize / 800_000) + 10;
@@ -236,7 +237,7 @@ fn channel_that_is_not_read_stalls_no_other_on_the_same_connection() {
         assert_eq!(rows(&gates[1]), 100_000);
     }
     sending.join().expect("no panic").expect("all sent");
-    assert!(stuck.in_flight() <= CHANNEL_CREDIT_BYTES as u64);
+    assert!(stuck.bytes_in_flight() <= CHANNEL_CREDIT_BYTES as u64);
     drop(gates);
     assert_eq!(flooding.join().expect("no panic"), SendError::Closed);
 }
@@ -246,7 +247,7 @@ fn what_is_in_flight_never_exceeds_the_credit() {
     let two = two();
     let (gate, _registration) = two.gate();
     let remote = two.remote();
-    let outlet = remote.outlet();
+    let outlet = remote.send_queue();
     let sizes = [50_000, 400_000, 100, 200_000, 1_000_000, 7];
     let sending = std::thread::spawn(move || {
         for rows in sizes.iter().cycle().take(60) {
@@ -257,7 +258,7 @@ fn what_is_in_flight_never_exceeds_the_credit() {
     let mut read = 0;
     loop {
         // The bytes in flight must stay within the flow-control credit, unless a single larger frame (8 MB) is in flight alone.
-        let in_flight = outlet.in_flight();
+        let in_flight = outlet.bytes_in_flight();
         assert!(in_flight <= CHANNEL_CREDIT_BYTES as u64 || in_flight >= 8_000_000);
         assert!(in_flight < 8_000_000 + 1_000);
         match next(&gate) {
@@ -289,7 +290,7 @@ fn sender_exit_before_end_does_not_fail_the_receiver() {
     let remote = two.remote_by(proxy.address());
     remote.send(StreamElement::Data(numbers(3))).expect("open");
     assert_eq!(rows(&gate), 3);
-    let outlet = remote.outlet();
+    let outlet = remote.send_queue();
     drop(remote);
     // Wait until the channel's gRPC call has ended, which shows when it drops its reference to the send queue.
     let is_over = |_| {
@@ -376,12 +377,12 @@ fn call_of_an_older_incarnation_is_refused_at_once() {
 #[test]
 fn older_incarnation_cannot_be_registered_after_a_newer_one() {
     let two = two();
-    let newer = two.receiver.register(&deployment(5), HashMap::new()).expect("the first");
-    let older = two.receiver.register(&deployment(4), HashMap::new());
+    let newer = two.receiver.register_gates(&deployment(5), HashMap::new()).expect("the first");
+    let older = two.receiver.register_gates(&deployment(4), HashMap::new());
     assert!(older.is_err_and(|e| e.code == ErrorCode::Conflict));
-    assert!(two.receiver.register(&deployment(5), HashMap::new()).is_err());
+    assert!(two.receiver.register_gates(&deployment(5), HashMap::new()).is_err());
     drop(newer);
-    two.receiver.register(&deployment(5), HashMap::new()).expect("it is over");
+    two.receiver.register_gates(&deployment(5), HashMap::new()).expect("it is over");
 }
 
 #[test]
@@ -406,7 +407,7 @@ fn call_waits_for_its_gate_until_timeout() {
     early.send(StreamElement::Data(numbers(3))).expect("within the credit");
     // Register unrelated input gates first. A sender that waits for its own gate must wake up, not find it and keep waiting.
     let other = DeploymentId { region: 1, ..deployment(1) };
-    let _other = two.receiver.register(&other, HashMap::new()).expect("the first");
+    let _other = two.receiver.register_gates(&other, HashMap::new()).expect("the first");
     let (gate, _registration) = two.gate();
     assert_eq!(rows(&gate), 3);
 }
@@ -444,9 +445,9 @@ fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
     let two = two_with(ExchangeTimeouts { connect: Duration::from_secs(2), ..timing() });
     let nobody = ReservedPort::here();
     let remote = two.remote_by(nobody.address);
-    let gate = gate::<()>(0, 1);
+    let gate = create_input_gate::<()>(0, 1);
     let sender = gate.sender(0);
-    remote.outlet().on_break(Box::new(move |error| sender.fail(error)));
+    remote.send_queue().on_break(Box::new(move |error| sender.fail(error)));
     remote.send(StreamElement::End).expect("open");
     assert!(failure(&gate).contains("cannot connect to 127.0.0.1:"));
 }

@@ -112,25 +112,22 @@ impl<V: AccumulatorValue> MultisetState<V> {
         }
     }
 
-    #[deprecated(note = "RENAME counted iter_values_with_counts")]
-    fn counted(&self) -> impl Iterator<Item = (&V, i64)> {
+    fn iter_values_with_counts(&self) -> impl Iterator<Item = (&V, i64)> {
         self.counts.iter().filter(|(_, count)| *count > 0)
     }
 
-    #[deprecated(note = "RENAME values iter_distinct_values")]
-    fn values(&self) -> impl Iterator<Item = &V> {
-        self.counted().map(|(value, _)| value)
+    fn iter_distinct_values(&self) -> impl Iterator<Item = &V> {
+        self.iter_values_with_counts().map(|(value, _)| value)
     }
 
     /// Calls `visit` with the values on both sides of each fraction and with the greatest value, in order. Each stands
     /// for all rows since the one before, so that these percentiles are the same as those of all values.
-    #[deprecated(note = "RENAME around visit_percentile_neighbors")]
-    fn around(&self, fractions: &[f64], visit: &mut dyn FnMut(&V, i64)) {
-        let row_count = self.counts.rows();
+    fn visit_percentile_neighbors(&self, fractions: &[f64], visit: &mut dyn FnMut(&V, i64)) {
+        let row_count = self.counts.count_rows();
         let mut visited_rows = 0;
         let mut visit_rank = |rank: i64| {
             if rank >= visited_rows
-                && let Some((value, rows_through_value)) = self.counts.at_rank(rank)
+                && let Some((value, rows_through_value)) = self.counts.find_value_at_rank(rank)
             {
                 visit(value, rows_through_value - visited_rows);
                 visited_rows = rows_through_value;
@@ -146,16 +143,14 @@ impl<V: AccumulatorValue> MultisetState<V> {
     }
 
     /// Starts the running sums when the multiset has become large.
-    #[deprecated(note = "RENAME keep_running_sums start_running_sums_if_large")]
-    fn keep_running_sums(&mut self, ty: &DataType) {
+    fn start_running_sums_if_large(&mut self, ty: &DataType) {
         if self.running.is_none() {
-            self.running = self.exact_sums(ty).map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums }));
+            self.running = self.exact_sums_if_large(ty).map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums }));
         }
     }
 
     /// The sums of a large multiset.
-    #[deprecated(note = "RENAME exact_sums exact_sums_if_large")]
-    fn exact_sums(&self, ty: &DataType) -> Option<ExactMoments<2>> {
+    fn exact_sums_if_large(&self, ty: &DataType) -> Option<ExactMoments<2>> {
         if self.distinct <= RECOMPUTED_MAX {
             return None;
         }
@@ -164,29 +159,27 @@ impl<V: AccumulatorValue> MultisetState<V> {
         }
 
         let mut sums = ExactMoments::default();
-        self.values().for_each(|value| sums.add_or_retract(value.to_f64(ty), 1));
+        self.iter_distinct_values().for_each(|value| sums.add_or_retract(value.to_f64(ty), 1));
         Some(sums)
     }
 
-    #[deprecated(note = "RENAME float_sum sum_distinct_floats")]
-    fn float_sum(&self, ty: &DataType) -> SumState<f64> {
-        let sum = match self.exact_sums(ty) {
+    fn sum_distinct_floats(&self, ty: &DataType) -> SumState<f64> {
+        let sum = match self.exact_sums_if_large(ty) {
             Some(sums) => sums.to_sum().sum,
-            None => self.values().map(|value| value.to_f64(ty)).sum(),
+            None => self.iter_distinct_values().map(|value| value.to_f64(ty)).sum(),
         };
         SumState { sum, count: self.distinct }
     }
 
-    #[deprecated(note = "RENAME moments compute_variance_state")]
-    fn moments(&self, ty: &DataType) -> Result<VarianceState> {
-        if let Some(moments) = self.exact_sums(ty).map(|sums| sums.to_variance())
+    fn compute_variance_state(&self, ty: &DataType) -> Result<VarianceState> {
+        if let Some(moments) = self.exact_sums_if_large(ty).map(|sums| sums.to_variance())
             && moments.squared_deviations.is_finite()
         {
             return Ok(moments);
         }
 
         let mut moments = VarianceState::default();
-        self.values().try_for_each(|value| moments.add(value.to_f64(ty)))?;
+        self.iter_distinct_values().try_for_each(|value| moments.add(value.to_f64(ty)))?;
         Ok(moments)
     }
 }
@@ -201,14 +194,14 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         let mut heap_growth = 0;
-        V::read(require_argument(arg)?, |row, value| {
+        V::for_each_value(require_argument(arg)?, |row, value| {
             if !rows.is_selected(row) {
                 return;
             }
             let multiset = &mut cells[rows.groups[row] as usize];
             let bytes_before = multiset.heap_bytes as isize;
             // A retraction may arrive before its row: the count is negative until the row arrives.
-            multiset.add(V::own(value), i64::from(rows.sign(row)));
+            multiset.add(V::from_view(value), i64::from(rows.sign(row)));
             heap_growth += multiset.heap_bytes as isize - bytes_before;
         })?;
 
@@ -216,45 +209,48 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
         let is_variance = matches!(self.call.function, F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp);
         if is_variance || is_float && matches!(self.call.function, F::Sum | F::Avg) {
             for run in rows.groups.chunk_by(|a, b| a == b) {
-                cells[run[0] as usize].keep_running_sums(&self.call.arg_ty);
+                cells[run[0] as usize].start_running_sums_if_large(&self.call.arg_ty);
             }
         }
         Ok(heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &MultisetState<V>>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &MultisetState<V>>) -> Result<ArrayRef> {
         let AggregateCall { function, ty, arg_ty, .. } = &self.call;
         let is_exact = !matches!(arg_ty, DataType::Float32 | DataType::Float64);
         match function {
-            F::Min => {
-                V::build(ty, cells.map(|multiset| multiset.counts.at_rank(0).map(|(value, _)| value.clone())).collect())
-            }
-            F::Max => V::build(ty, cells.map(|multiset| multiset.counts.last().cloned()).collect()),
+            F::Min => V::build_column(
+                ty,
+                cells.map(|multiset| multiset.counts.find_value_at_rank(0).map(|(value, _)| value.clone())).collect(),
+            ),
+            F::Max => V::build_column(ty, cells.map(|multiset| multiset.counts.max_value().cloned()).collect()),
             F::Sum | F::Avg if is_exact && matches!(arg_ty, DataType::Decimal { .. }) => {
-                let sums: Vec<SumState<i128>> = cells.map(exact_sum).collect::<Result<_>>()?;
-                SumAvgAccumulator::<i128>::new(self.call.clone()).finish(&mut sums.iter())
+                let sums: Vec<SumState<i128>> = cells.map(sum_distinct_integers).collect::<Result<_>>()?;
+                SumAvgAccumulator::<i128>::new(self.call.clone()).build_results(&mut sums.iter())
             }
             F::Sum | F::Avg if is_exact => {
                 let sums: Vec<SumState<i64>> = cells
                     .map(|multiset| {
-                        exact_sum(multiset).map(|state| SumState { sum: state.sum as i64, count: state.count })
+                        sum_distinct_integers(multiset)
+                            .map(|state| SumState { sum: state.sum as i64, count: state.count })
                     })
                     .collect::<Result<_>>()?;
-                SumAvgAccumulator::<i64>::new(self.call.clone()).finish(&mut sums.iter())
+                SumAvgAccumulator::<i64>::new(self.call.clone()).build_results(&mut sums.iter())
             }
             F::Sum | F::Avg => {
-                let sums: Vec<SumState<f64>> = cells.map(|multiset| multiset.float_sum(arg_ty)).collect();
-                SumAvgAccumulator::<f64>::new(self.call.clone()).finish(&mut sums.iter())
+                let sums: Vec<SumState<f64>> = cells.map(|multiset| multiset.sum_distinct_floats(arg_ty)).collect();
+                SumAvgAccumulator::<f64>::new(self.call.clone()).build_results(&mut sums.iter())
             }
             F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => {
                 let moments: Vec<VarianceState> =
-                    cells.map(|multiset| multiset.moments(arg_ty)).collect::<Result<_>>()?;
-                VarianceAccumulator { call: self.call.clone() }.finish(&mut moments.iter())
+                    cells.map(|multiset| multiset.compute_variance_state(arg_ty)).collect::<Result<_>>()?;
+                VarianceAccumulator { call: self.call.clone() }.build_results(&mut moments.iter())
             }
-            F::Collect => self.collect(cells, None),
+            F::Collect => self.build_value_count_maps(cells, None),
             F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
-                let bitmaps =
-                    cells.map(|multiset| build_bitmap_from_values(*function, self.call.distinct, multiset.counted()));
+                let bitmaps = cells.map(|multiset| {
+                    build_bitmap_from_values(*function, self.call.distinct, multiset.iter_values_with_counts())
+                });
                 Ok(Arc::new(bitmaps.collect::<Result<BinaryArray>>()?))
             }
             F::Count
@@ -276,8 +272,7 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
 impl<V: AccumulatorValue> MultisetAccumulator<V> {
     /// Builds the result of COLLECT: a map from each value to its count. With `fractions`, in ascending order, the map
     /// has only what PERCENTILE needs for them.
-    #[deprecated(note = "RENAME collect build_value_count_maps")]
-    pub fn collect(
+    pub fn build_value_count_maps(
         &self,
         cells: &mut dyn Iterator<Item = &MultisetState<V>>,
         fractions: Option<&[f64]>,
@@ -301,7 +296,7 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
             };
 
             match fractions {
-                Some(fractions) => multiset.around(fractions, &mut |value, mut count| {
+                Some(fractions) => multiset.visit_percentile_neighbors(fractions, &mut |value, mut count| {
                     // The map's counts are 32 bits wide, so a larger count takes several entries.
                     while count > 0 {
                         push_entry(value, count.min(i32::MAX.into()));
@@ -309,13 +304,13 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
                     }
                 }),
                 None => multiset
-                    .counted()
+                    .iter_values_with_counts()
                     .for_each(|(value, count)| push_entry(value, if self.call.distinct { 1 } else { count })),
             }
             lengths.push(values.len() - map_start);
         }
 
-        let columns: Vec<ArrayRef> = vec![V::build(value_type, values)?, Arc::new(Int32Array::from(counts))];
+        let columns: Vec<ArrayRef> = vec![V::build_column(value_type, values)?, Arc::new(Int32Array::from(counts))];
         let rows =
             StructArray::try_new(fields, columns, None).internal(|| "cannot build the entries of COLLECT".into())?;
         let map = MapArray::try_new(entries, OffsetBuffer::from_lengths(lengths), rows, None, false);
@@ -323,15 +318,15 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
     }
 }
 
-#[deprecated(note = "RENAME exact_sum sum_distinct_integers")]
-fn exact_sum<V: AccumulatorValue>(multiset: &MultisetState<V>) -> Result<SumState<i128>> {
+fn sum_distinct_integers<V: AccumulatorValue>(multiset: &MultisetState<V>) -> Result<SumState<i128>> {
     // The running sum is exact unless the values are so large that it may have overflowed.
-    let extremes = multiset.counts.at_rank(0).map(|(least, _)| least).into_iter().chain(multiset.counts.last());
+    let extremes =
+        multiset.counts.find_value_at_rank(0).map(|(least, _)| least).into_iter().chain(multiset.counts.max_value());
     if extremes.map(|value| value.to_i128().checked_mul(multiset.distinct.into())).all(|bound| bound.is_some()) {
         return Ok(SumState { sum: multiset.sum, count: multiset.distinct });
     }
     let mut sum = SumState::default();
-    multiset.values().try_for_each(|value| sum.add(value.to_i128()))?;
+    multiset.iter_distinct_values().try_for_each(|value| sum.add(value.to_i128()))?;
     Ok(sum)
 }
 
@@ -355,10 +350,13 @@ mod tests {
                 multiset.add(float_to_ordered_bits(present.swap_remove(rng.random_range(0..present.len()))), -1);
             }
             outlier.into_iter().for_each(|value| multiset.add(float_to_ordered_bits(value), 1));
-            multiset.keep_running_sums(&ty);
+            multiset.start_running_sums_if_large(&ty);
             running += usize::from(multiset.running.is_some());
             let results = |multiset: &MultisetState<i64>| {
-                [multiset.float_sum(&ty).sum, multiset.moments(&ty).expect("doubles").squared_deviations]
+                [
+                    multiset.sum_distinct_floats(&ty).sum,
+                    multiset.compute_variance_state(&ty).expect("doubles").squared_deviations,
+                ]
             };
             for (found, expected) in
                 results(&multiset).into_iter().zip(results(&MultisetState { running: None, ..multiset.clone() }))

@@ -29,8 +29,7 @@ pub struct BitmapBuildAccumulator;
 pub struct BitmapState<const OPERATION: u8>(Option<RoaringBitmap>);
 
 impl<const OPERATION: u8> BitmapState<OPERATION> {
-    #[deprecated(note = "RENAME add combine_with")]
-    fn add(&mut self, other: RoaringBitmap) {
+    fn combine_with(&mut self, other: RoaringBitmap) {
         let Some(bits) = &mut self.0 else {
             self.0 = Some(other);
             return;
@@ -46,7 +45,7 @@ impl<const OPERATION: u8> BitmapState<OPERATION> {
 impl<const OPERATION: u8> AccumulatorState for BitmapState<OPERATION> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         if let Some(bits) = &other.0 {
-            self.add(bits.clone());
+            self.combine_with(bits.clone());
         }
         Ok(())
     }
@@ -66,17 +65,17 @@ impl<const OPERATION: u8> AccumulatorState for BitmapState<OPERATION> {
     }
 }
 
-#[deprecated(note = "RENAME column build_bitmap_column")]
-fn column<const OPERATION: u8>(cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<ArrayRef> {
+fn build_bitmap_column<const OPERATION: u8>(
+    cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>,
+) -> Result<ArrayRef> {
     let bytes = cells.map(|cell| cell.0.clone().map(bitmap::write));
     Ok(Arc::new(bytes.collect::<BinaryArray>()))
 }
 
-#[deprecated(note = "RENAME cells decode_bitmap_column")]
-fn cells<const OPERATION: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
+fn decode_bitmap_column<const OPERATION: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
     let mut cells = vec![BitmapState::default(); states[0].len()];
     let mut outcome = Ok(());
-    InlineBytes::read(&states[0], |row, bytes| {
+    InlineBytes::for_each_value(&states[0], |row, bytes| {
         if states[0].is_valid(row) && outcome.is_ok() {
             match bitmap::read(bytes) {
                 Ok(bits) => cells[row] = BitmapState(Some(bits)),
@@ -98,7 +97,7 @@ impl<const OPERATION: u8> AccumulatorKind for BitmapCombineAccumulator<OPERATION
     ) -> Result<isize> {
         let mut heap_growth = 0;
         let mut outcome = Ok(());
-        InlineBytes::read(require_argument(arg)?, |row, bytes| {
+        InlineBytes::for_each_value(require_argument(arg)?, |row, bytes| {
             if !rows.is_selected(row) || outcome.is_err() {
                 return;
             }
@@ -106,7 +105,7 @@ impl<const OPERATION: u8> AccumulatorKind for BitmapCombineAccumulator<OPERATION
                 Ok(bits) => {
                     let cell = &mut cells[rows.groups[row] as usize];
                     let bytes_before = cell.heap_bytes() as isize;
-                    cell.add(bits);
+                    cell.combine_with(bits);
                     heap_growth += cell.heap_bytes() as isize - bytes_before;
                 }
                 Err(error) => outcome = Err(Error::invalid(error)),
@@ -115,16 +114,16 @@ impl<const OPERATION: u8> AccumulatorKind for BitmapCombineAccumulator<OPERATION
         outcome.map(|()| heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<ArrayRef> {
-        column(cells)
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<ArrayRef> {
+        build_bitmap_column(cells)
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![column(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![build_bitmap_column(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
-        cells(states)
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
+        decode_bitmap_column(states)
     }
 }
 
@@ -144,7 +143,7 @@ impl AccumulatorKind for BitmapBuildAccumulator {
         touched_groups.dedup();
         let bytes_before: usize = touched_groups.iter().map(|group| cells[*group as usize].heap_bytes()).sum();
 
-        i64::read(require_argument(arg)?, |row, number| {
+        i64::for_each_value(require_argument(arg)?, |row, number| {
             if rows.is_selected(row) {
                 let BitmapState(bits) = &mut cells[rows.groups[row] as usize];
                 bits.get_or_insert_default().insert(number as u32);
@@ -155,16 +154,16 @@ impl AccumulatorKind for BitmapBuildAccumulator {
         Ok(bytes_after as isize - bytes_before as isize)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<ArrayRef> {
-        column(cells)
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<ArrayRef> {
+        build_bitmap_column(cells)
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![column(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![build_bitmap_column(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OR>>> {
-        cells(states)
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OR>>> {
+        decode_bitmap_column(states)
     }
 }
 
@@ -224,7 +223,7 @@ mod tests {
     }
 
     fn found(accumulators: &GroupAccumulators) -> Option<Set> {
-        let column = &accumulators.finish(&[0]).unwrap()[0];
+        let column = &accumulators.build_results(&[0]).unwrap()[0];
         let column = column.as_binary::<i32>();
         column.is_valid(0).then(|| bitmap::read(column.value(0)).unwrap().iter().collect())
     }
@@ -263,11 +262,11 @@ mod tests {
                     part.update(&[0], &[column], signs, 0, RowSelection::All(1)).unwrap();
                 }
                 if !retracting && round % 2 == 0 {
-                    all.merge_states(&[0], &part.states(&[0]).unwrap()).unwrap();
+                    all.merge_partial_results(&[0], &part.build_partial_results(&[0]).unwrap()).unwrap();
                 } else {
                     let mut bytes = Vec::new();
-                    part.put(0, &mut bytes);
-                    all.merge_bytes(0, &mut bytes.as_slice()).unwrap();
+                    part.encode_group(0, &mut bytes);
+                    all.merge_encoded_state(0, &mut bytes.as_slice()).unwrap();
                 }
                 assert_eq!(found(&all), naive(function, &sets), "seed {seed}, round {round}, {function:?}");
             }

@@ -59,27 +59,27 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
         Ok(())
     }
 
-    fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
-        let cells = self.kind.cells(states)?;
+    fn merge_partial_results(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
+        let cells = self.kind.read_partial_results(states)?;
         groups.iter().zip(&cells).try_for_each(|(group, cell)| self.merge_cell(*group, cell))
     }
 
-    fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.kind.states(&mut groups.iter().map(|group| &self.cells[*group as usize]))
+    fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.kind.build_partial_results(&mut groups.iter().map(|group| &self.cells[*group as usize]))
     }
 
-    fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
-        self.kind.finish(&mut groups.iter().map(|group| &self.cells[*group as usize]))
+    fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
+        self.kind.build_results(&mut groups.iter().map(|group| &self.cells[*group as usize]))
     }
 
     fn encode(&self, group: u32, out: &mut Vec<u8>) {
         self.cells[group as usize].encode(out);
     }
 
-    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+    fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
         let cell = K::Cell::decode(input)?;
         self.merge_cell(group, &cell)?;
-        Ok(cell.sequence())
+        Ok(cell.max_sequence_number())
     }
 
     fn reset(&mut self, group: u32) {

@@ -99,5 +99,5 @@ pub fn build_decimal_column(ty: &DataType, values: impl Iterator<Item = Result<O
             value => Ok(value),
         })
         .collect::<Result<_>>()?;
-    <i128 as AccumulatorValue>::build(ty, values)
+    <i128 as AccumulatorValue>::build_column(ty, values)
 }

@@ -58,8 +58,7 @@ impl AccumulatorState for CorrelationState {
 
 impl CorrelationAccumulator {
     /// `None` if x is constant, or for CORR if y is.
-    #[deprecated(note = "RENAME result compute_correlation_or_slope")]
-    fn result(&self, state: &CorrelationState) -> Option<f64> {
+    fn compute_correlation_or_slope(&self, state: &CorrelationState) -> Option<f64> {
         if state.count <= 1 {
             return None;
         }
@@ -113,11 +112,11 @@ impl AccumulatorKind for CorrelationAccumulator {
         Ok(0)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<ArrayRef> {
-        Ok(Arc::new(cells.map(|cell| self.result(cell)).collect::<Float64Array>()))
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<ArrayRef> {
+        Ok(Arc::new(cells.map(|cell| self.compute_correlation_or_slope(cell)).collect::<Float64Array>()))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<Vec<ArrayRef>> {
         let encoded_cells = cells.map(|cell| {
             let mut bytes = Vec::new();
             cell.encode(&mut bytes);
@@ -126,7 +125,7 @@ impl AccumulatorKind for CorrelationAccumulator {
         Ok(vec![Arc::new(encoded_cells.collect::<BinaryArray>())])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<CorrelationState>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<CorrelationState>> {
         let encoded_cells = states[0]
             .as_binary_opt::<i32>()
             .ok_or_else(|| Error::corrupt("the partial result of a correlation is not a BYTES column"))?;

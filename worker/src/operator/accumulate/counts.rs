@@ -60,7 +60,7 @@ impl AccumulatorKind for NumberCounts {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         let mut heap_growth = 0;
-        <i64 as AccumulatorValue>::read(require_argument(arg)?, |row, number| {
+        <i64 as AccumulatorValue>::for_each_value(require_argument(arg)?, |row, number| {
             if rows.is_selected(row) {
                 let cell = &mut cells[rows.groups[row] as usize];
                 let bytes_before = cell.heap_bytes() as isize;
@@ -71,15 +71,15 @@ impl AccumulatorKind for NumberCounts {
         Ok(heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {
         Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| write(&cell.0))).collect::<BinaryArray>()))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {
         let states = states[0]
             .as_binary_opt::<i32>()
             .ok_or_else(|| Error::corrupt("the partial result of ML_COUNTS is not a BYTES column"))?;

@@ -31,7 +31,7 @@ pub struct DistinctCountState<V> {
 }
 
 fn hash_entry<V: AccumulatorValue>((value, _): &(V, i64)) -> u64 {
-    FixedState::default().hash_one(value.view())
+    FixedState::default().hash_one(value.as_view())
 }
 
 #[inline]
@@ -42,8 +42,7 @@ fn estimate_entry_bytes<V: AccumulatorValue>(value: &V) -> usize {
 
 impl<V: AccumulatorValue> DistinctCountState<V> {
     /// The number of rows with this value.
-    #[deprecated(note = "RENAME count count_occurrences")]
-    pub fn count(&self, value: V::View<'_>) -> i64 {
+    pub fn count_occurrences(&self, value: V::View<'_>) -> i64 {
         let hash = FixedState::default().hash_one(value);
         self.counts.find(hash, |(stored, _)| stored.equals(value)).map_or(0, |(_, count)| *count)
     }
@@ -64,7 +63,7 @@ impl<V: AccumulatorValue> DistinctCountState<V> {
                 }
             }
             Err(absent) => {
-                let value = V::own(value);
+                let value = V::from_view(value);
                 self.heap_bytes += estimate_entry_bytes(&value);
                 absent.into_table().insert_unique(hash, (value, count_change), hash_entry);
             }
@@ -83,12 +82,12 @@ impl<V: AccumulatorValue> AccumulatorState for DistinctCountState<V> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         // Values come in the order of their hashes, and would cluster in a smaller table.
         self.counts.reserve(other.counts.len().saturating_sub(self.counts.len()), hash_entry);
-        other.counts.iter().for_each(|(value, count)| self.add(value.view(), *count));
+        other.counts.iter().for_each(|(value, count)| self.add(value.as_view(), *count));
         Ok(())
     }
 
     fn subtract(&mut self, other: &Self) {
-        other.counts.iter().for_each(|(value, count)| self.add(value.view(), -count));
+        other.counts.iter().for_each(|(value, count)| self.add(value.as_view(), -count));
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -105,7 +104,7 @@ impl<V: AccumulatorValue> AccumulatorState for DistinctCountState<V> {
         state.counts.reserve(len.min(input.len() / 8), hash_entry);
         for _ in 0..len {
             let value = V::decode(input)?;
-            state.add(value.view(), i64::from_le_bytes(read_bytes(input)?));
+            state.add(value.as_view(), i64::from_le_bytes(read_bytes(input)?));
         }
         Ok(state)
     }
@@ -121,14 +120,14 @@ impl<V: AccumulatorValue> AccumulatorKind for DistinctCountAccumulator<V> {
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         // Adding a value to a large table waits for memory, so all of the batch's entries are requested first.
         if rows.groups.first().is_some_and(|group| cells[*group as usize].counts.len() > CACHED_MAX) {
-            V::read(require_argument(arg)?, |row, value| {
+            V::for_each_value(require_argument(arg)?, |row, value| {
                 let hash = FixedState::default().hash_one(value);
                 cells[rows.groups[row] as usize].counts.iter_hash(hash).take(1).for_each(|entry| prefetch(entry));
             })?;
         }
 
         let mut heap_growth = 0;
-        V::read(require_argument(arg)?, |row, value| {
+        V::for_each_value(require_argument(arg)?, |row, value| {
             if rows.is_selected(row) {
                 let state = &mut cells[rows.groups[row] as usize];
                 let bytes_before = state.heap_bytes as isize;
@@ -139,7 +138,7 @@ impl<V: AccumulatorValue> AccumulatorKind for DistinctCountAccumulator<V> {
         Ok(heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef> {
         Ok(Arc::new(Int64Array::from(cells.map(|state| state.distinct).collect::<Vec<i64>>())))
     }
 }

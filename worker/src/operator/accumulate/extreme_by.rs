@@ -69,16 +69,16 @@ impl Accumulator for ExtremeByAccumulator {
         self.inner.merge(cells, other.inner.as_ref())
     }
 
-    fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
-        self.inner.merge_states(groups, states)
+    fn merge_partial_results(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
+        self.inner.merge_partial_results(groups, states)
     }
 
-    fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.inner.states(groups)
+    fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.inner.build_partial_results(groups)
     }
 
-    fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
-        let extremes = self.inner.finish(groups)?;
+    fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
+        let extremes = self.inner.build_results(groups)?;
         let rows = extremes.as_binary::<i32>().iter().map(|row| row.unwrap_or(&self.encoded_null));
         Ok(self.format.decode(rows, "cannot read the result of MAX_BY or MIN_BY")?.remove(1))
     }
@@ -87,8 +87,8 @@ impl Accumulator for ExtremeByAccumulator {
         self.inner.encode(group, out);
     }
 
-    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        self.inner.merge_bytes(group, input)
+    fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+        self.inner.merge_encoded_state(group, input)
     }
 
     fn reset(&mut self, group: u32) {

@@ -49,11 +49,10 @@ fn estimate_entry_bytes<V: AccumulatorValue>(value: &V) -> usize {
 
 impl<V: AccumulatorValue> ValueCounts<V> {
     /// Whether a retraction of this value is pending. If so, the caller must remove the value.
-    #[deprecated(note = "RENAME take_retraction consume_pending_retraction")]
-    fn take_retraction(&mut self, value: &V) -> bool {
-        let is_retracted = self.retracted.count(value.view()) > 0;
+    fn consume_pending_retraction(&mut self, value: &V) -> bool {
+        let is_retracted = self.retracted.count_occurrences(value.as_view()) > 0;
         if is_retracted {
-            self.retracted.add(value.view(), -1);
+            self.retracted.add(value.as_view(), -1);
             self.retractions -= 1;
         }
         is_retracted
@@ -64,7 +63,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
     fn push(&mut self, sequence: u64, value: V) {
         self.heap_bytes += estimate_entry_bytes(&value);
         if let Some(counts) = &mut self.counts {
-            counts.live.add(value.view(), 1);
+            counts.live.add(value.as_view(), 1);
         }
         self.values.push_back((sequence, value));
     }
@@ -86,7 +85,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
 
         // Searching further would be slow, so only count the retraction and remove the value later.
         let mut counts = self.counts.take().unwrap_or_else(|| self.count_values());
-        if counts.live.count(value) > 0 {
+        if counts.live.count_occurrences(value) > 0 {
             counts.live.add(value, -1);
             counts.retracted.add(value, 1);
             counts.retractions += 1;
@@ -96,13 +95,13 @@ impl<V: AccumulatorValue> FirstLastState<V> {
         let is_sparse = counts.retractions > self.values.len() / 2;
         self.counts = Some(counts);
         if is_sparse {
-            self.compact();
+            self.remove_retracted_values();
         }
     }
 
     fn count_values(&self) -> Box<ValueCounts<V>> {
         let mut counts: Box<ValueCounts<V>> = Box::default();
-        self.values.iter().for_each(|(_, value)| counts.live.add(value.view(), 1));
+        self.values.iter().for_each(|(_, value)| counts.live.add(value.as_view(), 1));
         counts
     }
 
@@ -110,37 +109,35 @@ impl<V: AccumulatorValue> FirstLastState<V> {
     #[inline]
     fn trim_retracted_ends(&mut self, counts: &mut ValueCounts<V>) {
         while let Some((_, first)) = self.values.front()
-            && counts.take_retraction(first)
+            && counts.consume_pending_retraction(first)
         {
             self.remove(0);
         }
 
         // Retractions apply to the oldest equal value, so they reach the last one only if no equal value is live.
         while let Some((_, last)) = self.values.back()
-            && counts.live.count(last.view()) == 0
-            && counts.take_retraction(last)
+            && counts.live.count_occurrences(last.as_view()) == 0
+            && counts.consume_pending_retraction(last)
         {
             self.remove(self.values.len() - 1);
         }
     }
 
     /// Removes all retracted values.
-    #[deprecated(note = "RENAME compact remove_retracted_values")]
-    fn compact(&mut self) {
+    fn remove_retracted_values(&mut self) {
         let Some(mut counts) = self.counts.take() else { return };
         self.heap_bytes = 0;
         for (sequence, value) in std::mem::take(&mut self.values) {
-            if !counts.take_retraction(&value) {
+            if !counts.consume_pending_retraction(&value) {
                 self.push(sequence, value);
             }
         }
     }
 
-    #[deprecated(note = "RENAME compacted without_retracted_values")]
-    fn compacted(&self) -> std::borrow::Cow<'_, Self> {
+    fn without_retracted_values(&self) -> std::borrow::Cow<'_, Self> {
         let mut state = std::borrow::Cow::Borrowed(self);
         if self.counts.is_some() {
-            state.to_mut().compact();
+            state.to_mut().remove_retracted_values();
         }
         state
     }
@@ -154,8 +151,8 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
 
         self.is_last_value = other.is_last_value;
         self.keeps_all_values = other.keeps_all_values;
-        self.compact();
-        for (sequence, value) in &other.compacted().values {
+        self.remove_retracted_values();
+        for (sequence, value) in &other.without_retracted_values().values {
             self.heap_bytes += estimate_entry_bytes(value);
             let index = self.values.partition_point(|(stored, _)| stored <= sequence);
             self.values.insert(index, (*sequence, value.clone()));
@@ -168,7 +165,7 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let state = self.compacted();
+        let state = self.without_retracted_values();
         out.push(u8::from(self.is_last_value) | u8::from(self.keeps_all_values) << 1);
         out.extend_from_slice(&(state.values.len() as u32).to_le_bytes());
         for (sequence, value) in &state.values {
@@ -195,7 +192,7 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
             + self.counts.as_ref().map_or(0, |counts| counts.live.heap_bytes() + counts.retracted.heap_bytes())
     }
 
-    fn sequence(&self) -> u64 {
+    fn max_sequence_number(&self) -> u64 {
         self.values.back().map_or(0, |(sequence, _)| *sequence)
     }
 }
@@ -206,7 +203,7 @@ impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let is_last_value = self.call.function == F::LastValue;
         let mut heap_growth = 0;
-        V::read(require_argument(arg)?, |row, value| {
+        V::for_each_value(require_argument(arg)?, |row, value| {
             if !rows.is_selected(row) {
                 return;
             }
@@ -218,9 +215,9 @@ impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
             if rows.sign(row) < 0 {
                 cell.retract(value);
             } else if cell.values.is_empty() || self.retracting {
-                cell.push(rows.sequence_number(row), V::own(value));
+                cell.push(rows.sequence_number(row), V::from_view(value));
             } else if is_last_value {
-                cell.values[0] = (rows.sequence_number(row), V::own(value));
+                cell.values[0] = (rows.sequence_number(row), V::from_view(value));
                 cell.heap_bytes = estimate_entry_bytes(&cell.values[0].1);
             }
             heap_growth += cell.heap_bytes() as isize;
@@ -228,13 +225,13 @@ impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
         Ok(heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef> {
         let is_last_value = self.call.function == F::LastValue;
         let results = cells.map(|cell| {
             let entry = if is_last_value { cell.values.back() } else { cell.values.front() };
             entry.map(|(_, value)| value.clone())
         });
-        V::build(&self.call.ty, results.collect())
+        V::build_column(&self.call.ty, results.collect())
     }
 }
 

@@ -17,17 +17,14 @@ pub trait AccumulatorKind: Send + 'static {
     /// Applies the rows to the states of their groups. Returns the net change of [`AccumulatorState::heap_bytes`] over
     /// all groups.
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize>;
-    #[deprecated(note = "RENAME finish build_results")]
-    fn finish(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
     /// Returns the partial results as the planned state columns ([`ef_proto::plan::AggregateCall::state_types`]).
-    #[deprecated(note = "RENAME states build_partial_results")]
-    fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
         Err(no_partial_result_error())
     }
 
-    #[deprecated(note = "RENAME cells read_partial_results")]
-    fn cells(&self, _states: &[ArrayRef]) -> Result<Vec<Self::Cell>> {
+    fn read_partial_results(&self, _states: &[ArrayRef]) -> Result<Vec<Self::Cell>> {
         Err(no_partial_result_error())
     }
 }
@@ -52,15 +49,15 @@ impl AccumulatorKind for CountAccumulator {
         Ok(0)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<ArrayRef> {
         Ok(Arc::new(Int64Array::from_iter_values(cells.map(|cell| cell.count))))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<CountState>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<CountState>> {
         Ok(as_count_array(&states[0])?.values().iter().map(|count| CountState { count: *count }).collect())
     }
 }

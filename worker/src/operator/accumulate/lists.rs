@@ -26,14 +26,13 @@ pub struct ArrayAggState<V> {
     heap_bytes: usize,
 }
 
-#[deprecated(note = "RENAME bytes estimate_entry_bytes")]
-fn bytes<V: AccumulatorValue>(value: &Option<V>) -> usize {
+fn estimate_entry_bytes<V: AccumulatorValue>(value: &Option<V>) -> usize {
     value.as_ref().map_or(0, AccumulatorValue::heap_bytes) + size_of::<(u64, Option<V>)>()
 }
 
 impl<V: AccumulatorValue> ArrayAggState<V> {
     fn push(&mut self, sequence: u64, value: Option<V>) {
-        self.heap_bytes += bytes(&value);
+        self.heap_bytes += estimate_entry_bytes(&value);
         self.values.push((sequence, value));
     }
 }
@@ -69,7 +68,7 @@ impl<V: AccumulatorValue> AccumulatorState for ArrayAggState<V> {
         self.heap_bytes
     }
 
-    fn sequence(&self) -> u64 {
+    fn max_sequence_number(&self) -> u64 {
         self.values.last().map_or(0, |(sequence, _)| *sequence)
     }
 }
@@ -85,19 +84,19 @@ impl<V: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<V> {
     ) -> Result<isize> {
         let column = require_argument(arg)?;
         let mut heap_growth = 0;
-        V::read(column, |row, value| {
+        V::for_each_value(column, |row, value| {
             if !rows.is_selected(row) {
                 return;
             }
 
             let list = &mut cells[rows.groups[row] as usize];
             let bytes_before = list.heap_bytes as isize;
-            let value = column.is_valid(row).then(|| V::own(value));
+            let value = column.is_valid(row).then(|| V::from_view(value));
             if rows.sign(row) > 0 {
                 list.push(rows.sequence_number(row), value);
             } else if let Some(index) = list.values.iter().position(|(_, stored)| *stored == value) {
                 let (_, removed) = list.values.remove(index);
-                list.heap_bytes -= bytes(&removed);
+                list.heap_bytes -= estimate_entry_bytes(&removed);
             }
             heap_growth += list.heap_bytes as isize - bytes_before;
         })?;
@@ -105,7 +104,7 @@ impl<V: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<V> {
     }
 
     /// Builds the arrays. A group without rows yields NULL.
-    fn finish(&self, cells: &mut dyn Iterator<Item = &ArrayAggState<V>>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &ArrayAggState<V>>) -> Result<ArrayRef> {
         let (DataType::Array(item_type), arrow_schema::DataType::List(field)) =
             (&self.call.ty, self.call.ty.to_arrow())
         else {
@@ -129,7 +128,7 @@ impl<V: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<V> {
 
         let offsets = OffsetBuffer::from_lengths(lengths);
         let nulls = NullBuffer::from(valid);
-        let list = ListArray::try_new(field, offsets, V::build(item_type, values)?, Some(nulls));
+        let list = ListArray::try_new(field, offsets, V::build_column(item_type, values)?, Some(nulls));
         Ok(Arc::new(list.internal(|| "cannot build the arrays of ARRAY_AGG".into())?))
     }
 }

@@ -63,13 +63,12 @@ impl AccumulatorMigration {
     }
 
     /// Reads one group's old state from `input` and appends the migrated state to `out`.
-    #[deprecated(note = "RENAME group migrate_group_state")]
-    pub fn group(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
+    pub fn migrate_group_state(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
         let old_state = *input;
         self.old_state_ends.clear();
         for accumulator in &mut self.old_accumulators {
             accumulator.reset(0);
-            accumulator.merge_bytes(0, input)?;
+            accumulator.merge_encoded_state(0, input)?;
             self.old_state_ends.push(old_state.len() - input.len());
         }
 

@@ -27,7 +27,7 @@ where
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        T::read(require_argument(arg)?, |row, value| {
+        T::for_each_value(require_argument(arg)?, |row, value| {
             if rows.is_selected(row) {
                 // The result is ignored: updating a minimum or maximum of fixed-width values cannot fail.
                 let _ = cells[rows.groups[row] as usize].add(value);
@@ -36,17 +36,17 @@ where
         Ok(0)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<ArrayRef> {
-        T::build(&self.call.ty, cells.map(|cell| cell.has_value.then_some(cell.value)).collect())
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<ArrayRef> {
+        T::build_column(&self.call.ty, cells.map(|cell| cell.has_value.then_some(cell.value)).collect())
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
         let mut cells = vec![MinMaxState::default(); states[0].len()];
-        T::read(&states[0], |row, value| {
+        T::for_each_value(&states[0], |row, value| {
             if states[0].is_valid(row) {
                 cells[row] = MinMaxState { value, has_value: true };
             }
@@ -110,7 +110,7 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         let mut heap_growth = 0;
-        InlineBytes::read(require_argument(arg)?, |row, value| {
+        InlineBytes::for_each_value(require_argument(arg)?, |row, value| {
             if rows.is_selected(row) {
                 heap_growth += cells[rows.groups[row] as usize].add(value);
             }
@@ -118,17 +118,17 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         Ok(heap_growth)
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
-        AccumulatorValue::build(&self.call.ty, cells.map(|cell| cell.0.clone()).collect())
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
+        AccumulatorValue::build_column(&self.call.ty, cells.map(|cell| cell.0.clone()).collect())
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.finish(cells)?])
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(cells)?])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
         let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
-        InlineBytes::read(&states[0], |row, value| {
+        InlineBytes::for_each_value(&states[0], |row, value| {
             if states[0].is_valid(row) {
                 cells[row] = BytesMinMaxState(Some(value.into()));
             }

@@ -40,7 +40,7 @@ mod user_defined;
 mod value_types;
 
 pub use migration::AccumulatorMigration;
-pub use retractable::sums_floats;
+pub use retractable::has_float_sum_state;
 pub use sliding::SlidingAccumulators;
 
 use bags::MultisetAccumulator;
@@ -56,17 +56,13 @@ trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()>;
-    #[deprecated(note = "RENAME merge_states merge_partial_results")]
-    fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
-    #[deprecated(note = "RENAME states build_partial_results")]
-    fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
-    #[deprecated(note = "RENAME finish build_results")]
-    fn finish(&self, groups: &[u32]) -> Result<ArrayRef>;
+    fn merge_partial_results(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
+    fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
+    fn build_results(&self, groups: &[u32]) -> Result<ArrayRef>;
     fn encode(&self, group: u32, out: &mut Vec<u8>);
     /// Merges state encoded by `encode` into the group. Returns the highest row number in that state (rows are numbered
     /// in arrival order).
-    #[deprecated(note = "RENAME merge_bytes merge_encoded_state")]
-    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64>;
+    fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64>;
     fn reset(&mut self, group: u32);
     fn clear(&mut self);
     fn memory_bytes(&self) -> usize;
@@ -115,7 +111,7 @@ impl Aggregate {
             }
         }
 
-        self.accumulator.finish(groups)
+        self.accumulator.build_results(groups)
     }
 
     /// None if the accumulator is not a multiset of `V`.
@@ -127,7 +123,7 @@ impl Aggregate {
         let accumulator: &dyn Any = self.accumulator.as_ref();
         let multisets = accumulator.downcast_ref::<AccumulatorColumn<MultisetAccumulator<V>>>()?;
         let mut cells = groups.iter().map(|group| &multisets.cells[*group as usize]);
-        Some(multisets.kind.collect(&mut cells, Some(fractions)))
+        Some(multisets.kind.build_value_count_maps(&mut cells, Some(fractions)))
     }
 }
 
@@ -141,8 +137,7 @@ impl GroupAccumulators {
     }
 
     /// Columns of the input that [`GroupAccumulators::update`] reads.
-    #[deprecated(note = "RENAME columns list_input_columns")]
-    pub fn columns(aggregates: &[AggregateCall]) -> Vec<usize> {
+    pub fn list_input_columns(aggregates: &[AggregateCall]) -> Vec<usize> {
         let mut columns: Vec<usize> =
             aggregates.iter().flat_map(|call| call.arg.into_iter().chain(call.filter)).collect();
         columns.sort_unstable();
@@ -175,58 +170,56 @@ impl GroupAccumulators {
     }
 
     /// Merges partial results ([`AggregateCall::state_types`] for each aggregate, in order) into the groups.
-    #[deprecated(note = "RENAME merge_states merge_partial_results")]
-    pub fn merge_states(&mut self, groups: &[u32], mut states: &[ArrayRef]) -> Result<()> {
+    pub fn merge_partial_results(&mut self, groups: &[u32], mut states: &[ArrayRef]) -> Result<()> {
         for Aggregate { call, accumulator } in &mut self.aggregates {
             let width = call.state_types().len();
             if states.len() < width {
                 return Err(Error::new(ErrorCode::Internal, "an aggregate's partial results have too few columns"));
             }
-            accumulator.merge_states(groups, &states[..width])?;
+            accumulator.merge_partial_results(groups, &states[..width])?;
             states = &states[width..];
         }
         Ok(())
     }
 
     /// Returns the partial results of the groups.
-    #[deprecated(note = "RENAME states build_partial_results")]
-    pub fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+    pub fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         let mut columns = Vec::new();
         for Aggregate { accumulator, .. } in &self.aggregates {
-            columns.extend(accumulator.states(groups)?);
+            columns.extend(accumulator.build_partial_results(groups)?);
         }
         Ok(columns)
     }
 
     /// Returns the final results of the groups, one column per aggregate.
-    #[deprecated(note = "RENAME finish build_results")]
-    pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.finish_for(groups, &PercentileFractions::default())
+    pub fn build_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.build_results_for_percentiles(groups, &PercentileFractions::default())
     }
 
     /// Like [`Self::build_results`], but a COLLECT that only PERCENTILE reads has only the values that it needs.
-    #[deprecated(note = "RENAME finish_for build_results_for_percentiles")]
-    pub fn finish_for(&self, groups: &[u32], fractions: &PercentileFractions) -> Result<Vec<ArrayRef>> {
+    pub fn build_results_for_percentiles(
+        &self,
+        groups: &[u32],
+        fractions: &PercentileFractions,
+    ) -> Result<Vec<ArrayRef>> {
         self.aggregates
             .iter()
             .enumerate()
-            .map(|(index, aggregate)| aggregate.build_results(groups, fractions.of_call(index)))
+            .map(|(index, aggregate)| aggregate.build_results(groups, fractions.fractions_for_call(index)))
             .collect()
     }
 
     /// Appends a group's encoded state to `out`.
-    #[deprecated(note = "RENAME put encode_group")]
-    pub fn put(&self, group: u32, out: &mut Vec<u8>) {
+    pub fn encode_group(&self, group: u32, out: &mut Vec<u8>) {
         self.aggregates.iter().for_each(|aggregate| aggregate.accumulator.encode(group, out));
     }
 
     /// Merges state encoded by [`GroupAccumulators::encode_group`] into a group, which restores it if the group is
     /// empty. Returns the state's highest arrival sequence number.
-    #[deprecated(note = "RENAME merge_bytes merge_encoded_state")]
-    pub fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+    pub fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
         let mut max_sequence = 0;
         for Aggregate { accumulator, .. } in &mut self.aggregates {
-            max_sequence = max_sequence.max(accumulator.merge_bytes(group, input)?);
+            max_sequence = max_sequence.max(accumulator.merge_encoded_state(group, input)?);
         }
         Ok(max_sequence)
     }
@@ -308,8 +301,8 @@ mod tests {
         slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, RowSelection::All(100)).unwrap();
         let mut merged = SlidingAccumulators::new(std::slice::from_ref(&call)).unwrap();
         merged.resize(1);
-        (0..800).for_each(|_| merged.push_newer(&[0], &slice).unwrap());
-        let merged = merged.window(&[0]).unwrap();
+        (0..800).for_each(|_| merged.add_slice_after_pivot(&[0], &slice).unwrap());
+        let merged = merged.compute_window(&[0]).unwrap();
         assert_eq!(merged.memory_bytes(), slice.memory_bytes());
     }
 }

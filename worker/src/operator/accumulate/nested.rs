@@ -78,16 +78,16 @@ impl Accumulator for NestedValueAccumulator {
         self.inner.merge(cells, other.inner.as_ref())
     }
 
-    fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
-        self.inner.merge_states(groups, states)
+    fn merge_partial_results(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
+        self.inner.merge_partial_results(groups, states)
     }
 
-    fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.inner.states(groups)
+    fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.inner.build_partial_results(groups)
     }
 
-    fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
-        let results = self.inner.finish(groups)?;
+    fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
+        let results = self.inner.build_results(groups)?;
         match (self.call.function, self.call.ty.to_arrow()) {
             (F::Count, _) => Ok(results),
             (F::ArrayAgg, Arrow::List(item)) => {
@@ -104,8 +104,8 @@ impl Accumulator for NestedValueAccumulator {
         self.inner.encode(group, out);
     }
 
-    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        self.inner.merge_bytes(group, input)
+    fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+        self.inner.merge_encoded_state(group, input)
     }
 
     fn reset(&mut self, group: u32) {
@@ -155,11 +155,11 @@ mod tests {
         let mut first = make();
         first.update(&[0; 5], std::slice::from_ref(&column), None, 0, RowSelection::All(5)).expect("arrays");
         let mut state = Vec::new();
-        first.put(0, &mut state);
+        first.encode_group(0, &mut state);
         let mut second = make();
-        second.merge_bytes(0, &mut state.as_slice()).expect("what `put` wrote");
+        second.merge_encoded_state(0, &mut state.as_slice()).expect("what `put` wrote");
         for accumulators in [first, second] {
-            let found = accumulators.finish(&[0]).expect("results");
+            let found = accumulators.build_results(&[0]).expect("results");
             let all = found[0].as_list::<i32>().value(0);
             let all: &ListArray = all.as_list();
             assert_eq!((0..5).map(|i| all.is_valid(i)).collect::<Vec<_>>(), [true, false, true, true, false]);

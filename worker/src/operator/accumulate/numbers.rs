@@ -28,8 +28,7 @@ pub trait AccumulatorState: Clone + Default + Send {
     }
     /// The highest row number in the state (rows are numbered in arrival order); 0 if the aggregate does not depend on
     /// that order.
-    #[deprecated(note = "RENAME sequence max_sequence_number")]
-    fn sequence(&self) -> u64 {
+    fn max_sequence_number(&self) -> u64 {
         0
     }
 }

@@ -17,8 +17,7 @@ use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 
 /// Whether an aggregate's state is made of floating-point sums of all its rows.
-#[deprecated(note = "RENAME sums_floats has_float_sum_state")]
-pub fn sums_floats(call: &AggregateCall) -> bool {
+pub fn has_float_sum_state(call: &AggregateCall) -> bool {
     if call.distinct {
         return false;
     }
@@ -141,19 +140,19 @@ impl<const N: usize> AccumulatorKind for RetractableAccumulator<N> {
     }
 
     /// Rounds the exact sums, and lets the function's append-only accumulator compute the results from them.
-    fn finish(&self, cells: &mut dyn Iterator<Item = &ExactMoments<N>>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &ExactMoments<N>>) -> Result<ArrayRef> {
         match N {
             1 => {
                 let sums: Vec<_> = cells.map(ExactMoments::to_sum).collect();
-                SumAvgAccumulator::<f64>::new(self.call.clone()).finish(&mut sums.iter())
+                SumAvgAccumulator::<f64>::new(self.call.clone()).build_results(&mut sums.iter())
             }
             2 => {
                 let variances: Vec<_> = cells.map(ExactMoments::to_variance).collect();
-                VarianceAccumulator { call: self.call.clone() }.finish(&mut variances.iter())
+                VarianceAccumulator { call: self.call.clone() }.build_results(&mut variances.iter())
             }
             _ => {
                 let correlations: Vec<_> = cells.map(ExactMoments::to_correlation).collect();
-                CorrelationAccumulator { function: self.call.function }.finish(&mut correlations.iter())
+                CorrelationAccumulator { function: self.call.function }.build_results(&mut correlations.iter())
             }
         }
     }

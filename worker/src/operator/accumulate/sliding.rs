@@ -103,8 +103,7 @@ impl SlidingAccumulators {
     }
 
     /// Adds a slice before the pivot. These come first, from the newest to the oldest.
-    #[deprecated(note = "RENAME push_older add_slice_before_pivot")]
-    pub fn push_older(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
+    pub fn add_slice_before_pivot(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
         let first_suffix = self.next_suffix.len() as u32;
         let new_suffixes: Vec<u32> = (first_suffix..first_suffix + keys.len() as u32).collect();
         for (key, suffix) in keys.iter().zip(&new_suffixes) {
@@ -126,8 +125,7 @@ impl SlidingAccumulators {
     }
 
     /// Adds a slice after the pivot, in time order.
-    #[deprecated(note = "RENAME push_newer add_slice_after_pivot")]
-    pub fn push_newer(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
+    pub fn add_slice_after_pivot(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
         let has_older_slices = self.has_older_slices();
         for (call, method) in self.methods.iter().enumerate() {
             let target = match method {
@@ -142,8 +140,7 @@ impl SlidingAccumulators {
     }
 
     /// Removes the oldest slice, which must be before the pivot.
-    #[deprecated(note = "RENAME pop_older remove_oldest_slice")]
-    pub fn pop_older(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
+    pub fn remove_oldest_slice(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
         for key in keys {
             let longest_suffix = &mut self.longest_suffix[*key as usize];
             *longest_suffix = self.next_suffix[*longest_suffix as usize];
@@ -157,8 +154,10 @@ impl SlidingAccumulators {
     }
 
     /// Merges all of the window's slices, in time order, for the aggregates that cannot slide.
-    #[deprecated(note = "RENAME merge_again recompute_non_sliding_aggregates")]
-    pub fn merge_again(&mut self, slices: &mut dyn Iterator<Item = (&[u32], &GroupAccumulators)>) -> Result<()> {
+    pub fn recompute_non_sliding_aggregates(
+        &mut self,
+        slices: &mut dyn Iterator<Item = (&[u32], &GroupAccumulators)>,
+    ) -> Result<()> {
         if !self.has_older_slices() || !self.methods.contains(&SlideMethod::MergeAgain) {
             return Ok(());
         }
@@ -177,8 +176,7 @@ impl SlidingAccumulators {
     }
 
     /// The accumulators of the whole window, which are valid for these keys.
-    #[deprecated(note = "RENAME window compute_window")]
-    pub fn window(&mut self, keys: &[u32]) -> Result<&GroupAccumulators> {
+    pub fn compute_window(&mut self, keys: &[u32]) -> Result<&GroupAccumulators> {
         if !self.has_older_slices() {
             return Ok(&self.total);
         }
@@ -202,8 +200,7 @@ impl SlidingAccumulators {
     }
 
     /// The result of the last call of [`Self::compute_window`].
-    #[deprecated(note = "RENAME last_window last_computed_window")]
-    pub fn last_window(&self) -> &GroupAccumulators {
+    pub fn last_computed_window(&self) -> &GroupAccumulators {
         &self.total
     }
 

@@ -31,24 +31,22 @@ impl<S> SumAvgAccumulator<S> {
 /// A numeric type in which sums are accumulated.
 pub trait SumValue: Copy + Default + Send + 'static {
     /// Returns a column's values: borrowed if possible, otherwise converted into `buffer`.
-    #[deprecated(note = "RENAME values read_values")]
-    fn values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<Self>) -> Result<&'a [Self]>;
-    #[deprecated(note = "RENAME column build_sum_column")]
-    fn column(ty: &DataType, sums: impl Iterator<Item = Option<Self>>) -> Result<ArrayRef>;
-    #[deprecated(note = "RENAME means build_mean_column")]
-    fn means<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<Self>>) -> Result<ArrayRef>;
+    fn read_values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<Self>) -> Result<&'a [Self]>;
+    fn build_sum_column(ty: &DataType, sums: impl Iterator<Item = Option<Self>>) -> Result<ArrayRef>;
+    fn build_mean_column<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<Self>>)
+    -> Result<ArrayRef>;
 }
 
 impl SumValue for i64 {
-    fn values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<i64>) -> Result<&'a [i64]> {
+    fn read_values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<i64>) -> Result<&'a [i64]> {
         Ok(as_i64(column, buffer))
     }
 
-    fn column(ty: &DataType, sums: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
+    fn build_sum_column(ty: &DataType, sums: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
         build_column_from_integers(ty, sums)
     }
 
-    fn means<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<i64>>) -> Result<ArrayRef> {
+    fn build_mean_column<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<i64>>) -> Result<ArrayRef> {
         match &call.ty {
             DataType::Float32 | DataType::Float64 | DataType::Decimal { .. } => build_column_from_doubles(
                 &call.ty,
@@ -63,32 +61,35 @@ impl SumValue for i64 {
 }
 
 impl SumValue for f64 {
-    fn values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<f64>) -> Result<&'a [f64]> {
+    fn read_values<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<f64>) -> Result<&'a [f64]> {
         as_f64(column, buffer)
     }
 
-    fn column(ty: &DataType, sums: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
+    fn build_sum_column(ty: &DataType, sums: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
         build_column_from_doubles(ty, sums)
     }
 
-    fn means<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<f64>>) -> Result<ArrayRef> {
+    fn build_mean_column<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<f64>>) -> Result<ArrayRef> {
         build_column_from_doubles(&call.ty, cells.map(|cell| (cell.count != 0).then(|| cell.sum / cell.count as f64)))
     }
 }
 
 impl SumValue for i128 {
-    fn values<'a>(column: &'a ArrayRef, _: &'a mut Vec<i128>) -> Result<&'a [i128]> {
+    fn read_values<'a>(column: &'a ArrayRef, _: &'a mut Vec<i128>) -> Result<&'a [i128]> {
         Ok(as_decimal_array(column)?.values())
     }
 
-    fn column(ty: &DataType, sums: impl Iterator<Item = Option<i128>>) -> Result<ArrayRef> {
+    fn build_sum_column(ty: &DataType, sums: impl Iterator<Item = Option<i128>>) -> Result<ArrayRef> {
         build_decimal_column(ty, sums.map(Ok))
     }
 
-    fn means<'a>(call: &AggregateCall, cells: impl Iterator<Item = &'a SumState<i128>>) -> Result<ArrayRef> {
+    fn build_mean_column<'a>(
+        call: &AggregateCall,
+        cells: impl Iterator<Item = &'a SumState<i128>>,
+    ) -> Result<ArrayRef> {
         if let DataType::Decimal { scale, .. } = call.ty {
             let extra_scale = i32::from(scale) - i32::from(decimal_scale(&call.arg_ty));
-            return build_decimal_column(&call.ty, cells.map(|cell| mean(cell, extra_scale)));
+            return build_decimal_column(&call.ty, cells.map(|cell| compute_decimal_mean(cell, extra_scale)));
         }
         let unit = 10f64.powi(i32::from(decimal_scale(&call.arg_ty)));
         build_column_from_doubles(
@@ -106,37 +107,37 @@ where
 
     fn update(&self, cells: &mut [SumState<S>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
         let mut buffer = Vec::new();
-        let values = S::values(require_argument(arg)?, &mut buffer)?;
+        let values = S::read_values(require_argument(arg)?, &mut buffer)?;
         rows.accumulate_values(cells, |row| values[row])
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<ArrayRef> {
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<ArrayRef> {
         match self.call.function {
-            F::Avg => S::means(&self.call, cells),
-            _ => S::column(&self.call.ty, cells.map(|cell| (cell.count != 0).then_some(cell.sum))),
+            F::Avg => S::build_mean_column(&self.call, cells),
+            _ => S::build_sum_column(&self.call.ty, cells.map(|cell| (cell.count != 0).then_some(cell.sum))),
         }
     }
 
     /// Returns the partial sums and, for AVG, their counts. For SUM, NULL marks a group without values.
-    fn states(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<Vec<ArrayRef>> {
         let is_avg = self.call.function == F::Avg;
         let cells = cells.collect::<Vec<_>>();
         let ty = self.call.state_types().into_iter().next().unwrap_or(DataType::Null);
         let mut states =
-            vec![S::column(&ty, cells.iter().map(|cell| (is_avg || cell.count != 0).then_some(cell.sum)))?];
+            vec![S::build_sum_column(&ty, cells.iter().map(|cell| (is_avg || cell.count != 0).then_some(cell.sum)))?];
         if is_avg {
             states.push(Arc::new(Int64Array::from_iter_values(cells.iter().map(|cell| cell.count))));
         }
         Ok(states)
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<SumState<S>>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<SumState<S>>> {
         let counts = match self.call.function {
             F::Avg => as_count_array(&states[1])?.values().to_vec(),
             _ => (0..states[0].len()).map(|row| i64::from(states[0].is_valid(row))).collect(),
         };
         let mut buffer = Vec::new();
-        let sums = S::values(&states[0], &mut buffer)?;
+        let sums = S::read_values(&states[0], &mut buffer)?;
         Ok(counts
             .into_iter()
             .zip(sums)
@@ -146,8 +147,7 @@ where
 }
 
 /// The mean of decimals, with the scale increased by `extra_scale` digits and rounded half up.
-#[deprecated(note = "RENAME mean compute_decimal_mean")]
-fn mean(cell: &SumState<i128>, extra_scale: i32) -> Result<Option<i128>> {
+fn compute_decimal_mean(cell: &SumState<i128>, extra_scale: i32) -> Result<Option<i128>> {
     if cell.count == 0 {
         return Ok(None);
     }
@@ -175,8 +175,7 @@ pub struct VarianceAccumulator {
 }
 
 /// Computes the variance or standard deviation. NULL without rows, and for the sample forms also with one row.
-#[deprecated(note = "RENAME spread compute_variance_or_stddev")]
-fn spread(function: F, cell: &VarianceState) -> Option<f64> {
+fn compute_variance_or_stddev(function: F, cell: &VarianceState) -> Option<f64> {
     let is_sample = matches!(function, F::StddevSamp | F::VarSamp);
     if cell.count <= i64::from(is_sample) {
         return None;
@@ -196,11 +195,11 @@ impl AccumulatorKind for VarianceAccumulator {
         rows.accumulate_values(cells, |row| values[row])
     }
 
-    fn finish(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<ArrayRef> {
-        build_column_from_doubles(&self.call.ty, cells.map(|cell| spread(self.call.function, cell)))
+    fn build_results(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<ArrayRef> {
+        build_column_from_doubles(&self.call.ty, cells.map(|cell| compute_variance_or_stddev(self.call.function, cell)))
     }
 
-    fn states(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<Vec<ArrayRef>> {
         let cells: Vec<&VarianceState> = cells.collect();
         Ok(vec![
             Arc::new(Int64Array::from_iter_values(cells.iter().map(|cell| cell.count))),
@@ -209,7 +208,7 @@ impl AccumulatorKind for VarianceAccumulator {
         ])
     }
 
-    fn cells(&self, states: &[ArrayRef]) -> Result<Vec<VarianceState>> {
+    fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<VarianceState>> {
         let count = as_count_array(&states[0])?;
         let mean = states[1].as_primitive::<Float64Type>();
         let squared_deviations = states[2].as_primitive::<Float64Type>();

@@ -163,15 +163,15 @@ impl Accumulator for UserDefinedAccumulator {
         self.merge_queued_states(&mut queued_groups, &mut queued_states)
     }
 
-    fn merge_states(&mut self, _groups: &[u32], _states: &[ArrayRef]) -> Result<()> {
+    fn merge_partial_results(&mut self, _groups: &[u32], _states: &[ArrayRef]) -> Result<()> {
         Err(no_partial_result_error())
     }
 
-    fn states(&self, _groups: &[u32]) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, _groups: &[u32]) -> Result<Vec<ArrayRef>> {
         Err(no_partial_result_error())
     }
 
-    fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {
+    fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
         self.function
             .call(RESULT, (&[self.build_state_column(groups)], groups.len()), None, &self.ty)
             .map_err(Error::invalid)
@@ -181,7 +181,7 @@ impl Accumulator for UserDefinedAccumulator {
         encode_option(&self.states[group as usize], out);
     }
 
-    fn merge_bytes(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
+    fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
         let state: State = decode_option(input)?;
         match (&self.states[group as usize], state) {
             (_, None) => {}

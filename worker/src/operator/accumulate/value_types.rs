@@ -36,16 +36,12 @@ pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
     /// The value as it is borrowed from a column.
     type View<'a>: Copy + Ord + std::hash::Hash;
 
-    #[deprecated(note = "RENAME own from_view")]
-    fn own(view: Self::View<'_>) -> Self;
-    #[deprecated(note = "RENAME view as_view")]
-    fn view(&self) -> Self::View<'_>;
+    fn from_view(view: Self::View<'_>) -> Self;
+    fn as_view(&self) -> Self::View<'_>;
     fn equals(&self, view: Self::View<'_>) -> bool;
     /// Calls `visit` for every row of `column`, including NULLs; the caller's mask decides which rows count.
-    #[deprecated(note = "RENAME read for_each_value")]
-    fn read(column: &ArrayRef, visit: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
-    #[deprecated(note = "RENAME build build_column")]
-    fn build(ty: &DataType, values: Vec<Option<Self>>) -> Result<ArrayRef>;
+    fn for_each_value(column: &ArrayRef, visit: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
+    fn build_column(ty: &DataType, values: Vec<Option<Self>>) -> Result<ArrayRef>;
     fn encode(&self, out: &mut Vec<u8>);
     fn decode(input: &mut &[u8]) -> Result<Self>;
     fn heap_bytes(&self) -> usize {
@@ -64,11 +60,11 @@ impl AccumulatorValue for i64 {
     type View<'a> = i64;
 
     #[inline(always)]
-    fn own(view: i64) -> i64 {
+    fn from_view(view: i64) -> i64 {
         view
     }
 
-    fn view(&self) -> i64 {
+    fn as_view(&self) -> i64 {
         *self
     }
 
@@ -76,7 +72,7 @@ impl AccumulatorValue for i64 {
         *self == view
     }
 
-    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, i64)) -> Result<()> {
+    fn for_each_value(column: &ArrayRef, mut visit: impl FnMut(usize, i64)) -> Result<()> {
         match column.data_type() {
             Arrow::Float64 => {
                 let values = column.as_primitive::<Float64Type>().values();
@@ -96,7 +92,7 @@ impl AccumulatorValue for i64 {
         Ok(())
     }
 
-    fn build(ty: &DataType, values: Vec<Option<i64>>) -> Result<ArrayRef> {
+    fn build_column(ty: &DataType, values: Vec<Option<i64>>) -> Result<ArrayRef> {
         Ok(match ty {
             DataType::Float64 => {
                 Arc::new(values.into_iter().map(|value| value.map(ordered_bits_to_float)).collect::<Float64Array>())
@@ -138,11 +134,11 @@ impl AccumulatorValue for i128 {
     type View<'a> = i128;
 
     #[inline(always)]
-    fn own(view: i128) -> i128 {
+    fn from_view(view: i128) -> i128 {
         view
     }
 
-    fn view(&self) -> i128 {
+    fn as_view(&self) -> i128 {
         *self
     }
 
@@ -150,12 +146,12 @@ impl AccumulatorValue for i128 {
         *self == view
     }
 
-    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, i128)) -> Result<()> {
+    fn for_each_value(column: &ArrayRef, mut visit: impl FnMut(usize, i128)) -> Result<()> {
         column.as_primitive::<Decimal128Type>().values().iter().enumerate().for_each(|(row, value)| visit(row, *value));
         Ok(())
     }
 
-    fn build(ty: &DataType, values: Vec<Option<i128>>) -> Result<ArrayRef> {
+    fn build_column(ty: &DataType, values: Vec<Option<i128>>) -> Result<ArrayRef> {
         Ok(Arc::new(values.into_iter().collect::<Decimal128Array>().with_data_type(ty.to_arrow())))
     }
 
@@ -180,11 +176,11 @@ impl AccumulatorValue for i128 {
 impl AccumulatorValue for InlineBytes {
     type View<'a> = &'a [u8];
 
-    fn own(view: &[u8]) -> InlineBytes {
+    fn from_view(view: &[u8]) -> InlineBytes {
         view.into()
     }
 
-    fn view(&self) -> &[u8] {
+    fn as_view(&self) -> &[u8] {
         self
     }
 
@@ -192,7 +188,7 @@ impl AccumulatorValue for InlineBytes {
         **self == *view
     }
 
-    fn read(column: &ArrayRef, mut visit: impl FnMut(usize, &[u8])) -> Result<()> {
+    fn for_each_value(column: &ArrayRef, mut visit: impl FnMut(usize, &[u8])) -> Result<()> {
         match column.data_type() {
             Arrow::Utf8 => {
                 let array = column.as_string::<i32>();
@@ -212,7 +208,7 @@ impl AccumulatorValue for InlineBytes {
         Ok(())
     }
 
-    fn build(ty: &DataType, values: Vec<Option<InlineBytes>>) -> Result<ArrayRef> {
+    fn build_column(ty: &DataType, values: Vec<Option<InlineBytes>>) -> Result<ArrayRef> {
         if *ty == DataType::Bytes {
             return Ok(Arc::new(values.iter().map(|value| value.as_deref()).collect::<BinaryArray>()));
         }

@@ -2,7 +2,7 @@
 
 use crate::error::Result;
 use crate::expr::{CompiledExpr, EvalContext};
-use crate::operator::batches::pick;
+use crate::operator::batches::gather_rows;
 use crate::operator::{FailedRows, OperatorContext};
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};
@@ -42,8 +42,8 @@ impl PairEmitter<'_> {
 
         let stream_rows = UInt32Array::from(pairs.stream_rows);
         let table_rows = UInt32Array::from(pairs.table_rows);
-        let mut columns = pick(self.batch.columns(), &stream_rows, "cannot select the rows of a join")?;
-        columns.extend(pick(self.table_columns, &table_rows, "cannot select the rows of a join")?);
+        let mut columns = gather_rows(self.batch.columns(), &stream_rows, "cannot select the rows of a join")?;
+        columns.extend(gather_rows(self.table_columns, &table_rows, "cannot select the rows of a join")?);
 
         let matching = self.filter_pairs(&columns, stream_rows.len(), context)?;
         for pair in &matching {
@@ -51,7 +51,7 @@ impl PairEmitter<'_> {
         }
 
         if matching.len() < stream_rows.len() {
-            columns = pick(&columns, &UInt32Array::from(matching), "cannot select the rows of a join")?;
+            columns = gather_rows(&columns, &UInt32Array::from(matching), "cannot select the rows of a join")?;
         }
         context.emit(self.output, columns, "cannot build the output of a broadcast join")
     }
@@ -80,7 +80,7 @@ impl PairEmitter<'_> {
         match self.failed_rows.as_mut() {
             Some(failed_rows) => {
                 failed_rows.evaluate_skipping_failures(pair_columns, 0..pair_count, &mut filter_range)?;
-                failed_rows.emit(context)?;
+                failed_rows.emit_to_error_output(context)?;
             }
             None => filter_range(0..pair_count)?,
         }
@@ -95,7 +95,7 @@ impl PairEmitter<'_> {
 
         let all_rows = 0..self.batch.num_rows() as u32;
         let unmatched = UInt32Array::from_iter_values(all_rows.filter(|row| !self.has_match[*row as usize]));
-        let mut columns = pick(self.batch.columns(), &unmatched, "cannot select the rows of a join")?;
+        let mut columns = gather_rows(self.batch.columns(), &unmatched, "cannot select the rows of a join")?;
         columns.extend(self.table_columns.iter().map(|column| new_null_array(column.data_type(), unmatched.len())));
         context.emit(self.output, columns, "cannot build the output of a broadcast join")
     }

@@ -13,59 +13,58 @@ pub struct GroupAggregateValues {
     pub retracting: bool,
     pub accumulators: GroupAccumulators,
     /// The row count of each key; maintained only if rows can be retracted.
-    #[deprecated(note = "RENAME rows row_counts")]
-    pub rows: Vec<i64>,
+    pub row_counts: Vec<i64>,
     /// The number of rows received so far, over all keys.
     pub next_sequence: u64,
 }
 
 impl KeyedValues for GroupAggregateValues {
     const OWNER: &'static str = "a group aggregate";
-    const DATED: bool = false;
+    const ALWAYS_RECORDS_CHANGE_TIME: bool = false;
 
     fn resize(&mut self, slots: usize) {
         self.accumulators.resize(slots);
         if self.retracting {
-            self.rows.resize(slots, 0);
+            self.row_counts.resize(slots, 0);
         }
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.rows.get(slot as usize).copied().unwrap_or(1).to_le_bytes());
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.row_counts.get(slot as usize).copied().unwrap_or(1).to_le_bytes());
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        self.accumulators.put(slot, out);
+        self.accumulators.encode_group(slot, out);
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let row_count = read_header_field(value, 0)?;
         if self.retracting {
-            self.rows[slot as usize] = row_count;
+            self.row_counts[slot as usize] = row_count;
         }
 
-        let max_sequence = self.accumulators.merge_bytes(slot, &mut &value[HEADER_BYTES..])?;
+        let max_sequence = self.accumulators.merge_encoded_state(slot, &mut &value[HEADER_BYTES..])?;
         self.next_sequence = self.next_sequence.max(max_sequence + 1);
         Ok(())
     }
 
-    fn changed_ms(value: &[u8]) -> Result<i64> {
+    fn decode_last_change_ms(value: &[u8]) -> Result<i64> {
         read_header_field(value, 8)
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.accumulators.reset(slot);
-        if let Some(rows) = self.rows.get_mut(slot as usize) {
+        if let Some(rows) = self.row_counts.get_mut(slot as usize) {
             *rows = 0;
         }
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.accumulators = GroupAccumulators::new(&self.aggregates, self.retracting)?;
-        self.rows = Vec::new();
+        self.row_counts = Vec::new();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.accumulators.memory_bytes() + self.rows.capacity() * 8
+        self.accumulators.memory_bytes() + self.row_counts.capacity() * 8
     }
 }
 

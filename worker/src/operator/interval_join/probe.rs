@@ -6,8 +6,8 @@ use crate::error::Result;
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
-use crate::operator::batches::pick;
-use crate::operator::search_from_end::{first_not, first_not_from_start};
+use crate::operator::batches::gather_rows;
+use crate::operator::search_from_end::{partition_point_from_end, partition_point_from_start};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use ef_proto::plan::JoinKind;
@@ -99,7 +99,7 @@ impl IntervalJoinOperator {
             columns.truncate(self.input_schemas[0].fields().len());
         }
         if selected.len() < candidates.len() {
-            columns = pick(&columns, &selected, "cannot select the output rows of an interval join")?;
+            columns = gather_rows(&columns, &selected, "cannot select the output rows of an interval join")?;
         }
 
         if self.horizon_side.is_none() {
@@ -112,7 +112,8 @@ impl IntervalJoinOperator {
     /// Returns the left columns and then the right columns of these pairs.
     fn build_pair_columns(&self, input: &IntervalJoinInput<'_>, pairs: &[CandidateMatch]) -> Result<Vec<ArrayRef>> {
         let batch_rows: UInt32Array = pairs.iter().map(|pair| Some(pair.batch_row)).collect();
-        let batch_columns = pick(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
+        let batch_columns =
+            gather_rows(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
 
         let other_side = 1 - input.side;
         let buffered_rows =
@@ -133,7 +134,7 @@ impl IntervalJoinOperator {
             let row = pair.buffered_row as usize;
             let had_matched = self.state.entry(pair.slot).sides[buffered_side][row].has_matched;
             if !had_matched {
-                self.state.change(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
+                self.state.update_entry(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
             }
             if self.is_semi_or_anti() {
                 is_first_match = !had_matched;
@@ -165,7 +166,7 @@ impl IntervalJoinOperator {
                 _ => self.state.entry(slot).sides[1 - side][buffered_row as usize].until_ms,
             };
             let held = BufferedJoinRow { until_ms, has_matched: false, row: output_row.as_ref().into() };
-            if let Some(held) = self.state.change(slot, |rows| rows.insert_near_end(HELD_MATCHES, held)) {
+            if let Some(held) = self.state.update_entry(slot, |rows| rows.insert_near_end(HELD_MATCHES, held)) {
                 out_of_order.push((slot, held));
             }
         }
@@ -184,10 +185,10 @@ fn find_rows_in_interval(
     searches_from_start: bool,
 ) -> Range<usize> {
     let first = if searches_from_start {
-        first_not_from_start(rows.len(), |index| rows[index].until_ms < from_ms)
+        partition_point_from_start(rows.len(), |index| rows[index].until_ms < from_ms)
     } else {
-        first_not(rows.len(), |index| rows[index].until_ms < from_ms)
+        partition_point_from_end(rows.len(), |index| rows[index].until_ms < from_ms)
     };
-    let count = first_not_from_start(rows.len() - first, |index| rows[first + index].until_ms <= until_ms);
+    let count = partition_point_from_start(rows.len() - first, |index| rows[first + index].until_ms <= until_ms);
     first..first + count
 }

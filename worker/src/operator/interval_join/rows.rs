@@ -6,7 +6,7 @@
 use crate::error::Result;
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_i64, take_slice, take_u32};
-use crate::operator::search_from_end::first_not_from_start;
+use crate::operator::search_from_end::partition_point_from_start;
 use crate::operator::time_order;
 use std::collections::VecDeque;
 
@@ -51,7 +51,7 @@ impl IntervalJoinRows {
     }
 
     pub fn merge_out_of_order(&mut self, side: usize, rows: Vec<BufferedJoinRow>) {
-        time_order::merge(&mut self.sides[side], rows, BufferedJoinRow::retained_until_ms);
+        time_order::merge_by_time(&mut self.sides[side], rows, BufferedJoinRow::retained_until_ms);
     }
 
     /// Removes the rows of this side that can no longer match at this watermark, and passes each to `on_evicted`.
@@ -61,7 +61,7 @@ impl IntervalJoinRows {
         }
 
         let rows = &mut self.sides[side];
-        let expired_count = first_not_from_start(rows.len(), |index| rows[index].until_ms <= watermark);
+        let expired_count = partition_point_from_start(rows.len(), |index| rows[index].until_ms <= watermark);
         for buffered in rows.drain(..expired_count) {
             self.heap_bytes -= buffered.row.allocated_bytes();
             on_evicted(buffered);
@@ -78,7 +78,7 @@ impl IntervalJoinRows {
 impl KeyedStateEntry for IntervalJoinRows {
     const OWNER: &'static str = "an interval join";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         let stored_sides =
             if self.sides[HELD_MATCHES].is_empty() { &self.sides[..HELD_MATCHES] } else { &self.sides[..] };
         for rows in stored_sides {
@@ -91,7 +91,7 @@ impl KeyedStateEntry for IntervalJoinRows {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
         let mut rows = IntervalJoinRows::default();
         for side in 0..=HELD_MATCHES {
             if side == HELD_MATCHES && bytes.is_empty() {
@@ -116,11 +116,11 @@ impl KeyedStateEntry for IntervalJoinRows {
         self.heap_bytes + self.sides.iter().map(VecDeque::capacity).sum::<usize>() * size_of::<BufferedJoinRow>()
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.sides.iter().map(VecDeque::len).sum()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         self.first_until_ms.iter().flatten().min().copied()
     }
 }

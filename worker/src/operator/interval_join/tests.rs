@@ -116,7 +116,7 @@ fn rows_match_within_the_interval() {
             if rng.random_bool(0.5) {
                 watermark += rng.random_range(0..12);
                 join.on_watermark(watermark, &mut world.scope()).expect("left");
-                known = watermark.saturating_sub_unsigned(join.delay_ms());
+                known = watermark.saturating_sub_unsigned(join.watermark_delay_ms());
             }
             match rng.random_range(0..8) {
                 0 => {
@@ -226,7 +226,10 @@ fn state_larger_than_memory_is_emitted_in_chunks() {
         join.on_batch(0, batch(&some.collect::<Vec<_>>()), &mut world.scope()).expect("taken");
         join.spill(&mut world.store).expect("spilled");
     }
-    assert_eq!(join.state.due(i64::MAX, &mut world.store).expect("read").map(|due| due.len()), Some(BATCH_ROWS));
+    assert_eq!(
+        join.state.next_due_slots(i64::MAX, &mut world.store).expect("read").map(|due| due.len()),
+        Some(BATCH_ROWS)
+    );
     join.on_watermark(i64::MAX, &mut world.scope()).expect("the end");
     assert_eq!(world.sink.main.iter().map(RecordBatch::num_rows).sum::<usize>() as i64, keys);
 }
@@ -241,8 +244,8 @@ fn late_row_still_matches_buffered_rows_and_is_counted() {
     join.on_watermark(105, &mut world.scope()).expect("it goes on");
     for (time, late) in [(106, 0), (105, 1), (90, 2)] {
         join.on_batch(0, row(time), &mut world.scope()).expect("taken");
-        assert_eq!(join.untimely().late_rows, late, "{time}");
+        assert_eq!(join.untimely_row_counts().late_rows, late, "{time}");
     }
     assert_eq!(rows_of(&world.sink.main).len(), 2, "the row at 100 is there until 110");
-    assert_eq!(join.untimely().first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
+    assert_eq!(join.untimely_row_counts().first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
 }

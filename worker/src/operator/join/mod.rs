@@ -9,7 +9,7 @@ pub(super) mod side;
 #[cfg(test)]
 mod tests;
 
-use super::batches::{null_keys, select_columns, take_retractions};
+use super::batches::{combine_null_masks, select_columns, take_retraction_flags};
 use super::state::{ChunkedStoreScan, KeySlots};
 use super::store_keys::SortedStoreKeys;
 use super::{OperatorContext, StreamOperator};
@@ -135,17 +135,17 @@ impl RegularJoinOperator {
 
     fn prepare_input_batch(&mut self, input: usize, batch: &RecordBatch) -> Result<JoinInputBatch> {
         let mut rows = batch.clone();
-        let is_retraction = take_retractions(&mut rows, self.is_changelog_input[input])?;
+        let is_retraction = take_retraction_flags(&mut rows, self.is_changelog_input[input])?;
         let keys = select_columns(&rows, &self.key_columns[input]);
-        let nulls = null_keys(&keys).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
+        let nulls = combine_null_masks(&keys).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
         let mut slots = Vec::new();
 
         match nulls {
-            None => self.keys.find(&keys, RowSelection::All(rows.num_rows()), &mut slots)?,
+            None => self.keys.assign_slots(&keys, RowSelection::All(rows.num_rows()), &mut slots)?,
             Some(nulls) => {
                 let non_null_rows: Vec<u32> = nulls.valid_indices().map(|row| row as u32).collect();
                 let mut non_null_slots = Vec::new();
-                self.keys.find(&keys, RowSelection::Some(&non_null_rows), &mut non_null_slots)?;
+                self.keys.assign_slots(&keys, RowSelection::Some(&non_null_rows), &mut non_null_slots)?;
                 slots.resize(rows.num_rows(), NO_GROUP);
                 for (row, slot) in non_null_rows.iter().zip(non_null_slots) {
                     slots[*row as usize] = slot;
@@ -153,24 +153,24 @@ impl RegularJoinOperator {
             }
         }
 
-        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
+        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
         Ok(JoinInputBatch { input, rows, slots, is_retraction })
     }
 
     /// Loads from the store the rows of keys that are not in memory yet.
     fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        if !self.keys.must_look_up(store)? {
+        if !self.keys.prepare_store_lookup(store)? {
             return Ok(());
         }
 
         // Read each key's first segment on both sides. It has the number of segments, so a second round reads the rest.
         let mut requests: Vec<(u32, usize, u32)> =
-            self.keys.fresh().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
+            self.keys.newly_added_slots().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
         while !requests.is_empty() {
             let mut sorted = SortedStoreKeys::default();
             for (request, (slot, side, segment)) in requests.iter().enumerate() {
                 sorted.push(request as u32, |out| {
-                    self.keys.store_key(*slot, out);
+                    self.keys.encode_store_key(*slot, out);
                     self.sides[*side].append_store_key_suffix(*segment, out);
                 });
             }
@@ -242,7 +242,7 @@ impl RegularJoinOperator {
         self.ended_ms[1 - input].is_some()
             && !self.can_skip_storing(input)
             && !self.is_changelog_input[input]
-            && !self.clocked()
+            && !self.needs_clock_ticks()
     }
 
     /// Stores the rows of all deferred batches.
@@ -302,12 +302,12 @@ impl RegularJoinOperator {
         slots.retain(|slot| self.is_key_empty(*slot));
         for slot in slots {
             let mut key_prefix = Vec::new();
-            self.keys.store_key(slot, &mut key_prefix);
+            self.keys.encode_store_key(slot, &mut key_prefix);
             for side in &mut self.sides {
                 for segment in side.take_dirty_segments(slot) {
                     let mut key = key_prefix.clone();
                     side.append_store_key_suffix(segment, &mut key);
-                    self.keys.delete_later(key);
+                    self.keys.schedule_delete(key);
                 }
             }
             self.keys.remove(slot);
@@ -316,7 +316,7 @@ impl RegularJoinOperator {
 
     fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.store_deferred_batches()?;
-        self.keys.delete(store)?;
+        self.keys.apply_pending_deletes(store)?;
         for side in &mut self.sides {
             side.write_segments(&self.keys, store)?;
         }
@@ -326,11 +326,11 @@ impl RegularJoinOperator {
     fn load_store_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
         let keys: Vec<&[u8]> =
             entries.iter().map(|(store_key, _)| extract_join_key(store_key)).collect::<Result<_>>()?;
-        let slots = self.keys.find_encoded(&keys)?;
-        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slots()));
+        let slots = self.keys.assign_slots_to_encoded(&keys)?;
+        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
 
         for (slot, (store_key, value)) in slots.iter().zip(entries) {
-            self.sides[side::of_key(store_key)?].load_segment(*slot, value)?;
+            self.sides[side::parse_input_number(store_key)?].load_segment(*slot, value)?;
         }
         Ok(())
     }
@@ -379,12 +379,12 @@ impl StreamOperator for RegularJoinOperator {
             self.next_expiry_ms = self.now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
-        self.keys.sweep(self.now_ms, ttl_ms, context.store, &|key, value| {
-            is_stored_value_expired(value, cutoffs_s[side::of_key(key)?])
+        self.keys.sweep_expired_entries(self.now_ms, ttl_ms, context.store, &|key, value| {
+            is_stored_value_expired(value, cutoffs_s[side::parse_input_number(key)?])
         })
     }
 
-    fn clocked(&self) -> bool {
+    fn needs_clock_ticks(&self) -> bool {
         self.ttls_ms.iter().any(Option::is_some)
     }
 
@@ -407,14 +407,14 @@ impl StreamOperator for RegularJoinOperator {
             return Err(Error::corrupt("the state of a join has an unknown format"));
         }
 
-        self.keys.restore(store, blobs.is_empty());
+        self.keys.init_for_store(store, blobs.is_empty());
         if self.keys.is_on_disk() {
             self.sides.iter_mut().for_each(JoinSideState::track_dirty_segments);
             return Ok(());
         }
 
-        let mut scan = ChunkedStoreScan::all();
-        while let Some(entries) = scan.next(store, |_, _| Ok(true))? {
+        let mut scan = ChunkedStoreScan::over_all_keys();
+        while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
             self.load_store_entries(&entries)?;
         }
 
@@ -428,14 +428,14 @@ impl StreamOperator for RegularJoinOperator {
         self.keys.clear()
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         let rows: usize = self.sides.iter().map(JoinSideState::row_count).sum();
         let keys = self.keys.len() as u64;
-        Some(StateSummary { windows: 0, keys, rows: rows as u64, at_least: self.keys.is_cold() })
+        Some(StateSummary { windows: 0, keys, rows: rows as u64, at_least: self.keys.may_have_keys_only_on_disk() })
     }
 
     fn memory_bytes(&self) -> usize {

@@ -6,7 +6,7 @@ use crate::error::{ErrorContext, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
-use crate::operator::batches::{pick, spread};
+use crate::operator::batches::{gather_rows, null_padding_indexes};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch, UInt32Array, new_null_array};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::RowKind;
@@ -47,7 +47,7 @@ impl RegularJoinOperator {
         let mut matches = Vec::with_capacity(candidates.len());
         for chunk in candidates.chunks(BATCH_ROWS) {
             let batch_rows = UInt32Array::from_iter_values(chunk.iter().map(|(row, _)| *row));
-            let batch_columns = pick(batch.rows.columns(), &batch_rows, "cannot select the rows of a join")?;
+            let batch_columns = gather_rows(batch.rows.columns(), &batch_rows, "cannot select the rows of a join")?;
             let stored_columns =
                 self.sides[1 - batch.input].decode_rows(chunk.iter().map(|(_, position)| *position))?;
             let left_and_right =
@@ -148,7 +148,7 @@ impl RegularJoinOperator {
     ) -> Result<Vec<ArrayRef>> {
         if input == batch.input {
             let batch_rows: UInt32Array = changes.iter().map(|change| change.batch_row).collect();
-            return pick(batch.rows.columns(), &batch_rows, "cannot select the rows of a join");
+            return gather_rows(batch.rows.columns(), &batch_rows, "cannot select the rows of a join");
         }
 
         let side = &self.sides[input];
@@ -165,7 +165,7 @@ impl RegularJoinOperator {
             return Ok(columns);
         }
 
-        let padded_rows = spread(changes.iter().map(|change| change.stored_row.is_some()));
-        pick(&columns, &padded_rows, "cannot read the rows of a join")
+        let padded_rows = null_padding_indexes(changes.iter().map(|change| change.stored_row.is_some()));
+        gather_rows(&columns, &padded_rows, "cannot read the rows of a join")
     }
 }

@@ -238,7 +238,7 @@ impl JoinSideState {
         let mut sorted = SortedStoreKeys::default();
         for (index, (slot, segment)) in segments.iter().enumerate() {
             sorted.push(index as u32, |out| {
-                keys.store_key(*slot, out);
+                keys.encode_store_key(*slot, out);
                 self.append_store_key_suffix(*segment, out);
             });
         }
@@ -263,7 +263,7 @@ impl JoinSideState {
         for slot in 0..self.rows_by_slot.len() as u32 {
             for segment in 0..self.segment_count(slot) {
                 store_key.clear();
-                keys.store_key(slot, &mut store_key);
+                keys.encode_store_key(slot, &mut store_key);
                 self.append_store_key_suffix(segment, &mut store_key);
                 self.encode_segment(slot, segment, &mut value);
                 store.put(&store_key, &value)?;
@@ -336,8 +336,7 @@ fn read_u32(value: &mut &[u8]) -> Result<u32> {
 }
 
 /// Returns the input number that is encoded in a store key.
-#[deprecated(note = "RENAME of_key parse_input_number")]
-pub fn of_key(store_key: &[u8]) -> Result<usize> {
+pub fn parse_input_number(store_key: &[u8]) -> Result<usize> {
     match store_key.len().checked_sub(KEY_SUFFIX_BYTES).map(|offset| store_key[offset]) {
         Some(input @ (0 | 1)) => Ok(usize::from(input)),
         _ => Err(truncated_value_error()),

@@ -41,8 +41,7 @@ impl<T: Send + 'static> BackgroundFit<T> {
     }
 
     /// Returns the result of the fit once it has finished.
-    #[deprecated(note = "RENAME finish take_result")]
-    pub fn finish(&mut self, should_wait: bool) -> Result<Option<T>> {
+    pub fn take_result(&mut self, should_wait: bool) -> Result<Option<T>> {
         let Some(thread) = self.thread.take_if(|thread| should_wait || AWAITS_FITS.get() || thread.is_finished())
         else {
             return Ok(None);

@@ -33,7 +33,7 @@ pub async fn validate_version(
         read => read.ok(),
     };
 
-    let validating = tokio::task::spawn_blocking(move || find_objection(&plan, &candidate, champion, &rows));
+    let validating = tokio::task::spawn_blocking(move || find_rejection_reason(&plan, &candidate, champion, &rows));
     let objection = validating.await.internal(|| "validating a model version".into())?;
     Ok(objection.map_or(GateVerdict::Passed, GateVerdict::Failed))
 }
@@ -48,8 +48,7 @@ async fn read_champion(registry: &ModelRegistry, model: &str) -> Result<VersionF
 ///
 /// If the version has learned the rows, both its file and the earlier predictions must pass. Only those show what it
 /// does with new rows, and only the file shows what the last rows have done to it.
-#[deprecated(note = "RENAME find_objection find_rejection_reason")]
-fn find_objection(
+fn find_rejection_reason(
     plan: &Learn,
     candidate: &VersionFile,
     champion: Option<VersionFile>,

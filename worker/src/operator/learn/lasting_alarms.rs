@@ -54,8 +54,7 @@ impl LastingAlarms {
         self.keys.retain(|_, recorded_ms| now_ms - *recorded_ms < EXPIRY_MS);
     }
 
-    #[deprecated(note = "RENAME describe build_warning")]
-    pub fn describe(&self, remedy: &str) -> Option<InputWarning> {
+    pub fn build_warning(&self, remedy: &str) -> Option<InputWarning> {
         let keys: Vec<&str> = self.keys.keys().map(String::as_str).collect();
         let owners = match keys[..] {
             [] => return None,

@@ -3,7 +3,7 @@
 //! State: see `KeyedEntryState`; an entry is a protobuf-encoded `MonitorState`.
 
 use super::lasting_alarms::LastingAlarms;
-use super::rows::{LearnerBatch, column_names, parts};
+use super::rows::{LearnerBatch, column_names, split_batch};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::learn::monitor::{Monitor, MonitorKind, MonitorSettings, RowVerdict};
@@ -35,11 +35,11 @@ struct MonitorState {
 impl KeyedStateEntry for MonitorState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<MonitorState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<MonitorState> {
         MonitorState::decode(bytes).corrupt(|| "cannot decode the state of an anomaly detector".into())
     }
 
@@ -51,7 +51,7 @@ impl KeyedStateEntry for MonitorState {
         self.monitor.count_heap_bytes()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -94,19 +94,19 @@ impl MonitorOperator {
 
         // Without PARTITION BY, all rows share one slot.
         let key_rows = if keys.is_empty() { 1 } else { batch.num_rows() };
-        let slots = self.states.find(&keys, RowSelection::All(key_rows), context.store)?;
+        let slots = self.states.find_or_load_slots(&keys, RowSelection::All(key_rows), context.store)?;
         let mut rows = LearnerBatch::new(&self.plan, batch)?;
-        self.unlearned_rows += rows.unusable();
+        self.unlearned_rows += rows.count_unusable_rows();
 
         let mut verdicts = Vec::with_capacity(batch.num_rows());
         for (row_index, slot) in slots.into_iter().cycle().take(batch.num_rows()).enumerate() {
-            verdicts.push(self.states.change(slot, |state| {
-                if rows.resets(row_index) {
+            verdicts.push(self.states.update_entry(slot, |state| {
+                if rows.is_reset_row(row_index) {
                     state.monitor = Monitor::default();
                     self.lasting_alarms.record_row(&mut state.unusual_rows, false, &keys, row_index, context.now_ms);
                 }
 
-                let row = rows.get(row_index)?;
+                let row = rows.get_usable_row(row_index)?;
                 let verdict = state.monitor.observe_row(&self.settings, row.inputs, &mut self.outlier_rows);
                 let is_unusual = verdict.is_some_and(|verdict| verdict.is_unusual);
                 self.lasting_alarms.record_row(&mut state.unusual_rows, is_unusual, &keys, row_index, context.now_ms);
@@ -115,13 +115,12 @@ impl MonitorOperator {
             }));
         }
 
-        self.states.settle();
+        self.states.remove_empty_keys();
         Ok(verdicts)
     }
 
     /// The type selects the output: the alarm, the score, or the name of the input that has caused it.
-    #[deprecated(note = "RENAME build_column build_output_column")]
-    fn build_column(&self, ty: &DataType, verdicts: &[Option<RowVerdict>]) -> ArrayRef {
+    fn build_output_column(&self, ty: &DataType, verdicts: &[Option<RowVerdict>]) -> ArrayRef {
         let rows = verdicts.iter().copied();
         match ty {
             DataType::Boolean => Arc::new(BooleanArray::from_iter(rows.map(|row| Some(row?.raises_alarm)))),
@@ -136,31 +135,33 @@ impl MonitorOperator {
 
 impl StreamOperator for MonitorOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.states.tick(context.now_ms);
+        self.states.advance_ttl_clock(context.now_ms);
         self.lasting_alarms.expire_keys(context.now_ms);
 
-        for part in parts(&self.plan, &batch) {
+        for part in split_batch(&self.plan, &batch) {
             let verdicts = self.score_rows(&part, context)?;
             let mut columns = part.columns().to_vec();
-            columns.extend(self.plan.model.outputs.fields.iter().map(|field| self.build_column(&field.ty, &verdicts)));
+            columns.extend(
+                self.plan.model.outputs.fields.iter().map(|field| self.build_output_column(&field.ty, &verdicts)),
+            );
             context.emit(&self.schema, columns, "cannot append a model's outputs to the rows")?;
         }
         Ok(())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.states)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.states)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set(Counter::OutlierRows, self.outlier_rows);
         metrics.set(Counter::WarmUpRows, self.warm_up_rows);
-        metrics.set_warnings(Vec::from_iter(self.lasting_alarms.describe(REMEDY)));
+        metrics.set_warnings(Vec::from_iter(self.lasting_alarms.build_warning(REMEDY)));
     }
 }
 

@@ -75,11 +75,11 @@ impl PatchMemoryState {
 impl KeyedStateEntry for PatchMemoryState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<PatchMemoryState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<PatchMemoryState> {
         PatchMemoryState::decode(bytes).corrupt(|| "cannot decode the state of a patch memory".into())
     }
 
@@ -91,7 +91,7 @@ impl KeyedStateEntry for PatchMemoryState {
         4 * (self.sample.len() + self.memory.len())
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -164,33 +164,33 @@ impl PatchMemoryOperator {
             return Ok(());
         }
 
-        let slot = state.find(&[], RowSelection::All(1), context.store)?[0];
+        let slot = state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
         let trigger = &state.entry(slot).trigger;
         let reason = match trigger.due(publish, context.now_ms) {
             Some(reason) => reason.to_owned(),
             None if has_input_ended && trigger.has_news() => "its input has ended".to_owned(),
             None => {
-                state.settle();
+                state.remove_empty_keys();
                 return Ok(());
             }
         };
 
         if let Some(federation) = plan.at_sites() {
-            let columns = state.change(slot, |state| {
+            let columns = state.update_entry(slot, |state| {
                 state.trigger.make(&[], context.now_ms);
                 summarize_sample(state, backbone, &plan.model.digest, &federation.site)
             });
             context.emit(schema, columns, "a site's vectors")?;
         } else {
-            let (file, statistics) = state.change(slot, |state| {
+            let (file, statistics) = state.update_entry(slot, |state| {
                 state.memory =
                     state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
                 (backbone.version(&state.memory), state.trigger.make(&[], context.now_ms))
             });
-            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &reason, context.now_ms)?;
+            publisher.add_version(plan, file.map_err(Error::invalid)?, statistics, &reason, context.now_ms)?;
         }
 
-        state.settle();
+        state.remove_empty_keys();
         Ok(())
     }
 
@@ -224,7 +224,7 @@ impl PatchMemoryOperator {
                 let [x, y] = backbone.centre(patch);
                 [score, x, y]
             }));
-            state.change(slot, |state| {
+            state.update_entry(slot, |state| {
                 state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));
                 if let Some(publish) = &plan.publish {
                     state.trigger.learned(publish, &[], None);
@@ -237,10 +237,10 @@ impl PatchMemoryOperator {
 
 impl StreamOperator for PatchMemoryOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
         let scores = self.score_and_sample_images(slot, batch.column(self.plan.args[0]));
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         if self.plan.at_sites().is_some() {
             return Ok(());
@@ -264,8 +264,8 @@ impl StreamOperator for PatchMemoryOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(ModelVersionPublisher::NOTHING.to_vec())
+        self.state.write_to_store(store)?;
+        Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -273,19 +273,19 @@ impl StreamOperator for PatchMemoryOperator {
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         if self.plan.at_sites().is_some() { None } else { Some(&mut self.publisher) }
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set_runtime(self.backbone.model.description());
     }

@@ -5,14 +5,13 @@
 
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
-use crate::operator::window_assign::times_ms;
+use crate::operator::window_assign::read_timestamps_as_ms;
 use arrow_array::RecordBatch;
 use ef_proto::plan::{LearningAlgorithm, PublishPolicy};
 
 impl LearnOperator {
     /// The length of the periods of event time, if they decide the versions.
-    #[deprecated(note = "RENAME every_ms publish_period_ms")]
-    pub(super) fn every_ms(&self) -> Option<u64> {
+    pub(super) fn publish_period_ms(&self) -> Option<u64> {
         match &self.plan.publish {
             Some(publish) if self.publisher.is_some() => publish.every_ms,
             _ => None,
@@ -29,40 +28,40 @@ impl LearnOperator {
         let period_ms = period_ms as i64;
         let mut times = Vec::new();
         if let Some(column) = self.plan.time {
-            times_ms(batch.column(column), &mut times)?;
+            read_timestamps_as_ms(batch.column(column), &mut times)?;
         }
 
         let mut offset = 0;
         while offset < times.len() {
             let time_ms = times[offset].unwrap_or(i64::MIN);
-            self.end_period(time_ms, context)?;
+            self.end_period_if_due(time_ms, context)?;
 
             let end_ms = time_ms.saturating_add(period_ms - time_ms.rem_euclid(period_ms));
             let period_rows = times[offset..].partition_point(|time| *time < Some(end_ms)).max(1);
-            self.process(&batch.slice(offset, period_rows), context)?;
+            self.predict_and_learn_batch(&batch.slice(offset, period_rows), context)?;
 
-            let slot = self.slot(context)?;
-            self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = Some(end_ms));
+            let slot = self.find_unkeyed_model_slot(context)?;
+            self.models
+                .update_entry(slot, |model| model.retraining.get_or_insert_default().period_end_ms = Some(end_ms));
             offset += period_rows;
         }
         Ok(())
     }
 
     /// Creates the version of the current period, if event time has reached its end.
-    #[deprecated(note = "RENAME end_period end_period_if_due")]
-    pub(super) fn end_period(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        let slot = self.slot(context)?;
+    pub(super) fn end_period_if_due(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let slot = self.find_unkeyed_model_slot(context)?;
         let retraining = self.models.entry(slot).retraining.as_ref();
         let reached_end_ms =
             retraining.and_then(|retraining| retraining.period_end_ms).filter(|end_ms| *end_ms <= time_ms);
         let (Some(end_ms), Some(publish)) = (reached_end_ms, self.plan.publish.clone()) else {
-            self.models.settle();
+            self.models.remove_empty_keys();
             return Ok(());
         };
 
         // The fit of the previous period may still run.
-        self.finish_period(true, context)?;
-        self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
+        self.publish_period_fit_when_done(true, context)?;
+        self.models.update_entry(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
 
         if self.window_trainer.is_some() {
             return self.start_period_fit(slot, end_ms, &publish, context);
@@ -71,8 +70,8 @@ impl LearnOperator {
         let model = self.models.entry(slot);
         let is_due = model.watch.as_ref().is_some_and(|trigger| trigger.rows >= publish.min_rows && trigger.has_news());
         if is_due && self.row_trainer.online.is_warm(&model.parameters) {
-            let fitted = self.online_model(slot)?;
-            self.publish(slot, Some(fitted), &period_reason(end_ms), end_ms, context.now_ms)?;
+            let fitted = self.export_online_model(slot)?;
+            self.publish_version(slot, Some(fitted), &describe_period(end_ms), end_ms, context.now_ms)?;
         }
         Ok(())
     }
@@ -99,7 +98,7 @@ impl LearnOperator {
         };
         self.period_ended_ms = Some(context.now_ms);
 
-        self.models.change(slot, |model| {
+        self.models.update_entry(slot, |model| {
             let retraining = model.retraining.get_or_insert_default();
             retraining.fitting = Some(rows);
             retraining.fitting_end_ms = end_ms;
@@ -107,34 +106,36 @@ impl LearnOperator {
 
         // A forest's scores decide which rows it learns, so a replay must switch to the new one at the same row.
         let should_wait = !is_live || learner.algorithm == LearningAlgorithm::IsolationForest;
-        self.finish_period(should_wait, context)
+        self.publish_period_fit_when_done(should_wait, context)
     }
 
     /// Starts the fit of the period that has ended, if it is not running, and creates its version once it has finished.
-    #[deprecated(note = "RENAME finish_period publish_period_fit_when_done")]
-    pub(super) fn finish_period(&mut self, should_wait: bool, context: &mut OperatorContext<'_>) -> Result<()> {
-        let slot = self.slot(context)?;
+    pub(super) fn publish_period_fit_when_done(
+        &mut self,
+        should_wait: bool,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let slot = self.find_unkeyed_model_slot(context)?;
         let model = self.models.entry(slot);
         if let Some(window_trainer) = &mut self.window_trainer
             && let Some(retraining) = &model.retraining
             && let Some(rows) = &retraining.fitting
         {
             if !window_trainer.is_fitting() {
-                window_trainer.start(model, rows.clone())?;
+                window_trainer.start_fit(model, rows.clone())?;
             }
-            if let Some(fitted) = window_trainer.finish(should_wait)? {
+            if let Some(fitted) = window_trainer.take_finished_fit(should_wait)? {
                 let end_ms = retraining.fitting_end_ms;
-                self.models.change(slot, |model| model.retraining.get_or_insert_default().fitting = None);
-                self.publish(slot, fitted, &period_reason(end_ms), end_ms, context.now_ms)?;
+                self.models.update_entry(slot, |model| model.retraining.get_or_insert_default().fitting = None);
+                self.publish_version(slot, fitted, &describe_period(end_ms), end_ms, context.now_ms)?;
             }
         }
 
-        self.models.settle();
+        self.models.remove_empty_keys();
         Ok(())
     }
 }
 
-#[deprecated(note = "RENAME period_reason describe_period")]
-fn period_reason(end_ms: i64) -> String {
+fn describe_period(end_ms: i64) -> String {
     format!("its rows before {}", ef_proto::clock::format_timestamp(end_ms))
 }

@@ -24,11 +24,11 @@ use prost::Message;
 impl KeyedStateEntry for QTable {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<QTable> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<QTable> {
         QTable::decode(bytes).corrupt(|| "cannot decode a table of Q-learning".into())
     }
 
@@ -40,7 +40,7 @@ impl KeyedStateEntry for QTable {
         8 * self.values.len()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -74,8 +74,8 @@ impl QLearningOperator {
     /// Creates the table of a new key, with the key as its random seed.
     fn create_table(&mut self, slot: u32) {
         let mut key = Vec::new();
-        self.tables.keys().encode(slot, &mut key);
-        self.tables.change(slot, |table| *table = QTable::new(&self.policy, hash_bytes(&key)));
+        self.tables.keys().encode_key(slot, &mut key);
+        self.tables.update_entry(slot, |table| *table = QTable::new(&self.policy, hash_bytes(&key)));
     }
 
     /// Returns the reward to learn from, and counts one that is skipped.
@@ -101,11 +101,11 @@ impl StreamOperator for QLearningOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let row_count = batch.num_rows();
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.tables.tick(context.now_ms);
+        self.tables.advance_ttl_clock(context.now_ms);
 
         // Without PARTITION BY, all rows share one slot.
         let key_rows = if keys.is_empty() { 1 } else { row_count };
-        let slots = self.tables.find(&keys, RowSelection::All(key_rows), context.store)?;
+        let slots = self.tables.find_or_load_slots(&keys, RowSelection::All(key_rows), context.store)?;
         let mut rows = LearnerBatch::new(&self.plan, &batch)?;
 
         let mut choices = Vec::with_capacity(row_count);
@@ -114,21 +114,22 @@ impl StreamOperator for QLearningOperator {
                 self.create_table(slot);
             }
 
-            if let Some(row) = rows.get(row_index)
+            if let Some(row) = rows.get_usable_row(row_index)
                 && let Some(state) = state_of(&self.policy, row.inputs)
             {
                 let reward = self.extract_usable_reward(row.label);
-                let choice =
-                    self.tables.change(slot, |table| table.step(&self.policy, self.plan.learner.rate, state, reward));
+                let choice = self
+                    .tables
+                    .update_entry(slot, |table| table.step(&self.policy, self.plan.learner.rate, state, reward));
                 choices.push(Some(choice));
             } else {
                 // The next reward is not for an action of the model.
-                self.tables.change(slot, |table| table.last = None);
+                self.tables.update_entry(slot, |table| table.last = None);
                 self.unlearned_rows += 1;
                 choices.push(None);
             }
         }
-        self.tables.settle();
+        self.tables.remove_empty_keys();
 
         let (actions, values) =
             choices.iter().map(|choice| choice.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();
@@ -141,15 +142,15 @@ impl StreamOperator for QLearningOperator {
         context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.tables)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.tables)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set(Counter::OutlierRows, self.outlier_rows);
     }

@@ -69,8 +69,7 @@ pub struct ModelVersionPublisher {
 
 impl ModelVersionPublisher {
     /// The non-keyed checkpoint state of an `ML_LEARN` with no unpublished model versions: only the format version.
-    #[deprecated(note = "RENAME NOTHING EMPTY_STATE")]
-    pub const NOTHING: [u8; 1] = [1];
+    pub const EMPTY_STATE: [u8; 1] = [1];
 
     /// Creates the publisher; must be called within the worker's tokio runtime. An unreachable model registry is
     /// reported through `stall_reporter` as the reason why the subtask is stalled.
@@ -103,8 +102,7 @@ impl ModelVersionPublisher {
 
     /// Adds a model version to stage at the next barrier. Unless it belongs to a period of event time, it replaces any
     /// other that was added since the last barrier. `file` takes a matrix of encoded rows, or an image.
-    #[deprecated(note = "RENAME add add_version")]
-    pub fn add(
+    pub fn add_version(
         &mut self,
         plan: &plan::Learn,
         file: Vec<u8>,
@@ -132,7 +130,7 @@ impl ModelVersionPublisher {
             by: self.author.clone(),
             checkpoint: self.operator_path.clone(),
             source: format!("{algorithm}: {reason}"),
-            signature: signature(plan),
+            signature: describe_signature(plan),
             profile: statistics.profile,
             metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
             window_end_ms: statistics.window_end_ms,
@@ -143,7 +141,7 @@ impl ModelVersionPublisher {
         };
 
         if !self.has_periods {
-            self.unstaged.retain(StagedModelVersion::is_verdict);
+            self.unstaged.retain(StagedModelVersion::is_verdict_only);
         }
         let staged = StagedModelVersion {
             version,
@@ -197,8 +195,8 @@ impl ModelVersionPublisher {
             staged.epoch = 0;
         }
 
-        self.store_next();
-        while !matches!(self.published()?, PublishProgress::All) {
+        self.start_storing_next_version();
+        while !matches!(self.poll_publish_progress()?, PublishProgress::All) {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(Error::new(
                     ErrorCode::Unavailable,
@@ -213,7 +211,7 @@ impl ModelVersionPublisher {
     /// Restores the staged model versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
-            let Some(message) = blob.strip_prefix(&ModelVersionPublisher::NOTHING) else {
+            let Some(message) = blob.strip_prefix(&ModelVersionPublisher::EMPTY_STATE) else {
                 return Err(Error::corrupt("the stored model versions of an ML_LEARN have an unknown format"));
             };
             let state = PublisherState::decode(message)
@@ -223,12 +221,11 @@ impl ModelVersionPublisher {
             }
         }
 
-        self.store_next();
+        self.start_storing_next_version();
         Ok(())
     }
 
-    #[deprecated(note = "RENAME store_next start_storing_next_version")]
-    fn store_next(&mut self) {
+    fn start_storing_next_version(&mut self) {
         let Some(oldest) = self.waiting.staged.first() else { return };
         if oldest.epoch > self.completed_epoch.0 || self.store_task.is_some() {
             return;
@@ -241,13 +238,12 @@ impl ModelVersionPublisher {
 
         let writer = self.writer.clone();
         self.refresh_task.iter().for_each(JoinHandle::abort);
-        self.store_task = Some(self.runtime.spawn(async move { writer.store(staged).await }));
+        self.store_task = Some(self.runtime.spawn(async move { writer.store_with_retries(staged).await }));
     }
 }
 
 /// Describes the inputs and outputs of a learner's versions for users.
-#[deprecated(note = "RENAME signature describe_signature")]
-fn signature(plan: &plan::Learn) -> String {
+fn describe_signature(plan: &plan::Learn) -> String {
     let fields = &plan.model.inputs.fields;
     let encodings = &plan.learner.encodings;
 
@@ -272,27 +268,27 @@ fn describe_input(name: &str, encoding: &plan::InputEncoding) -> String {
 }
 
 impl CheckpointPublisher for ModelVersionPublisher {
-    fn stage(&mut self, epoch: Epoch) -> Vec<u8> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Vec<u8> {
         for mut staged in self.unstaged.drain(..) {
             staged.epoch = epoch.0;
             staged.version.checkpoint = format!("{}/{epoch}", self.operator_path);
             self.waiting.staged.push(staged);
         }
-        [&ModelVersionPublisher::NOTHING[..], &self.waiting.encode_to_vec()].concat()
+        [&ModelVersionPublisher::EMPTY_STATE[..], &self.waiting.encode_to_vec()].concat()
     }
 
     fn commit(&mut self, epoch: Epoch) {
         self.completed_epoch = self.completed_epoch.max(epoch);
-        self.store_next();
+        self.start_storing_next_version();
         self.refresh_held_version();
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         if let Some(result) = self.store_task.as_mut().and_then(|task| task.now_or_never()) {
             self.store_task = None;
             self.last_number = result.internal(|| "publishing a version".into())??;
             self.waiting.staged.remove(0);
-            self.store_next();
+            self.start_storing_next_version();
         }
 
         Ok(match self.waiting.staged.first() {

@@ -36,8 +36,7 @@ pub struct StagedModelVersion {
 }
 
 impl StagedModelVersion {
-    #[deprecated(note = "RENAME is_verdict is_verdict_only")]
-    pub fn is_verdict(&self) -> bool {
+    pub fn is_verdict_only(&self) -> bool {
         self.file.is_empty()
     }
 
@@ -76,8 +75,7 @@ impl RegistryWriter {
     }
 
     /// Returns the version's number. Retries for as long as the registry is unreachable.
-    #[deprecated(note = "RENAME store store_with_retries")]
-    pub async fn store(&self, staged: StagedModelVersion) -> Result<u32> {
+    pub async fn store_with_retries(&self, staged: StagedModelVersion) -> Result<u32> {
         loop {
             match self.try_store(&staged).await {
                 Err(error) if error.code == ErrorCode::Unavailable => {
@@ -98,12 +96,12 @@ impl RegistryWriter {
 
     async fn try_store(&self, staged: &StagedModelVersion) -> Result<u32> {
         let ModelVersion { model, number, by, .. } = &staged.version;
-        let verdict = self.find_verdict(staged).await?;
+        let verdict = self.decide_verdict(staged).await?;
 
         #[expect(clippy::disallowed_methods, reason = "if the version starts a rollout, the rollout is timed from now")]
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
 
-        if !staged.is_verdict() {
+        if !staged.is_verdict_only() {
             let number = self
                 .registry
                 .publish(staged.version.clone(), staged.file.clone(), &self.publish, &verdict, now_ms)
@@ -127,8 +125,7 @@ impl RegistryWriter {
         Ok(*number)
     }
 
-    #[deprecated(note = "RENAME find_verdict decide_verdict")]
-    async fn find_verdict(&self, staged: &StagedModelVersion) -> Result<GateVerdict> {
+    async fn decide_verdict(&self, staged: &StagedModelVersion) -> Result<GateVerdict> {
         if let Some(rows) = &staged.validation {
             let candidate = VersionFile { version: staged.version.clone(), file: staged.file.clone() };
             validate_version(&self.registry, self.plan.clone(), candidate, rows.clone()).await

@@ -3,7 +3,7 @@
 use crate::error::Result;
 use crate::learn::{labels, width, winner};
 use crate::model::{ModelRunner, Tensor, TensorValues, bound_columns, numbers};
-use crate::operator::window_assign::times_ms;
+use crate::operator::window_assign::read_timestamps_as_ms;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float32Array, Float64Array, RecordBatch, StringArray};
@@ -86,8 +86,7 @@ fn list_encoded_inputs(plan: &plan::Learn) -> impl Iterator<Item = EncodedInput<
 }
 
 /// The inputs that are single numbers, with their positions in an encoded row. Only they have a profile.
-#[deprecated(note = "RENAME profiled_inputs list_scalar_inputs")]
-pub fn profiled_inputs(plan: &plan::Learn) -> impl Iterator<Item = (&str, usize)> {
+pub fn list_scalar_inputs(plan: &plan::Learn) -> impl Iterator<Item = (&str, usize)> {
     list_encoded_inputs(plan).filter(|input| input.encoding.is_number()).map(|input| (input.name, input.offset))
 }
 
@@ -104,8 +103,7 @@ pub fn column_names(plan: &plan::Learn) -> Vec<String> {
 }
 
 /// Splits a batch so that the encoded rows of each part take little memory.
-#[deprecated(note = "RENAME parts split_batch")]
-pub fn parts<'a>(plan: &plan::Learn, batch: &'a RecordBatch) -> impl Iterator<Item = RecordBatch> + use<'a> {
+pub fn split_batch<'a>(plan: &plan::Learn, batch: &'a RecordBatch) -> impl Iterator<Item = RecordBatch> + use<'a> {
     let values_per_row = (plan.columns() * plan.learner.classes.len().max(1)).max(1);
     let part_rows = (PART_VALUES_MAX / values_per_row).max(1);
     (0..batch.num_rows())
@@ -128,8 +126,11 @@ fn numbers_or_nan(column: &ArrayRef) -> Result<Vec<f64>> {
 
 /// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which
 /// no learner uses.
-#[deprecated(note = "RENAME encode encode_input_column")]
-fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<Item = &'a mut [f64]>) -> Result<()> {
+fn encode_input_column<'a>(
+    column: &ArrayRef,
+    encoding: &InputEncoding,
+    rows: impl Iterator<Item = &'a mut [f64]>,
+) -> Result<()> {
     if let Some(strings) = column.as_string_opt::<i32>() {
         let positions: HashMap<&str, usize> = encoding.categories.iter().map(String::as_str).zip(0..).collect();
         for (row, string) in rows.zip(strings) {
@@ -162,7 +163,7 @@ impl LearnerBatch {
         let mut values = vec![0.0; row_count * inputs_per_row];
         for (column, EncodedInput { encoding, offset, .. }) in plan.args.iter().zip(list_encoded_inputs(plan)) {
             let rows = values.chunks_exact_mut(inputs_per_row).map(|row| &mut row[offset..]);
-            encode(batch.column(*column), encoding, rows)?;
+            encode_input_column(batch.column(*column), encoding, rows)?;
         }
 
         // Counting is vectorized, and most batches have only finite values.
@@ -181,7 +182,7 @@ impl LearnerBatch {
         };
         let mut times = Vec::new();
         if let Some(column) = plan.time {
-            times_ms(batch.column(column), &mut times)?;
+            read_timestamps_as_ms(batch.column(column), &mut times)?;
         }
 
         Ok(LearnerBatch {
@@ -199,14 +200,12 @@ impl LearnerBatch {
     }
 
     /// The number of rows whose inputs the learner cannot use.
-    #[deprecated(note = "RENAME unusable count_unusable_rows")]
-    pub fn unusable(&self) -> u64 {
+    pub fn count_unusable_rows(&self) -> u64 {
         self.is_usable.iter().filter(|is_usable| !**is_usable).count() as u64
     }
 
     /// Whether the row starts a new warm-up.
-    #[deprecated(note = "RENAME resets is_reset_row")]
-    pub fn resets(&self, row: usize) -> bool {
+    pub fn is_reset_row(&self, row: usize) -> bool {
         self.resets.as_ref().is_some_and(|resets| resets.is_valid(row) && resets.value(row))
     }
 
@@ -216,8 +215,7 @@ impl LearnerBatch {
 
     /// Returns None if the row is not usable.
     #[inline]
-    #[deprecated(note = "RENAME get get_usable_row")]
-    pub fn get(&mut self, row: usize) -> Option<LearnerRow<'_>> {
+    pub fn get_usable_row(&mut self, row: usize) -> Option<LearnerRow<'_>> {
         let inputs = &self.values[row * self.inputs_per_row..][..self.inputs_per_row];
         let scores = &mut self.scores[row * self.scores_per_row..][..self.scores_per_row];
         if !self.is_usable[row] {
@@ -250,8 +248,7 @@ impl LearnerBatch {
     }
 
     /// Converts the predictions to the model's declared output columns, in the same way as for its published ONNX file.
-    #[deprecated(note = "RENAME outputs into_output_columns")]
-    pub fn outputs(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
+    pub fn into_output_columns(self, plan: &plan::Learn) -> Result<Vec<ArrayRef>> {
         let row_count = self.is_scored.len();
         let learner = &plan.learner;
         let fields = &plan.model.outputs.fields;
@@ -272,7 +269,9 @@ impl LearnerBatch {
         if let Some(anomalies) = learner.anomalies {
             return Ok(fields
                 .iter()
-                .map(|field| baseline_column(plan, field, &self.scores, anomalies.threshold, validity.clone()))
+                .map(|field| {
+                    build_baseline_output_column(plan, field, &self.scores, anomalies.threshold, validity.clone())
+                })
                 .collect());
         }
 
@@ -294,8 +293,7 @@ impl LearnerBatch {
 }
 
 /// An output column of a baseline. `scores` has the score and the position of the cause of each row.
-#[deprecated(note = "RENAME baseline_column build_baseline_output_column")]
-fn baseline_column(
+fn build_baseline_output_column(
     plan: &plan::Learn,
     field: &Field,
     scores: &[f64],

@@ -6,7 +6,7 @@
 
 use super::publisher::ModelVersionPublisher;
 use super::rows::column_names;
-use super::site_sums::model_id;
+use super::site_sums::hash_model_definition;
 use super::warnings::OutlyingSites;
 use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result};
@@ -62,11 +62,11 @@ struct MergeState {
 impl KeyedStateEntry for MergeState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<MergeState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<MergeState> {
         MergeState::decode(bytes).corrupt(|| "cannot decode the sums of a federated model".into())
     }
 
@@ -80,7 +80,7 @@ impl KeyedStateEntry for MergeState {
             + self.gate.heap_bytes()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -115,30 +115,33 @@ impl SiteMergeOperator {
         })
     }
 
-    #[deprecated(note = "RENAME decode decode_sums")]
-    fn decode(&self, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
+    fn decode_sums(&self, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
         let sums = SiteSums::decode(bytes).map_err(|_| "they are damaged")?;
-        if sums.model != model_id(&self.plan) {
+        if sums.model != hash_model_definition(&self.plan) {
             return Err("they are for other inputs or classes");
         }
         Ok(sums)
     }
 
-    #[deprecated(note = "RENAME check_sums decode_and_check_sums")]
-    fn check_sums(&self, state: &MergeState, site: &str, bytes: &[u8]) -> std::result::Result<SiteSums, &'static str> {
+    fn decode_and_check_sums(
+        &self,
+        state: &MergeState,
+        site: &str,
+        bytes: &[u8],
+    ) -> std::result::Result<SiteSums, &'static str> {
         if state.heap_bytes() + bytes.len() - state.sites.get(site).map_or(0, Vec::len) > SUMS_BYTES_MAX {
             return Err("the sums of all sites would take more than 64 MiB");
         }
 
-        let sums = self.decode(bytes)?;
+        let sums = self.decode_sums(bytes)?;
         sums.check(&self.plan.learner, self.plan.columns())?;
         Ok(sums)
     }
 
     /// Creates a version if one is due.
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
         self.remove_deleted_sites(slot);
         self.refresh_outlying_sites(slot);
 
@@ -148,17 +151,17 @@ impl SiteMergeOperator {
         {
             let wait_ms = publish.interval_ms.saturating_add(VALIDATION_GRACE_MS);
             if let Some(number) = self.state.entry(slot).gate.find_due_version(wait_ms, context.now_ms) {
-                let verdict = self.state.change(slot, |state| state.gate.decide_version(number));
+                let verdict = self.state.update_entry(slot, |state| state.gate.decide_version(number));
                 publisher.add_verdict(&self.plan, number, verdict);
             }
 
             let due_ms = self.state.entry(slot).made_ms.saturating_add_unsigned(publish.interval_ms);
             if has_input_ended || context.now_ms >= due_ms {
-                self.merge_sums(slot, publish.min_rows, has_input_ended, context.now_ms)?;
+                self.publish_merged_model(slot, publish.min_rows, has_input_ended, context.now_ms)?;
             }
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -166,7 +169,7 @@ impl SiteMergeOperator {
         let Some(bridges) = &self.bridges else { return };
 
         if self.state.entry(slot).sites.keys().any(|site| bridges.is_deleted(site)) {
-            self.state.change(slot, |state| {
+            self.state.update_entry(slot, |state| {
                 state.sites.retain(|site, _| !bridges.is_deleted(site));
                 state.gate.remove_sites(|site| bridges.is_deleted(site));
                 state.has_news = true;
@@ -177,17 +180,16 @@ impl SiteMergeOperator {
     /// Updates the warning about outlying sites. A learner that learns outliers has none.
     fn refresh_outlying_sites(&mut self, slot: u32) {
         if self.plan.learner.learns_outliers && !self.state.entry(slot).gate.outlying.is_empty() {
-            self.state.change(slot, |state| {
+            self.state.update_entry(slot, |state| {
                 state.gate.outlying.clear();
                 state.has_news = true;
             });
         }
-        self.outlying_sites.update(&self.plan, &self.state.entry(slot).gate.outlying);
+        self.outlying_sites.update_warning(&self.plan, &self.state.entry(slot).gate.outlying);
     }
 
     /// Publishes the model of the sums if it has changed, or if it still needs a verdict that no site will give.
-    #[deprecated(note = "RENAME merge_sums publish_merged_model")]
-    fn merge_sums(&mut self, slot: u32, rows_min: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
+    fn publish_merged_model(&mut self, slot: u32, rows_min: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
         let learner = &self.plan.learner;
         let state = self.state.entry(slot);
         let verdict =
@@ -199,7 +201,7 @@ impl SiteMergeOperator {
         }
 
         let usual_sites = state.sites.iter().filter(|(site, _)| !state.gate.outlying.contains_key(*site));
-        let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode(sums).ok()).collect();
+        let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode_sums(sums).ok()).collect();
         let rows = sites.iter().map(|site| site.rows).sum();
         let merged =
             if rows >= rows_min { merge(learner, &sites, &column_names(&self.plan), &state.parameters) } else { None };
@@ -210,8 +212,9 @@ impl SiteMergeOperator {
             );
         }
 
-        let merged = merged.filter(|merged| needs_verdict || !is_same(&merged.parameters, &state.parameters));
-        self.state.change(slot, |state| {
+        let merged =
+            merged.filter(|merged| needs_verdict || !are_parameters_close(&merged.parameters, &state.parameters));
+        self.state.update_entry(slot, |state| {
             state.has_news = false;
             state.is_pending = is_pending && (state.is_pending || merged.is_some());
         });
@@ -234,19 +237,18 @@ impl SiteMergeOperator {
             statistics.constant = labels.compute_constant(learner);
         }
 
-        self.state.change(slot, |state| {
+        self.state.update_entry(slot, |state| {
             state.parameters = parameters;
             state.made_ms = now_ms;
         });
 
         let Some(publisher) = &mut self.publisher else { return Ok(()) };
         let reason = format!("the sums of {} {}", sites.len(), if sites.len() == 1 { "site" } else { "sites" });
-        publisher.add(&self.plan, file, statistics, &reason, now_ms)
+        publisher.add_version(&self.plan, file, statistics, &reason, now_ms)
     }
 }
 
-#[deprecated(note = "RENAME is_same are_parameters_close")]
-fn is_same(new: &[f64], old: &[f64]) -> bool {
+fn are_parameters_close(new: &[f64], old: &[f64]) -> bool {
     !new.is_empty()
         && new.len() == old.len()
         && new.iter().zip(old).all(|(new, old)| (new - old).abs() <= TOLERANCE * old.abs().max(1e-3))
@@ -254,15 +256,15 @@ fn is_same(new: &[f64], old: &[f64]) -> bool {
 
 impl StreamOperator for SiteMergeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
 
         let sites = batch.column(0).as_string::<i32>();
         let encoded_sums = batch.column(3).as_binary::<i32>();
         for (site, bytes) in sites.iter().zip(encoded_sums) {
             let site = site.unwrap_or_default();
-            match self.check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
-                Ok(mut sums) => self.state.change(slot, |state| {
+            match self.decode_and_check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
+                Ok(mut sums) => self.state.update_entry(slot, |state| {
                     let outlying_before = state.gate.outlying.clone();
                     state.gate.record_report(site, &mut sums, context.now_ms);
 
@@ -281,7 +283,7 @@ impl StreamOperator for SiteMergeOperator {
             }
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -294,8 +296,8 @@ impl StreamOperator for SiteMergeOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(ModelVersionPublisher::NOTHING.to_vec())
+        self.state.write_to_store(store)?;
+        Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -305,19 +307,19 @@ impl StreamOperator for SiteMergeOperator {
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         self.publisher.as_mut().map(|publisher| publisher as _)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.rejected_reports);
 
         let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);

@@ -6,7 +6,7 @@
 //! afterwards.
 
 use super::background::BackgroundFit;
-use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, column_names, parts};
+use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, column_names, split_batch};
 use super::site_report::SiteReport;
 use super::warnings::OutlierCounts;
 use crate::error::{ErrorContext, Result};
@@ -46,8 +46,7 @@ struct SiteWindowState {
 }
 
 impl SiteWindowState {
-    #[deprecated(note = "RENAME screen_row screen_for_outliers")]
-    fn screen_row(&mut self, settings: Option<&GuardSettings>, row: LabelledRow) -> Screening {
+    fn screen_for_outliers(&mut self, settings: Option<&GuardSettings>, row: LabelledRow) -> Screening {
         let Some(settings) = settings else {
             self.guard = OutlierGuard::default();
             return Screening::Learn;
@@ -77,11 +76,11 @@ impl SiteWindowState {
 impl KeyedStateEntry for SiteWindowState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<SiteWindowState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<SiteWindowState> {
         SiteWindowState::decode(bytes).corrupt(|| "cannot decode a site's training window".into())
     }
 
@@ -93,14 +92,13 @@ impl KeyedStateEntry for SiteWindowState {
         self.window.heap_bytes() + self.guard.heap_bytes()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
 
 /// Hashes the algorithm, inputs and classes of a learner. Only sums with the same hash can be merged.
-#[deprecated(note = "RENAME model_id hash_model_definition")]
-pub fn model_id(plan: &plan::Learn) -> u64 {
+pub fn hash_model_definition(plan: &plan::Learn) -> u64 {
     let categories = plan.learner.encodings.iter().flat_map(|encoding| &encoding.categories);
     let algorithm = plan.learner.algorithm.name().to_owned();
     let columns = column_names(plan);
@@ -155,23 +153,26 @@ impl SiteSumsOperator {
     }
 
     /// Starts the sums if they are due, and emits those that are finished.
-    #[deprecated(note = "RENAME send send_sums_if_due")]
-    fn send(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn send_sums_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         let Some(publish) = &self.plan.publish else { return Ok(()) };
         self.has_ended |= has_input_ended;
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
 
         self.start_summing_if_due(slot, publish.interval_ms, has_input_ended, context.now_ms)?;
 
-        if let Some(ComputedSums { sums, learned_rows, base_version }) = self.summing.finish(has_input_ended)? {
-            self.state.change(slot, |state| {
+        if let Some(ComputedSums { sums, learned_rows, base_version }) = self.summing.take_result(has_input_ended)? {
+            self.state.update_entry(slot, |state| {
                 state.sent_learned = learned_rows;
                 state.sent_base = base_version;
                 state.sent_ms = context.now_ms;
             });
             match sums {
-                Some(sums) => self.emit(SiteSums { model: model_id(&self.plan), ..sums }, base_version, context)?,
+                Some(sums) => self.emit_sums(
+                    SiteSums { model: hash_model_definition(&self.plan), ..sums },
+                    base_version,
+                    context,
+                )?,
                 None => tracing::info!(
                     "model `{}` gets no trees from here: all rows have the same label",
                     self.plan.model.name
@@ -179,7 +180,7 @@ impl SiteSumsOperator {
             }
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -228,8 +229,7 @@ impl SiteSumsOperator {
         self.summing.start(move || Ok(ComputedSums { sums: report.compute_sums()?, learned_rows, base_version }))
     }
 
-    #[deprecated(note = "RENAME emit emit_sums")]
-    fn emit(&self, sums: SiteSums, base_version: u32, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit_sums(&self, sums: SiteSums, base_version: u32, context: &mut OperatorContext<'_>) -> Result<()> {
         let columns: Vec<ArrayRef> = vec![
             Arc::new(StringArray::from_iter_values([&self.federation.site])),
             Arc::new(Int64Array::from(vec![i64::from(base_version)])),
@@ -246,20 +246,20 @@ impl StreamOperator for SiteSumsOperator {
         let settings = GuardSettings::new(&plan.learner);
         let fixed_baseline = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
         let rows_max = fixed_baseline.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
-        state.tick(context.now_ms);
+        state.advance_ttl_clock(context.now_ms);
 
-        let slot = state.find(&[], RowSelection::All(1), context.store)?[0];
-        for batch in parts(plan, &batch) {
+        let slot = state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        for batch in split_batch(plan, &batch) {
             let mut rows = LearnerBatch::new(plan, &batch)?;
-            *unlearned_rows += rows.unusable();
-            state.change(slot, |state| {
+            *unlearned_rows += rows.count_unusable_rows();
+            state.update_entry(slot, |state| {
                 for row_index in 0..batch.num_rows() {
-                    let Some(LearnerRow { inputs, label, .. }) = rows.get(row_index) else { continue };
+                    let Some(LearnerRow { inputs, label, .. }) = rows.get_usable_row(row_index) else { continue };
                     match label {
                         TrainingLabel::Known(label) if state.learned < rows_max => {
                             let row = LabelledRow { inputs, label, time_ms: 0 };
-                            let screening = state.screen_row(settings.as_ref(), row);
-                            outliers.record(&screening);
+                            let screening = state.screen_for_outliers(settings.as_ref(), row);
+                            outliers.record_screening(&screening);
                             state.add_row(row, screening, plan.learner.window_rows);
                         }
                         TrainingLabel::Unusable => *unlearned_rows += 1,
@@ -269,33 +269,33 @@ impl StreamOperator for SiteSumsOperator {
             });
         }
 
-        state.settle();
+        state.remove_empty_keys();
         Ok(())
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.send(true, context) } else { Ok(()) }
+        if watermark == END_OF_TIME { self.send_sums_if_due(true, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.send(false, context)
+        self.send_sums_if_due(false, context)
     }
 
-    fn on_generation(&mut self, generation: u32) -> Result<()> {
+    fn on_model_generation(&mut self, generation: u32) -> Result<()> {
         self.versions.switch(generation)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set(Counter::OutlierRows, self.outliers.rows);
-        metrics.set_warnings(Vec::from_iter(self.outliers.describe(&self.plan)));
+        metrics.set_warnings(Vec::from_iter(self.outliers.build_warning(&self.plan)));
     }
 }

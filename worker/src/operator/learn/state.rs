@@ -94,11 +94,11 @@ impl LearnedModelState {
 impl KeyedStateEntry for LearnedModelState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<LearnedModelState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<LearnedModelState> {
         LearnedModelState::decode(bytes).corrupt(|| "cannot decode the state of a model of ML_LEARN".into())
     }
 
@@ -117,7 +117,7 @@ impl KeyedStateEntry for LearnedModelState {
             + self.fitted.len()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }

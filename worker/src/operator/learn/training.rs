@@ -1,7 +1,7 @@
 //! What `ML_LEARN` does with one row and the model of its key: predict it, screen it for outliers, and learn it.
 
 use super::lasting_alarms::LastingAlarms;
-use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, profiled_inputs};
+use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, list_scalar_inputs};
 use super::state::LearnedModelState;
 use super::warnings::{OutlierCounts, OutlyingSites};
 use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
@@ -48,7 +48,7 @@ impl RowTrainer {
             online: OnlineLearner::new(&plan.learner, plan.columns()),
             guard: GuardSettings::new(&plan.learner),
             has_window: plan.learner.has_window(),
-            profiled: profiled_inputs(plan).map(|(_, offset)| offset).collect(),
+            profiled: list_scalar_inputs(plan).map(|(_, offset)| offset).collect(),
             profiled_values: Vec::new(),
             unlearned_rows: 0,
             warm_up_rows: 0,
@@ -60,8 +60,7 @@ impl RowTrainer {
 
     /// Scores a row with a baseline that learns no more. Returns the key's new count of consecutive unusual rows.
     #[inline]
-    #[deprecated(note = "RENAME score_row score_without_learning")]
-    pub fn score_row(
+    pub fn score_without_learning(
         &mut self,
         model: &LearnedModelState,
         rows: &mut LearnerBatch,
@@ -69,7 +68,7 @@ impl RowTrainer {
         batch: &BatchContext,
     ) -> u32 {
         let mut unusual_rows = model.unusual_rows;
-        if let Some(LearnerRow { inputs, scores, is_scored, .. }) = rows.get(row_index) {
+        if let Some(LearnerRow { inputs, scores, is_scored, .. }) = rows.get_usable_row(row_index) {
             *is_scored = self.online.predict(&model.parameters, inputs, scores);
             let is_unusual = self.plan.learner.anomalies.is_some_and(|detector| scores[0] > detector.threshold);
             self.alarms.record_row(&mut unusual_rows, is_unusual, batch.keys, row_index, batch.now_ms);
@@ -79,27 +78,26 @@ impl RowTrainer {
 
     /// Predicts and learns a row. A model with a training window has predicted it already.
     #[inline]
-    #[deprecated(note = "RENAME process_row predict_and_learn_row")]
-    pub fn process_row(
+    pub fn predict_and_learn_row(
         &mut self,
         model: &mut LearnedModelState,
         rows: &mut LearnerBatch,
         row_index: usize,
         batch: &BatchContext,
     ) {
-        if rows.resets(row_index) {
+        if rows.is_reset_row(row_index) {
             model.parameters.fill(0.0);
             model.guard = OutlierGuard::default();
         }
 
         let time_ms = rows.time_ms(row_index);
-        let Some(LearnerRow { inputs, label, scores, is_scored }) = rows.get(row_index) else { return };
+        let Some(LearnerRow { inputs, label, scores, is_scored }) = rows.get_usable_row(row_index) else { return };
         if !self.has_window {
             *is_scored = self.online.predict(&model.parameters, inputs, scores);
         }
         let scores = is_scored.then_some(&*scores);
 
-        let is_fault = self.track_alarm(model, scores, row_index, batch);
+        let is_fault = self.track_alarm_and_detect_fault(model, scores, row_index, batch);
         let TrainingLabel::Known(label) = label else {
             self.unlearned_rows += u64::from(matches!(label, TrainingLabel::Unusable));
             return;
@@ -107,21 +105,20 @@ impl RowTrainer {
         let row = LabelledRow { inputs, label, time_ms };
 
         if let Some(sites) = batch.sites
-            && !self.screen_site(model, sites.value(row_index), row)
+            && !self.passes_site_outlier_guard(model, sites.value(row_index), row)
         {
             return;
         }
         if is_fault {
             self.outliers.rows += 1;
         } else if scores.is_none_or(|scores| self.online.learns(scores)) {
-            self.screen_row(model, row, scores);
+            self.learn_row_unless_outlier(model, row, scores);
         }
     }
 
     /// Follows the alarm of a detector. Returns whether the row belongs to a fault that a forest must not learn.
     #[inline]
-    #[deprecated(note = "RENAME track_alarm track_alarm_and_detect_fault")]
-    fn track_alarm(
+    fn track_alarm_and_detect_fault(
         &mut self,
         model: &mut LearnedModelState,
         scores: Option<&[f64]>,
@@ -142,17 +139,16 @@ impl RowTrainer {
     }
 
     /// Returns whether the row may be learned.
-    #[deprecated(note = "RENAME screen_site passes_site_outlier_guard")]
-    fn screen_site(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
+    fn passes_site_outlier_guard(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
         let Some(settings) = &self.guard else { return true };
 
         match model.sites.get_or_insert_default().screen_row(settings, site, row) {
             SiteScreening::Learn => {
-                self.outliers.record(&Screening::Learn);
+                self.outliers.record_screening(&Screening::Learn);
                 return true;
             }
             SiteScreening::Wait => self.unlearned_rows += 1,
-            SiteScreening::SkipRow(column) => self.outliers.record(&Screening::Skip(column)),
+            SiteScreening::SkipRow(column) => self.outliers.record_screening(&Screening::Skip(column)),
             SiteScreening::SkipSite => self.outliers.rows += 1,
             SiteScreening::Restart => {
                 self.unlearned_rows += 1;
@@ -172,8 +168,7 @@ impl RowTrainer {
     }
 
     #[inline]
-    #[deprecated(note = "RENAME screen_row learn_row_unless_outlier")]
-    fn screen_row(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
+    fn learn_row_unless_outlier(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
         // A row with a site was already screened by the guard of that site.
         let (Some(settings), None) = (&self.guard, self.plan.site) else {
             model.guard = OutlierGuard::default();
@@ -182,7 +177,7 @@ impl RowTrainer {
 
         let has_learned = model.parameters[0] > 0.0 || (self.has_window && model.watch.is_some());
         let screening = model.guard.screen_row(settings, row, has_learned);
-        self.outliers.record(&screening);
+        self.outliers.record_screening(&screening);
 
         match screening {
             Screening::Learn => self.learn_row(model, row, scores),
@@ -236,8 +231,9 @@ impl RowTrainer {
         metrics.set(Counter::OutlierRows, self.outliers.rows);
         metrics.set(Counter::WarmUpRows, self.warm_up_rows);
 
-        let alarms = self.alarms.describe(if self.has_window { FOREST_REMEDY } else { BASELINE_REMEDY });
-        let warnings = [held_version, self.outlying_sites.warning.clone(), self.outliers.describe(&self.plan), alarms];
+        let alarms = self.alarms.build_warning(if self.has_window { FOREST_REMEDY } else { BASELINE_REMEDY });
+        let warnings =
+            [held_version, self.outlying_sites.warning.clone(), self.outliers.build_warning(&self.plan), alarms];
         metrics.set_warnings(warnings.into_iter().flatten().collect());
     }
 }

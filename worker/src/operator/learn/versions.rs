@@ -3,7 +3,7 @@
 //! A fit to a training window runs in the background, and its version is created at a later barrier. The stream waits
 //! only for the first and the last fit.
 
-use super::rows::{column_names, profiled_inputs};
+use super::rows::{column_names, list_scalar_inputs};
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
 use crate::keys::RowSelection;
@@ -29,10 +29,9 @@ pub enum VersionOccasion {
 
 impl LearnOperator {
     /// The slot of the only model of a learner without PARTITION BY.
-    #[deprecated(note = "RENAME slot find_unkeyed_model_slot")]
-    pub(super) fn slot(&mut self, context: &mut OperatorContext<'_>) -> Result<u32> {
-        self.models.tick(context.now_ms);
-        Ok(self.models.find(&[], RowSelection::All(1), context.store)?[0])
+    pub(super) fn find_unkeyed_model_slot(&mut self, context: &mut OperatorContext<'_>) -> Result<u32> {
+        self.models.advance_ttl_clock(context.now_ms);
+        Ok(self.models.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0])
     }
 
     /// The number of rows still to learn before the first fit. None if the learner waits for none.
@@ -42,12 +41,12 @@ impl LearnOperator {
         }
         let Some(publish) = self.plan.publish.clone() else { return Ok(None) };
 
-        let slot = self.slot(context)?;
+        let slot = self.find_unkeyed_model_slot(context)?;
         let rows = match &self.models.entry(slot).watch {
             Some(trigger) => trigger.rows_until_first(&publish),
             None => Some(publish.min_rows),
         };
-        self.models.settle();
+        self.models.remove_empty_keys();
         Ok(rows)
     }
 
@@ -60,14 +59,14 @@ impl LearnOperator {
     ) -> Result<()> {
         while let Some(missing) = self.rows_until_first_fit(context)? {
             let rows = missing.max(PART_ROWS_MIN).min(batch.num_rows() as u64) as usize;
-            self.process(&batch.slice(0, rows), context)?;
+            self.predict_and_learn_batch(&batch.slice(0, rows), context)?;
             self.create_version_if_due(VersionOccasion::FirstFit, context)?;
             if rows == batch.num_rows() {
                 return Ok(());
             }
             batch = batch.slice(rows, batch.num_rows() - rows);
         }
-        self.process(&batch, context)
+        self.predict_and_learn_batch(&batch, context)
     }
 
     /// Creates a model version if one is due by processing time.
@@ -84,7 +83,7 @@ impl LearnOperator {
             return Ok(());
         }
 
-        let slot = self.slot(context)?;
+        let slot = self.find_unkeyed_model_slot(context)?;
         let model = self.models.entry(slot);
         let trigger = model.watch.as_deref();
         let is_warm = self.row_trainer.online.is_warm(&model.parameters);
@@ -100,17 +99,17 @@ impl LearnOperator {
 
         if let Some(trainer) = &mut self.window_trainer {
             if is_due && (should_wait || !trainer.is_fitting()) {
-                trainer.start(model, model.training_rows(&self.plan.learner, None))?;
+                trainer.start_fit(model, model.training_rows(&self.plan.learner, None))?;
             }
-            if let Some(fitted) = trainer.finish(should_wait)? {
-                self.publish(slot, fitted, reason, 0, context.now_ms)?;
+            if let Some(fitted) = trainer.take_finished_fit(should_wait)? {
+                self.publish_version(slot, fitted, reason, 0, context.now_ms)?;
             }
         } else if is_due {
-            let fitted = self.online_model(slot)?;
-            self.publish(slot, Some(fitted), reason, 0, context.now_ms)?;
+            let fitted = self.export_online_model(slot)?;
+            self.publish_version(slot, Some(fitted), reason, 0, context.now_ms)?;
         }
 
-        self.models.settle();
+        self.models.remove_empty_keys();
         Ok(())
     }
 
@@ -134,17 +133,16 @@ impl LearnOperator {
     }
 
     /// Writes the ONNX file of a model that learns row by row, and selects its validation rows.
-    #[deprecated(note = "RENAME online_model export_online_model")]
-    pub(super) fn online_model(&mut self, slot: u32) -> Result<FittedModel> {
+    pub(super) fn export_online_model(&mut self, slot: u32) -> Result<FittedModel> {
         let parameters = &self.models.entry(slot).parameters;
         let file = self.row_trainer.online.write(parameters, &column_names(&self.plan)).ok_or_else(diverged)?;
 
         let mut fitted = FittedModel { file, compared: Vec::new(), validation: None };
         let learner = &self.plan.learner;
         if learner.has_gate() {
-            let rows = self
-                .models
-                .change(slot, |model| model.recent.get_or_insert_default().select_rows(learner, self.plan.columns()));
+            let rows = self.models.update_entry(slot, |model| {
+                model.recent.get_or_insert_default().select_rows(learner, self.plan.columns())
+            });
             fitted.validation = Some(rows);
         }
         Ok(fitted)
@@ -152,8 +150,7 @@ impl LearnOperator {
 
     /// Makes a model the current one and passes it to the publisher. None: a fit has kept the old one.
     /// `window_end_ms` is 0 unless the version belongs to a period of event time.
-    #[deprecated(note = "RENAME publish publish_version")]
-    pub(super) fn publish(
+    pub(super) fn publish_version(
         &mut self,
         slot: u32,
         fitted: Option<FittedModel>,
@@ -164,8 +161,8 @@ impl LearnOperator {
         let LearnOperator { plan, models, publisher: Some(publisher), window_trainer, .. } = self else {
             return Ok(());
         };
-        models.change(slot, |model| {
-            let names: Vec<&str> = profiled_inputs(plan).map(|(name, _)| name).collect();
+        models.update_entry(slot, |model| {
+            let names: Vec<&str> = list_scalar_inputs(plan).map(|(name, _)| name).collect();
             let first_version_ms = model.watch.as_deref().and_then(PublishTrigger::find_first_version_ms);
             let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
             let Some(FittedModel { file, compared, mut validation }) = fitted else { return Ok(()) };
@@ -183,7 +180,7 @@ impl LearnOperator {
             }
 
             let statistics = VersionStatistics { window_end_ms, compared, validation, ..statistics };
-            publisher.add(plan, file, statistics, reason, now_ms)
+            publisher.add_version(plan, file, statistics, reason, now_ms)
         })
     }
 }

@@ -14,8 +14,7 @@ const EXCESS_MAX: u64 = 120 * SKIPPED_ROW_WEIGHT;
 
 const NAMED_SITES_MAX: usize = 8;
 
-#[deprecated(note = "RENAME warn build_urgent_warning")]
-fn warn(subject: String, detail: String, remedy: &str) -> InputWarning {
+fn build_urgent_warning(subject: String, detail: String, remedy: &str) -> InputWarning {
     InputWarning { subject, detail, remedy: remedy.into(), is_urgent: true }
 }
 
@@ -24,15 +23,14 @@ pub fn log_warning(plan: &Learn, InputWarning { subject, detail, remedy, .. }: &
     tracing::warn!("model `{}`: {subject}: {detail}. {remedy}", plan.model.name);
 }
 
-#[deprecated(note = "RENAME name_column format_column_name")]
-fn name_column(plan: &Learn, column: usize) -> String {
+fn format_column_name(plan: &Learn, column: usize) -> String {
     column_names(plan).get(column).map_or_else(|| "the label".into(), |name| format!("`{name}`"))
 }
 
 pub fn describe_held_version(number: u32, reason: &str) -> InputWarning {
     let remedy = "Training continues. Check the labels and inputs. `efctl model promote` overrides the gate, and \
                   'publish.gate' = 'false' turns it off.";
-    warn(format!("version {number} is held back"), reason.into(), remedy)
+    build_urgent_warning(format!("version {number} is held back"), reason.into(), remedy)
 }
 
 fn describe_outlying_sites(plan: &Learn, outlying: &BTreeMap<String, u32>) -> Option<InputWarning> {
@@ -45,12 +43,12 @@ fn describe_outlying_sites(plan: &Learn, outlying: &BTreeMap<String, u32>) -> Op
     let mut examples = Vec::new();
     for (site, column) in outlying.iter().take(NAMED_SITES_MAX) {
         let escaped_site = site.escape_debug().to_string();
-        examples.push(format!("{} at site `{escaped_site:.100}`", name_column(plan, *column as usize)));
+        examples.push(format!("{} at site `{escaped_site:.100}`", format_column_name(plan, *column as usize)));
     }
 
     let detail = format!("the values of {} are far from those of most sites", examples.join(", "));
     let remedy = "Check the site's units and sensors. If its values are right, set 'outliers' = 'learn'.";
-    Some(warn(subject, detail, remedy))
+    Some(build_urgent_warning(subject, detail, remedy))
 }
 
 /// The outlying sites of a learner, as they were last reported.
@@ -62,8 +60,7 @@ pub struct OutlyingSites {
 
 impl OutlyingSites {
     /// Rebuilds and logs the warning if the sites have changed. `outlying` maps each site to its unusual column.
-    #[deprecated(note = "RENAME update update_warning")]
-    pub fn update(&mut self, plan: &Learn, outlying: &BTreeMap<String, u32>) {
+    pub fn update_warning(&mut self, plan: &Learn, outlying: &BTreeMap<String, u32>) {
         if self.sites.iter().eq(outlying.keys()) {
             return;
         }
@@ -88,8 +85,7 @@ pub struct OutlierCounts {
 
 impl OutlierCounts {
     #[inline]
-    #[deprecated(note = "RENAME record record_screening")]
-    pub fn record(&mut self, screening: &Screening) {
+    pub fn record_screening(&mut self, screening: &Screening) {
         match screening {
             Screening::Learn => self.excess = self.excess.saturating_sub(1),
             Screening::Relearn(screened) => self.rows += screened.outliers,
@@ -101,14 +97,13 @@ impl OutlierCounts {
         }
     }
 
-    #[deprecated(note = "RENAME describe build_warning")]
-    pub fn describe(&self, plan: &Learn) -> Option<InputWarning> {
+    pub fn build_warning(&self, plan: &Learn) -> Option<InputWarning> {
         if self.excess < EXCESS_MIN {
             return None;
         }
 
-        let detail = format!("{} has error codes or outliers", name_column(plan, self.last_column));
+        let detail = format!("{} has error codes or outliers", format_column_name(plan, self.last_column));
         let remedy = "Check the sensor. If its values are right, set 'outliers' = 'learn'.";
-        Some(warn("it skips many rows".into(), detail, remedy))
+        Some(build_urgent_warning("it skips many rows".into(), detail, remedy))
     }
 }

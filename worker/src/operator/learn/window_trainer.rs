@@ -36,8 +36,7 @@ impl WindowTrainer {
         })
     }
 
-    #[deprecated(note = "RENAME runner get_or_load_runner")]
-    fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
+    fn get_or_load_runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
         if file.is_empty() {
             self.runner = None;
         } else if self.runner.is_none() {
@@ -48,7 +47,7 @@ impl WindowTrainer {
 
     /// Predicts all rows, if a model has been fitted yet.
     pub fn predict(&mut self, file: &[u8], rows: &mut LearnerBatch) -> Result<()> {
-        let Some(runner) = self.runner(file)? else { return Ok(()) };
+        let Some(runner) = self.get_or_load_runner(file)? else { return Ok(()) };
         rows.predict_with(&runner, &self.learner)
     }
 
@@ -56,11 +55,10 @@ impl WindowTrainer {
         self.fitting.is_started()
     }
 
-    #[deprecated(note = "RENAME start start_fit")]
-    pub fn start(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
+    pub fn start_fit(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
         let learner = self.learner.clone();
         let column_names = self.column_names.clone();
-        let runner = self.runner(&model.fitted)?;
+        let runner = self.get_or_load_runner(&model.fitted)?;
         let leader = model.retraining.as_ref().map(|retraining| retraining.leader.clone()).unwrap_or_default();
 
         self.fitting.start(move || {
@@ -70,9 +68,8 @@ impl WindowTrainer {
     }
 
     /// Returns None unless a fit has finished, and `Some(None)` if that fit keeps the old model.
-    #[deprecated(note = "RENAME finish take_finished_fit")]
-    pub fn finish(&mut self, should_wait: bool) -> Result<Option<Option<FittedModel>>> {
-        let fitted = self.fitting.finish(should_wait)?;
+    pub fn take_finished_fit(&mut self, should_wait: bool) -> Result<Option<Option<FittedModel>>> {
+        let fitted = self.fitting.take_result(should_wait)?;
         match fitted {
             Some(Some(_)) => self.runner = None,
             Some(None) => tracing::info!(

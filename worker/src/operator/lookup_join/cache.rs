@@ -110,8 +110,7 @@ impl LookupResultCache {
         }
     }
 
-    #[deprecated(note = "RENAME bytes memory_bytes")]
-    pub fn bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -252,11 +251,11 @@ mod tests {
                 }
                 let bytes: usize = naive.entries.iter().map(|entry| estimate_entry_bytes(&entry.0, &entry.1)).sum();
                 assert_eq!(
-                    (cache.slot_by_key.len(), cache.bytes()),
+                    (cache.slot_by_key.len(), cache.memory_bytes()),
                     (naive.entries.len(), bytes),
                     "seed {seed}, step {step}"
                 );
-                assert!(cache.bytes() as u64 <= limits.bytes_max, "seed {seed}, step {step}");
+                assert!(cache.memory_bytes() as u64 <= limits.bytes_max, "seed {seed}, step {step}");
             }
         }
     }

@@ -8,7 +8,7 @@ use super::NO_KEY;
 use super::cache::LookupResultRows;
 use crate::error::Result;
 use crate::keys::RowSelection;
-use crate::operator::batches::{select_columns, take_retractions};
+use crate::operator::batches::{select_columns, take_retraction_flags};
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_u32};
 use crate::operator::{OperatorContext, key_types};
 use arrow_array::RecordBatch;
@@ -44,14 +44,14 @@ fn estimate_bytes(result: &LookupResultRows) -> usize {
 impl KeyedStateEntry for JoinedResults {
     const OWNER: &'static str = "a lookup join";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         for result in &self.results {
             out.extend_from_slice(&(result.len() as u32).to_le_bytes());
             result.iter().for_each(|row| put_bytes(row, out));
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<JoinedResults> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<JoinedResults> {
         let mut joined = JoinedResults::default();
         while !bytes.is_empty() {
             joined.push((0..take_u32(bytes)?).map(|_| take_bytes(bytes)).collect::<Result<_>>()?);
@@ -67,7 +67,7 @@ impl KeyedStateEntry for JoinedResults {
         self.bytes
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -87,34 +87,33 @@ impl LookupHistory {
 
     /// Records the results of added rows, and points `result_of_row` of retractions to their stored results. A
     /// retraction of an unknown row keeps the table's current rows, as in Flink.
-    #[deprecated(note = "RENAME apply_changes record_inserts_and_resolve_retractions")]
-    pub fn apply_changes(
+    pub fn record_inserts_and_resolve_retractions(
         &mut self,
         batch: &RecordBatch,
         result_of_row: &mut [u32],
         results: &mut Vec<LookupResultRows>,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let is_retraction = take_retractions(&mut batch.clone(), true)?;
+        self.state.advance_ttl_clock(context.now_ms);
+        let is_retraction = take_retraction_flags(&mut batch.clone(), true)?;
         let keys = select_columns(batch, &self.row_key);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         for (row, result) in result_of_row.iter_mut().enumerate() {
             if *result == NO_KEY {
                 // A NULL key never matches, so there is nothing to store.
             } else if !is_retraction[row] {
-                self.state.change(slots[row], |joined| joined.push(results[*result as usize].clone()));
-            } else if let Some(stored) = self.state.change(slots[row], JoinedResults::pop) {
+                self.state.update_entry(slots[row], |joined| joined.push(results[*result as usize].clone()));
+            } else if let Some(stored) = self.state.update_entry(slots[row], JoinedResults::pop) {
                 *result = results.len() as u32;
                 results.push(stored);
             } else {
                 self.unmatched_retractions += 1;
             }
-            self.state.touch(slots[row]);
+            self.state.mark_maybe_empty(slots[row]);
         }
 
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 }

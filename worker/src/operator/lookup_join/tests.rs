@@ -341,7 +341,7 @@ fn cancel_ends_the_wait_for_a_response() {
     let left = Arc::new(AtomicBool::new(false));
     fake.left = Some(left.clone());
     let mut operator = built(&spec, fake);
-    operator.set_cancelled(left);
+    operator.set_cancellation_flag(left);
     let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
     row[0] = TestValue::Int(1);

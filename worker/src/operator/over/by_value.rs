@@ -6,7 +6,7 @@ use super::frames::FrameState;
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
-use crate::operator::batches::take_retractions;
+use crate::operator::batches::take_retraction_flags;
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::AnyKeyedState;
@@ -48,7 +48,7 @@ struct SortedOverRows {
 impl KeyedStateEntry for SortedOverRows {
     const OWNER: &'static str = "an OVER window that is not ordered by time";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
         for SortedOverRow { sort_key, row, result } in &self.rows {
             put_bytes(sort_key, out);
@@ -58,7 +58,7 @@ impl KeyedStateEntry for SortedOverRows {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<SortedOverRows> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<SortedOverRows> {
         let mut sorted = SortedOverRows::default();
         for _ in 0..take_u32(bytes)? {
             let sort_key = take_bytes(bytes)?;
@@ -79,11 +79,11 @@ impl KeyedStateEntry for SortedOverRows {
         self.heap_bytes
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.rows.len()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -142,15 +142,11 @@ impl OverOutputChange {
 pub struct NonTimeOverOperator {
     plan: plan::TopN,
     output: SchemaRef,
-    #[deprecated(note = "RENAME sorted state")]
-    sorted: KeyedEntryState<SortedOverRows>,
+    state: KeyedEntryState<SortedOverRows>,
     frames: Vec<FrameState>,
-    #[deprecated(note = "RENAME orders sort_key_format")]
-    orders: RowFormat,
-    #[deprecated(note = "RENAME rows row_format")]
-    rows: RowFormat,
-    #[deprecated(note = "RENAME results result_format")]
-    results: RowFormat,
+    sort_key_format: RowFormat,
+    row_format: RowFormat,
+    result_format: RowFormat,
 }
 
 impl NonTimeOverOperator {
@@ -162,29 +158,29 @@ impl NonTimeOverOperator {
     ) -> Result<NonTimeOverOperator> {
         let describe_failure = || "rows with these columns cannot be stored in an OVER window's state".to_string();
         let data_columns = input.len() - usize::from(plan.retracting);
-        let mut frames = FrameState::of(&plan.calls, false)?;
+        let mut frames = FrameState::create_per_distinct_frame(&plan.calls, false)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
 
         Ok(NonTimeOverOperator {
             output: output.to_arrow(),
-            sorted: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             frames,
-            orders: RowFormat::ordered(&plan.order, input).invalid(describe_failure)?,
-            rows: RowFormat::of(&input.fields[..data_columns]).invalid(describe_failure)?,
-            results: RowFormat::of(&output.fields[data_columns..output.len() - 1]).invalid(describe_failure)?,
+            sort_key_format: RowFormat::ordered(&plan.order, input).invalid(describe_failure)?,
+            row_format: RowFormat::of(&input.fields[..data_columns]).invalid(describe_failure)?,
+            result_format: RowFormat::of(&output.fields[data_columns..output.len() - 1]).invalid(describe_failure)?,
             plan: plan.clone(),
         })
     }
 
     /// Computes the results of all rows of a key, in Arrow's row format.
     fn compute_key_results(&mut self, slot: u32, budget: BatchBudget) -> Result<Vec<Box<[u8]>>> {
-        let rows = &self.sorted.entry(slot).rows;
+        let rows = &self.state.entry(slot).rows;
         if rows.is_empty() {
             return Ok(vec![]);
         }
 
         let columns =
-            self.rows.decode(rows.iter().map(|stored| &*stored.row), "cannot read the rows of an OVER window")?;
+            self.row_format.decode(rows.iter().map(|stored| &*stored.row), "cannot read the rows of an OVER window")?;
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for frame in &mut self.frames {
             let results_by_call = compute_running_aggregates(frame, rows, &columns, budget)?;
@@ -196,15 +192,15 @@ impl NonTimeOverOperator {
         }
 
         let result_columns: Vec<ArrayRef> = results.into_iter().flatten().collect();
-        let encoded = self.results.encode(&result_columns, "encoding results")?;
+        let encoded = self.result_format.encode(&result_columns, "encoding results")?;
         Ok(encoded.iter().map(|row| row.as_ref().into()).collect())
     }
 
     fn emit_changes(&self, changes: &[OverOutputChange], context: &mut OperatorContext<'_>) -> Result<()> {
         let error_message = "cannot read the rows of an OVER window";
         for chunk in changes.chunks(BATCH_ROWS) {
-            let mut columns = self.rows.decode(chunk.iter().map(|change| &*change.row), error_message)?;
-            columns.extend(self.results.decode(chunk.iter().map(|change| &*change.result), error_message)?);
+            let mut columns = self.row_format.decode(chunk.iter().map(|change| &*change.row), error_message)?;
+            columns.extend(self.result_format.decode(chunk.iter().map(|change| &*change.result), error_message)?);
 
             let kinds = Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8));
             columns.push(std::sync::Arc::new(kinds));
@@ -231,11 +227,11 @@ fn compute_running_aggregates(
     let is_range = frame.unit() == FrameUnit::Range;
     for peers in rows.chunk_by(|a, b| is_range && a.sort_key == b.sort_key) {
         let peer_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, peers.len())).collect();
-        frame.update(&vec![0; peers.len()], &peer_columns, &[])?;
+        frame.update_accumulators(&vec![0; peers.len()], &peer_columns, &[])?;
         offset += peers.len();
 
-        let results = frame.finish(&[0], None)?;
-        budget.spend(&mut result_bytes, &results)?;
+        let results = frame.build_results(&[0], None)?;
+        budget.charge_columns(&mut result_bytes, &results)?;
         for (row_results, result) in results_by_call.iter_mut().zip(results) {
             row_results.extend(std::iter::repeat_n(result, peers.len()));
         }
@@ -249,15 +245,15 @@ impl StreamOperator for NonTimeOverOperator {
             return Ok(());
         }
 
-        self.sorted.on_clock(context.now_ms, context.store)?;
-        let is_retraction = take_retractions(&mut batch, self.plan.retracting)?;
+        self.state.on_clock(context.now_ms, context.store)?;
+        let is_retraction = take_retraction_flags(&mut batch, self.plan.retracting)?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.sorted.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let sort_columns: Vec<ArrayRef> =
             self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
-        let sort_keys = self.orders.encode(&sort_columns, "encoding an order")?;
-        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
+        let sort_keys = self.sort_key_format.encode(&sort_columns, "encoding an order")?;
+        let rows = self.row_format.encode(batch.columns(), "encoding rows")?;
 
         // The touched keys, each with the rows that this batch removed.
         let mut touched_keys: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
@@ -265,7 +261,7 @@ impl StreamOperator for NonTimeOverOperator {
             let sort_key = sort_keys.row(index).data();
             let row = rows.row(index).data();
             let removed_rows = touched_keys.entry(slot).or_default();
-            self.sorted.change(slot, |key_rows| {
+            self.state.update_entry(slot, |key_rows| {
                 if is_retraction[index] {
                     removed_rows.extend(key_rows.remove(sort_key, row));
                 } else {
@@ -282,21 +278,21 @@ impl StreamOperator for NonTimeOverOperator {
                 }
             }
 
-            let results = self.compute_key_results(slot, context.out.budget())?;
-            self.sorted.change(slot, |key_rows| key_rows.update_results(results, &mut changes));
-            self.sorted.touch(slot);
+            let results = self.compute_key_results(slot, context.out.batch_budget())?;
+            self.state.update_entry(slot, |key_rows| key_rows.update_results(results, &mut changes));
+            self.state.mark_maybe_empty(slot);
         }
 
-        self.sorted.settle();
+        self.state.remove_empty_keys();
         self.emit_changes(&changes, context)
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
-        Some(&self.sorted)
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
-        Some(&mut self.sorted)
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.state)
     }
 }
 

@@ -5,7 +5,7 @@ use super::frames::{FrameState, OverFrameStep};
 use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::{ErrorContext, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
-use crate::operator::batches::spread;
+use crate::operator::batches::null_padding_indexes;
 use crate::operator::percentiles::PercentileFractions;
 use crate::operator::timed_batch::TimedBatch;
 use crate::operator::{BatchBudget, OperatorContext};
@@ -38,7 +38,7 @@ impl FrameChanges {
             .iter()
             .map(|column| column.slice(rows.start.min(column.len()), rows.len().min(column.len())))
             .collect();
-        frame.update(&self.groups[rows.clone()], &columns, &self.signs[rows])
+        frame.update_accumulators(&self.groups[rows.clone()], &columns, &self.signs[rows])
     }
 }
 
@@ -48,10 +48,9 @@ fn describe_combine_failure() -> String {
 
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
-    #[deprecated(note = "RENAME fire emit_due_rows")]
-    pub(super) fn fire(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        let released = self.release_pending(until_ms);
-        self.buffer_pending(context.store)?;
+    pub(super) fn emit_due_rows(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        let released = self.take_due_pending_rows(until_ms);
+        self.move_pending_rows_to_state(context.store)?;
 
         // Process several keys together, but limit their rows to bound memory.
         let mut slots = Vec::new();
@@ -66,15 +65,14 @@ impl OverWindowOperator {
         }
 
         self.emit_due_rows_of_keys(&slots, released, until_ms, context)?;
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
     /// Takes the pending rows up to this time, in time order. They must be merged with all stored rows that are due, so
     /// none are taken if those may not fit into one batch.
-    #[deprecated(note = "RENAME release_pending take_due_pending_rows")]
-    fn release_pending(&mut self, until_ms: i64) -> Option<TimedBatch> {
-        if self.state.values.bytes > 2 * BATCH_BYTES {
+    fn take_due_pending_rows(&mut self, until_ms: i64) -> Option<TimedBatch> {
+        if self.state.values.row_bytes > 2 * BATCH_BYTES {
             return None;
         }
 
@@ -104,7 +102,7 @@ impl OverWindowOperator {
         let output_order = self.compute_output_order(&due_rows)?;
         let positions: Vec<OverRowPosition> = output_order.iter().map(|row| due_rows[*row as usize].position).collect();
         let values = &mut self.state.values;
-        let mut columns = values.decode(positions.iter().copied())?;
+        let mut columns = values.decode_rows(positions.iter().copied())?;
 
         let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
         for (result, call) in results.iter_mut().zip(&self.plan.calls) {
@@ -124,7 +122,7 @@ impl OverWindowOperator {
                 &changes,
                 &output_order,
                 fractions,
-                context.out.budget(),
+                context.out.batch_budget(),
                 &mut results,
             )?;
         }
@@ -132,14 +130,15 @@ impl OverWindowOperator {
 
         columns.extend(results.into_iter().flatten());
         if let Some(released) = released {
-            columns = released.merged_with(&columns, output_order.iter().map(|row| due_rows[*row as usize].time_ms))?;
+            columns = released
+                .merge_in_time_order(&columns, output_order.iter().map(|row| due_rows[*row as usize].time_ms))?;
         }
         context.emit(&self.output, columns, "cannot build the output of an OVER window")?;
 
         for slot in slots {
-            self.state.values.mark_emitted_and_trim_rows(*slot, until_ms, self.lag);
-            self.state.changed(*slot);
-            self.state.touch(*slot);
+            self.state.values.mark_emitted_and_trim_rows(*slot, until_ms, self.max_lag_offset);
+            self.state.mark_changed(*slot);
+            self.state.mark_maybe_empty(*slot);
         }
         Ok(())
     }
@@ -149,8 +148,8 @@ impl OverWindowOperator {
         let mut order: Vec<u32> = (0..due_rows.len() as u32).collect();
         order.sort_by_key(|row| due_rows[*row as usize].time_ms);
 
-        if let Some(format) = &self.ties {
-            let columns = self.state.values.decode(due_rows.iter().map(|row| row.position))?;
+        if let Some(format) = &self.tie_breaker {
+            let columns = self.state.values.decode_rows(due_rows.iter().map(|row| row.position))?;
             let sort_columns: Vec<ArrayRef> = self.plan.ties.iter().map(|sort| columns[sort.column].clone()).collect();
             let sort_keys = format.encode(&sort_columns, "encoding an order")?;
             order.sort_by_key(|row| (due_rows[*row as usize].time_ms, sort_keys.row(*row as usize)));
@@ -162,8 +161,9 @@ impl OverWindowOperator {
 impl OverWindowValues {
     /// Unschedules the keys that have rows to emit up to this time, and returns their slots.
     fn take_due_keys(&mut self, until_ms: i64) -> Vec<u32> {
-        let not_due = if until_ms == i64::MAX { BTreeSet::new() } else { self.due.split_off(&(until_ms + 1, 0)) };
-        let mut slots: Vec<u32> = std::mem::replace(&mut self.due, not_due).into_iter().map(|(_, slot)| slot).collect();
+        let not_due = if until_ms == i64::MAX { BTreeSet::new() } else { self.due_keys.split_off(&(until_ms + 1, 0)) };
+        let mut slots: Vec<u32> =
+            std::mem::replace(&mut self.due_keys, not_due).into_iter().map(|(_, slot)| slot).collect();
         slots.sort_unstable();
         slots.dedup();
         slots
@@ -191,8 +191,8 @@ impl OverWindowValues {
             .iter()
             .filter(|position| position.index >= offset)
             .map(|position| OverRowPosition { slot: position.slot, index: position.index - offset });
-        let values = self.decode(lagged_positions)?.swap_remove(lag.column);
-        let value_indexes = spread(positions.iter().map(|position| position.index >= offset));
+        let values = self.decode_rows(lagged_positions)?.swap_remove(lag.column);
+        let value_indexes = null_padding_indexes(positions.iter().map(|position| position.index >= offset));
 
         let default_column = match lag.default {
             Some(column) if value_indexes.null_count() > 0 => column,
@@ -200,7 +200,7 @@ impl OverWindowValues {
         };
 
         // Append the LAG default values after the lagged values, so that one index array can select from both.
-        let defaults = self.decode(positions.iter().copied())?.swap_remove(default_column);
+        let defaults = self.decode_rows(positions.iter().copied())?.swap_remove(default_column);
         let values_and_defaults = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
         let indexes = value_indexes.iter().enumerate().map(|(row, index)| index.unwrap_or((values.len() + row) as u32));
         take(&values_and_defaults, &UInt32Array::from_iter_values(indexes)).internal(|| "values of LAG".into())
@@ -255,7 +255,7 @@ impl OverWindowValues {
         }
 
         let source_rows = UInt32Array::from(source_rows);
-        let earlier_columns = self.decode(earlier_rows.into_iter())?;
+        let earlier_columns = self.decode_rows(earlier_rows.into_iter())?;
         let mut columns: Vec<ArrayRef> = due_columns.iter().map(|column| column.slice(0, 0)).collect();
         for &column in &frame.columns {
             let source =
@@ -271,16 +271,16 @@ impl OverWindowValues {
         let emitted_rows = key.find_due_rows(until_ms).end;
         let first_needed_by_lag = emitted_rows.saturating_sub(max_lag_offset);
         let dropped_rows =
-            self.frames.iter().filter_map(|frame| frame.first(slot)).fold(first_needed_by_lag, usize::min);
+            self.frames.iter().filter_map(|frame| frame.first_needed_row(slot)).fold(first_needed_by_lag, usize::min);
 
-        self.bytes -= key.rows.drain(..dropped_rows).map(|row| row.memory_bytes()).sum::<usize>();
+        self.row_bytes -= key.rows.drain(..dropped_rows).map(|row| row.memory_bytes()).sum::<usize>();
         key.emitted_rows = emitted_rows - dropped_rows;
-        self.frames.iter_mut().for_each(|frame| frame.forget(slot, dropped_rows));
+        self.frames.iter_mut().for_each(|frame| frame.shift_frame_start(slot, dropped_rows));
 
         if let Some(next_row) = key.rows.get(key.emitted_rows) {
-            self.due.insert((next_row.time_ms, slot));
+            self.due_keys.insert((next_row.time_ms, slot));
         } else {
-            self.rest(slot);
+            self.schedule_removal_if_drained(slot);
         }
     }
 }
@@ -305,8 +305,8 @@ fn compute_frame_results(
         applied_changes += change_count;
 
         let groups: Vec<u32> = round.iter().map(|step| step.group).collect();
-        let round_results = frame.finish(&groups, fractions)?;
-        budget.spend(&mut result_bytes, &round_results)?;
+        let round_results = frame.build_results(&groups, fractions)?;
+        budget.charge_columns(&mut result_bytes, &round_results)?;
         results_by_round.push(round_results);
     }
 

@@ -21,8 +21,7 @@ pub struct FrameState {
     accumulators: GroupAccumulators,
 
     /// For each key, the index of its first buffered row that is inside the OVER frame.
-    #[deprecated(note = "RENAME first frame_starts")]
-    first: Vec<usize>,
+    frame_starts: Vec<usize>,
     /// The sequence number for the next row. Rows are numbered so that order-dependent aggregates can be restored in
     /// order.
     next_sequence: u64,
@@ -66,8 +65,7 @@ struct FrameCalls {
 impl FrameState {
     /// Groups the calls by frame. In processing time, rows have no peers: as in Flink, each result is computed before
     /// the next row is processed.
-    #[deprecated(note = "RENAME of create_per_distinct_frame")]
-    pub fn of(calls: &[OverCall], is_processing_time: bool) -> Result<Vec<FrameState>> {
+    pub fn create_per_distinct_frame(calls: &[OverCall], is_processing_time: bool) -> Result<Vec<FrameState>> {
         let mut frames: Vec<FrameCalls> = Vec::new();
         for (call_index, call) in calls.iter().enumerate() {
             let OverCall::Framed(call) = call else { continue };
@@ -89,8 +87,8 @@ impl FrameState {
         }
 
         let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
-        let columns = GroupAccumulators::columns(&aggregates);
-        Ok(FrameState { frame, calls, columns, accumulators, first: Vec::new(), next_sequence: 0 })
+        let columns = GroupAccumulators::list_input_columns(&aggregates);
+        Ok(FrameState { frame, calls, columns, accumulators, frame_starts: Vec::new(), next_sequence: 0 })
     }
 
     fn is_bounded(&self) -> bool {
@@ -103,8 +101,8 @@ impl FrameState {
 
     pub fn resize(&mut self, groups: usize) {
         self.accumulators.resize(groups);
-        if self.first.len() < groups {
-            self.first.resize(groups, 0);
+        if self.frame_starts.len() < groups {
+            self.frame_starts.resize(groups, 0);
         }
     }
 
@@ -118,7 +116,7 @@ impl FrameState {
         time_of_row: impl Fn(usize) -> i64,
         steps: &mut Vec<OverFrameStep>,
     ) {
-        let frame_start = &mut self.first[group as usize];
+        let frame_start = &mut self.frame_starts[group as usize];
         let mut number = 0;
         let mut current_row = due_rows.start;
 
@@ -155,8 +153,7 @@ impl FrameState {
         }
     }
 
-    #[deprecated(note = "RENAME update update_accumulators")]
-    pub fn update(&mut self, groups: &[u32], columns: &[ArrayRef], signs: &[i8]) -> Result<()> {
+    pub fn update_accumulators(&mut self, groups: &[u32], columns: &[ArrayRef], signs: &[i8]) -> Result<()> {
         let signs = if self.is_bounded() { Some(signs) } else { None };
         let first_sequence = self.next_sequence;
         self.next_sequence += groups.len() as u64;
@@ -164,29 +161,25 @@ impl FrameState {
     }
 
     /// Returns one result column per call.
-    #[deprecated(note = "RENAME finish build_results")]
-    pub fn finish(&self, groups: &[u32], fractions: Option<&PercentileFractions>) -> Result<Vec<ArrayRef>> {
-        self.accumulators.finish_for(groups, fractions.unwrap_or(&PercentileFractions::default()))
+    pub fn build_results(&self, groups: &[u32], fractions: Option<&PercentileFractions>) -> Result<Vec<ArrayRef>> {
+        self.accumulators.build_results_for_percentiles(groups, fractions.unwrap_or(&PercentileFractions::default()))
     }
 
     /// The index of the key's first row that the OVER frame still needs. None for an unbounded frame, which needs no
     /// rows.
-    #[deprecated(note = "RENAME first first_needed_row")]
-    pub fn first(&self, group: u32) -> Option<usize> {
-        if self.is_bounded() { Some(self.first[group as usize]) } else { None }
+    pub fn first_needed_row(&self, group: u32) -> Option<usize> {
+        if self.is_bounded() { Some(self.frame_starts[group as usize]) } else { None }
     }
 
     /// Adjusts the frame start after the key's oldest rows were dropped.
-    #[deprecated(note = "RENAME forget shift_frame_start")]
-    pub fn forget(&mut self, group: u32, dropped_rows: usize) {
-        let frame_start = &mut self.first[group as usize];
+    pub fn shift_frame_start(&mut self, group: u32, dropped_rows: usize) {
+        let frame_start = &mut self.frame_starts[group as usize];
         *frame_start = frame_start.saturating_sub(dropped_rows);
     }
 
     /// Moves a key's OVER frame so that it ends at the last emitted row. `times` are those of the emitted rows. Returns
     /// the index of the first row inside the frame.
-    #[deprecated(note = "RENAME begin restore_frame_start")]
-    pub fn begin(&mut self, group: u32, times: &[i64]) -> usize {
+    pub fn restore_frame_start(&mut self, group: u32, times: &[i64]) -> usize {
         let frame_start = match (self.frame.unit, self.frame.preceding, times.last()) {
             (_, None, _) | (_, _, None) => times.len(),
             (FrameUnit::Rows, Some(rows), _) => times.len().saturating_sub(rows as usize + 1),
@@ -195,31 +188,30 @@ impl FrameState {
                 times.partition_point(|time| *time < earliest_ms)
             }
         };
-        self.first[group as usize] = frame_start;
+        self.frame_starts[group as usize] = frame_start;
         frame_start
     }
 
     /// Rebuilds the accumulators from the rows inside the frame. `columns` hold the key's rows with these indexes,
     /// which end with the last emitted row.
     pub fn rebuild_accumulators(&mut self, group: u32, columns: &[ArrayRef], rows: Range<usize>) -> Result<()> {
-        let Some(frame_start) = self.first(group) else { return Ok(()) };
+        let Some(frame_start) = self.first_needed_row(group) else { return Ok(()) };
 
         let offset = frame_start - rows.start;
         let row_count = rows.end - frame_start;
         let frame_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, row_count)).collect();
-        self.update(&vec![group; row_count], &frame_columns, &vec![1; row_count])
+        self.update_accumulators(&vec![group; row_count], &frame_columns, &vec![1; row_count])
     }
 
     /// Encodes a key's accumulators if the OVER frame is unbounded, because they cannot be rebuilt from stored rows.
-    #[deprecated(note = "RENAME put encode_accumulators")]
-    pub fn put(&self, group: u32, out: &mut Vec<u8>) {
+    pub fn encode_accumulators(&self, group: u32, out: &mut Vec<u8>) {
         if self.is_bounded() {
             return;
         }
 
         let length_offset = out.len();
         out.extend_from_slice(&[0; 4]);
-        self.accumulators.put(group, out);
+        self.accumulators.encode_group(group, out);
 
         let length = (out.len() - length_offset - 4) as u32;
         out[length_offset..length_offset + 4].copy_from_slice(&length.to_le_bytes());
@@ -227,26 +219,27 @@ impl FrameState {
 
     /// Loads what [`Self::encode_accumulators`] wrote, and returns whether there was anything. Values of earlier
     /// releases also have accumulators for bounded frames, which are skipped.
-    #[deprecated(note = "RENAME load load_accumulators")]
-    pub fn load(&mut self, group: u32, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<bool> {
-        let Some(mut encoded) = self.take(has_bounded_accumulators, value)? else { return Ok(false) };
+    pub fn load_accumulators(&mut self, group: u32, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<bool> {
+        let Some(mut encoded) = self.read_accumulator_bytes(has_bounded_accumulators, value)? else { return Ok(false) };
         if encoded.is_empty() || self.is_bounded() {
             return Ok(false);
         }
 
-        let max_sequence = self.accumulators.merge_bytes(group, &mut encoded)?;
+        let max_sequence = self.accumulators.merge_encoded_state(group, &mut encoded)?;
         self.next_sequence = self.next_sequence.max(max_sequence + 1);
         Ok(true)
     }
 
     /// Skips the bytes that [`Self::encode_accumulators`] wrote.
-    #[deprecated(note = "RENAME skip skip_encoded_accumulators")]
-    pub fn skip(&self, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<()> {
-        self.take(has_bounded_accumulators, value).map(drop)
+    pub fn skip_encoded_accumulators(&self, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<()> {
+        self.read_accumulator_bytes(has_bounded_accumulators, value).map(drop)
     }
 
-    #[deprecated(note = "RENAME take read_accumulator_bytes")]
-    fn take<'a>(&self, has_bounded_accumulators: bool, value: &mut &'a [u8]) -> Result<Option<&'a [u8]>> {
+    fn read_accumulator_bytes<'a>(
+        &self,
+        has_bounded_accumulators: bool,
+        value: &mut &'a [u8],
+    ) -> Result<Option<&'a [u8]>> {
         if self.is_bounded() && !has_bounded_accumulators {
             return Ok(None);
         }
@@ -256,10 +249,10 @@ impl FrameState {
 
     pub fn reset(&mut self, group: u32) {
         self.accumulators.reset(group);
-        self.first[group as usize] = 0;
+        self.frame_starts[group as usize] = 0;
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.accumulators.memory_bytes() + self.first.capacity() * size_of::<usize>()
+        self.accumulators.memory_bytes() + self.frame_starts.capacity() * size_of::<usize>()
     }
 }

@@ -17,8 +17,7 @@ pub enum OverKeyRetention {
 }
 
 impl OverKeyRetention {
-    #[deprecated(note = "RENAME of from_calls")]
-    pub fn of(calls: &[OverCall]) -> OverKeyRetention {
+    pub fn from_calls(calls: &[OverCall]) -> OverKeyRetention {
         if calls.is_empty() {
             return OverKeyRetention::AtOnce;
         }
@@ -40,8 +39,7 @@ impl OverKeyRetention {
     }
 
     /// Whether a key without buffered rows, whose last row has time `last_ms`, can be removed.
-    #[deprecated(note = "RENAME has_passed has_expired")]
-    pub fn has_passed(self, last_ms: Option<i64>, reached_ms: i64) -> bool {
+    pub fn has_expired(self, last_ms: Option<i64>, reached_ms: i64) -> bool {
         match self {
             OverKeyRetention::Never => false,
             OverKeyRetention::AtOnce => true,
@@ -54,10 +52,9 @@ impl OverKeyRetention {
 
 impl OverWindowValues {
     /// Schedules the removal of a key's state if the key has no rows left to emit.
-    #[deprecated(note = "RENAME rest schedule_removal_if_drained")]
-    pub fn rest(&mut self, slot: u32) {
+    pub fn schedule_removal_if_drained(&mut self, slot: u32) {
         let key = &mut self.keys[slot as usize];
-        if let (OverKeyRetention::After(retention_ms), Some(last_ms)) = (self.forget, key.last_ms())
+        if let (OverKeyRetention::After(retention_ms), Some(last_ms)) = (self.retention, key.last_row_ms())
             && key.has_emitted_all_rows()
             && key.removal_ms.is_none()
         {
@@ -70,8 +67,7 @@ impl OverWindowValues {
 
 impl OverWindowOperator {
     /// Removes the keys whose retention time has passed.
-    #[deprecated(note = "RENAME forget remove_expired_keys")]
-    pub(super) fn forget(&mut self) {
+    pub(super) fn remove_expired_keys(&mut self) {
         let values = &mut self.state.values;
         let mut expired_slots = Vec::new();
         while let Some(earliest) = values.removals.first_entry()
@@ -90,10 +86,10 @@ impl OverWindowOperator {
                 if !key.has_emitted_all_rows() {
                     continue;
                 }
-                if values.forget.has_passed(key.last_ms(), values.reached_ms) {
+                if values.retention.has_expired(key.last_row_ms(), values.reached_ms) {
                     expired_slots.push(slot)
                 } else {
-                    values.rest(slot)
+                    values.schedule_removal_if_drained(slot)
                 }
             }
         }

@@ -54,8 +54,7 @@ impl OverKeyState {
         self.emitted_rows == self.rows.len()
     }
 
-    #[deprecated(note = "RENAME last_ms last_row_ms")]
-    pub fn last_ms(&self) -> Option<i64> {
+    pub fn last_row_ms(&self) -> Option<i64> {
         self.rows.back().map(|row| row.time_ms)
     }
 
@@ -90,16 +89,13 @@ pub struct OverWindowValues {
     is_processing_time: bool,
     row_format: RowFormat,
     /// The keys with buffered rows, by the time of their first buffered row.
-    #[deprecated(note = "RENAME due due_keys")]
-    pub due: BTreeSet<(i64, u32)>,
-    #[deprecated(note = "RENAME forget retention")]
-    pub forget: OverKeyRetention,
+    pub due_keys: BTreeSet<(i64, u32)>,
+    pub retention: OverKeyRetention,
     /// The keys scheduled for removal, by the event time of that removal.
     pub removals: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
     pub reached_ms: i64,
-    #[deprecated(note = "RENAME bytes row_bytes")]
-    pub bytes: usize,
+    pub row_bytes: usize,
     /// While a batch is inserted: its rows that are too far out of order to insert one by one, with their keys' slots.
     deferred_rows: Vec<(u32, BufferedOverRow)>,
 }
@@ -109,34 +105,32 @@ impl OverWindowValues {
         let is_processing_time = plan.time == TimeDomain::Processing;
         Ok(OverWindowValues {
             keys: Vec::new(),
-            frames: FrameState::of(&plan.calls, is_processing_time)?,
+            frames: FrameState::create_per_distinct_frame(&plan.calls, is_processing_time)?,
             fractions: Vec::new(),
             calls: plan.calls.clone(),
             is_processing_time,
             row_format,
-            due: BTreeSet::new(),
-            forget: OverKeyRetention::of(&plan.calls),
+            due_keys: BTreeSet::new(),
+            retention: OverKeyRetention::from_calls(&plan.calls),
             removals: BTreeMap::new(),
             reached_ms: i64::MIN,
-            bytes: 0,
+            row_bytes: 0,
             deferred_rows: Vec::new(),
         })
     }
 
-    #[deprecated(note = "RENAME decode decode_rows")]
-    pub fn decode(&self, positions: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
+    pub fn decode_rows(&self, positions: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
         let rows = positions.map(|position| &*self.keys[position.slot as usize].rows[position.index].bytes);
         self.row_format.decode(rows, "cannot read the rows of an OVER window")
     }
 
-    #[deprecated(note = "RENAME encode encode_rows")]
-    pub fn encode(&self, columns: &[ArrayRef]) -> Result<Rows> {
+    pub fn encode_rows(&self, columns: &[ArrayRef]) -> Result<Rows> {
         self.row_format.encode(columns, "encoding rows")
     }
 
     /// Buffers a row until it is due. [`Self::merge_deferred_rows`] must be called after the batch.
     pub fn buffer_row(&mut self, slot: u32, row: BufferedOverRow) {
-        self.bytes += row.memory_bytes();
+        self.row_bytes += row.memory_bytes();
         let key = &mut self.keys[slot as usize];
         let Some(index) =
             time_order::find_insert_index_near_end(&key.rows, key.emitted_rows, row.time_ms, |row| row.time_ms)
@@ -148,23 +142,23 @@ impl OverWindowValues {
         // A key is due at the time of its oldest row that has not been emitted.
         if index == key.emitted_rows {
             if let Some(next) = key.rows.get(index) {
-                self.due.remove(&(next.time_ms, slot));
+                self.due_keys.remove(&(next.time_ms, slot));
             }
-            self.due.insert((row.time_ms, slot));
+            self.due_keys.insert((row.time_ms, slot));
         }
 
-        time_order::reserve_first(&mut key.rows);
+        time_order::reserve_first_row(&mut key.rows);
         key.rows.insert(index, row);
     }
 
     /// Merges the batch's rows that were far out of order into their keys' rows.
     pub fn merge_deferred_rows(&mut self) {
         let deferred_rows = std::mem::take(&mut self.deferred_rows);
-        for (slot, rows) in time_order::by_key_and_time(deferred_rows, |row| row.time_ms) {
+        for (slot, rows) in time_order::group_by_key_in_time_order(deferred_rows, |row| row.time_ms) {
             let key = &mut self.keys[slot as usize];
-            self.due.remove(&(key.rows[key.emitted_rows].time_ms, slot));
+            self.due_keys.remove(&(key.rows[key.emitted_rows].time_ms, slot));
             time_order::merge_by_time_from_index(&mut key.rows, key.emitted_rows, rows, |row| row.time_ms);
-            self.due.insert((key.rows[key.emitted_rows].time_ms, slot));
+            self.due_keys.insert((key.rows[key.emitted_rows].time_ms, slot));
         }
     }
 
@@ -172,12 +166,12 @@ impl OverWindowValues {
     fn summarize_stored_rows(&self, value: &[u8]) -> Result<StoredRowsSummary> {
         let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
         for frame in &self.frames {
-            frame.skip(has_bounded_accumulators, &mut body)?;
+            frame.skip_encoded_accumulators(has_bounded_accumulators, &mut body)?;
         }
 
         let mut row_count = 0;
         let mut last_row_ms = None;
-        while let Some((time_ms, _)) = next_row(&mut body)? {
+        while let Some((time_ms, _)) = read_next_row(&mut body)? {
             row_count += 1;
             last_row_ms = Some(time_ms);
         }
@@ -191,7 +185,7 @@ impl OverWindowValues {
 
         let mut needed_rows = key.emitted_rows..key.emitted_rows;
         for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
-            let frame_start = frame.begin(slot, &emitted_times);
+            let frame_start = frame.restore_frame_start(slot, &emitted_times);
             if !is_loaded {
                 needed_rows.start = needed_rows.start.min(frame_start);
             }
@@ -200,7 +194,7 @@ impl OverWindowValues {
             return Ok(());
         }
 
-        let columns = self.decode(needed_rows.clone().map(|index| OverRowPosition { slot, index }))?;
+        let columns = self.decode_rows(needed_rows.clone().map(|index| OverRowPosition { slot, index }))?;
         for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
             if !is_loaded {
                 frame.rebuild_accumulators(slot, &columns, needed_rows.clone())?;
@@ -212,19 +206,19 @@ impl OverWindowValues {
 
 impl KeyedValues for OverWindowValues {
     const OWNER: &'static str = "an OVER window";
-    const NEEDED: bool = true;
+    const SCANS_ON_RESTORE: bool = true;
 
     fn resize(&mut self, slots: usize) {
         self.keys.resize_with(slots, OverKeyState::default);
         self.frames.iter_mut().for_each(|frame| frame.resize(slots));
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         let key = &self.keys[slot as usize];
 
         out.extend_from_slice(&changed_ms.to_le_bytes());
         out.extend_from_slice(&(key.emitted_rows as u32).to_le_bytes());
-        self.frames.iter().for_each(|frame| frame.put(slot, out));
+        self.frames.iter().for_each(|frame| frame.encode_accumulators(slot, out));
         for BufferedOverRow { time_ms, bytes } in &key.rows {
             out.extend_from_slice(&time_ms.to_le_bytes());
             out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
@@ -232,41 +226,42 @@ impl KeyedValues for OverWindowValues {
         }
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
         let mut is_frame_loaded = Vec::new();
         for frame in &mut self.frames {
-            is_frame_loaded.push(frame.load(slot, has_bounded_accumulators, &mut body)?);
+            is_frame_loaded.push(frame.load_accumulators(slot, has_bounded_accumulators, &mut body)?);
         }
 
         let mut rows = Vec::new();
-        while let Some((time_ms, bytes)) = next_row(&mut body)? {
+        while let Some((time_ms, bytes)) = read_next_row(&mut body)? {
             rows.push(BufferedOverRow { time_ms, bytes: bytes.into() });
         }
         if emitted_rows > rows.len() {
             return Err(truncated_state_error());
         }
 
-        self.bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
+        self.row_bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
         if let Some(first_unemitted) = rows.get(emitted_rows) {
-            self.due.insert((first_unemitted.time_ms, slot));
+            self.due_keys.insert((first_unemitted.time_ms, slot));
         }
         self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None };
 
         self.restore_frames(slot, &is_frame_loaded)?;
-        self.rest(slot);
+        self.schedule_removal_if_drained(slot);
         Ok(())
     }
 
     /// A key expires by its TTL, or when no frame reaches back to its rows, but never while it has buffered rows.
-    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
-        let has_expired = ttl.is_over(Self::changed_ms(value)?);
-        if !has_expired && self.forget == OverKeyRetention::Never {
+    fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        let has_expired = ttl.is_expired(Self::decode_last_change_ms(value)?);
+        if !has_expired && self.retention == OverKeyRetention::Never {
             return Ok(false);
         }
 
         let stored = self.summarize_stored_rows(value)?;
-        Ok(!stored.has_unemitted_rows && (has_expired || self.forget.has_passed(stored.last_row_ms, self.reached_ms)))
+        Ok(!stored.has_unemitted_rows
+            && (has_expired || self.retention.has_expired(stored.last_row_ms, self.reached_ms)))
     }
 
     fn may_expire(&self, slot: u32) -> bool {
@@ -274,42 +269,42 @@ impl KeyedValues for OverWindowValues {
     }
 
     /// Keys with buffered rows must be loaded, so that the rows are emitted on time.
-    fn is_needed(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
+    fn must_load_on_restore(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
         Ok(self.summarize_stored_rows(value)?.has_unemitted_rows)
     }
 
     /// Whether all keys with state are in memory. That holds if a key is removed as soon as its rows are emitted
     /// (`AtOnce`), because keys with buffered rows are never spilled to disk.
-    fn is_complete(&self) -> bool {
-        self.forget == OverKeyRetention::AtOnce
+    fn are_all_keys_in_memory(&self) -> bool {
+        self.retention == OverKeyRetention::AtOnce
     }
 
     fn is_empty(&self, slot: u32) -> bool {
-        self.forget == OverKeyRetention::AtOnce && self.keys[slot as usize].has_emitted_all_rows()
+        self.retention == OverKeyRetention::AtOnce && self.keys[slot as usize].has_emitted_all_rows()
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.frames.iter_mut().for_each(|frame| frame.reset(slot));
         let removed = std::mem::take(&mut self.keys[slot as usize]);
-        self.bytes -= removed.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
+        self.row_bytes -= removed.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
-        self.frames = FrameState::of(&self.calls, self.is_processing_time)?;
+        self.frames = FrameState::create_per_distinct_frame(&self.calls, self.is_processing_time)?;
         self.keys = Vec::new();
-        self.due = BTreeSet::new();
+        self.due_keys = BTreeSet::new();
         self.removals = BTreeMap::new();
-        self.bytes = 0;
+        self.row_bytes = 0;
         Ok(())
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.keys.iter().map(|key| key.rows.len() - key.emitted_rows).sum()
     }
 
     fn memory_bytes(&self) -> usize {
         let frames: usize = self.frames.iter().map(FrameState::memory_bytes).sum();
-        self.bytes + self.keys.capacity() * size_of::<OverKeyState>() + frames
+        self.row_bytes + self.keys.capacity() * size_of::<OverKeyState>() + frames
     }
 }
 
@@ -339,8 +334,7 @@ impl OverValueHeader<'_> {
 }
 
 /// Reads the time and bytes of the next stored row.
-#[deprecated(note = "RENAME next_row read_next_row")]
-fn next_row<'a>(rest: &mut &'a [u8]) -> Result<Option<(i64, &'a [u8])>> {
+fn read_next_row<'a>(rest: &mut &'a [u8]) -> Result<Option<(i64, &'a [u8])>> {
     if rest.is_empty() {
         return Ok(None);
     }

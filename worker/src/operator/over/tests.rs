@@ -146,7 +146,7 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
                 leave(watermark);
             }
             if rng.random_bool(0.3) {
-                over.on_settled(watermark + 1, &mut world.scope()).expect("left");
+                over.on_input_caught_up(watermark + 1, &mut world.scope()).expect("left");
                 leave(watermark + 1);
             }
             match rng.random_range(0..8) {
@@ -161,12 +161,12 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
             let found = sorted(rows_of(&world.sink.main));
             assert_eq!(found, naive(&plan, &all), "seed {seed}, {store:?}, {plan:?}");
         }
-        assert_eq!(over.untimely().late_rows, 0);
+        assert_eq!(over.untimely_row_counts().late_rows, 0);
         over.on_batch(0, batch(&[Row::new(1, watermark, None)]), &mut world.scope()).expect("late");
         // A row is late by the watermark, or because newer rows of its key were emitted.
         let is_newer = |row: &Row| row.key == 1 && row.left.is_some() && row.time > watermark;
         let is_late = !over.has_only_bounded_frames || all.iter().any(is_newer);
-        assert_eq!(over.untimely().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
+        assert_eq!(over.untimely_row_counts().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
     }
 }
 
@@ -240,8 +240,8 @@ fn key_is_removed_when_no_frame_reaches_back_to_it() {
                     (0..1_000).map(|n| Row::new(second * 1_000 + n, second * 1_000 + n, None)).collect();
                 over.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
                 over.on_watermark(second * 1_000 + 999, &mut world.scope()).expect("left");
-                let what = format!("second {second} of {store:?}, {:?}", over.state.values.forget);
-                let keys = over.contents().map_or(0, |all| all.keys as usize);
+                let what = format!("second {second} of {store:?}, {:?}", over.state.values.retention);
+                let keys = over.state_summary().map_or(0, |all| all.keys as usize);
                 assert!(keys <= stays, "{what}: {keys} keys in memory");
                 match second {
                     // Spill all live state to the store and read it back.
@@ -336,7 +336,7 @@ fn rows_with_equal_time_are_ordered_by_other_columns() {
     let rows = [(7, Some(8)), (4, Some(9))].map(|(time, value)| Row::new(time, time, value));
     fresh.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     fresh.on_watermark(10, &mut world.scope()).expect("left");
-    assert_eq!((rows_of(&world.sink.main).len(), fresh.untimely().late_rows), (7, 1));
+    assert_eq!((rows_of(&world.sink.main).len(), fresh.untimely_row_counts().late_rows), (7, 1));
 }
 
 #[test]

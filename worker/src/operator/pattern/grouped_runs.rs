@@ -82,8 +82,7 @@ fn has_position_in_stage(positions: &[PatternPosition], stage: MatchStage) -> bo
 impl GroupedPartialMatches {
     /// Advances all partial matches by a row and starts a new one with it. Completed matches are added to `completed`,
     /// keyed by their first row.
-    #[deprecated(note = "RENAME step advance_by_row")]
-    pub fn step(
+    pub fn advance_by_row(
         &mut self,
         automaton: &PatternAutomaton,
         row_number: u64,
@@ -96,7 +95,7 @@ impl GroupedPartialMatches {
             successors.clear();
             for position in positions.iter() {
                 let previous_len = successors.len();
-                automaton.next(Some(*position), variable_mask, &mut successors);
+                automaton.append_successors(Some(*position), variable_mask, &mut successors);
                 ended_before_row |= position.stage == MatchStage::Waiting && successors.len() == previous_len;
             }
 
@@ -118,7 +117,7 @@ impl GroupedPartialMatches {
 
         // The row may also start a new partial match.
         successors.clear();
-        automaton.next(None, variable_mask, &mut successors);
+        automaton.append_successors(None, variable_mask, &mut successors);
         if has_position_in_stage(&successors, MatchStage::Complete) {
             completed.insert(row_number, MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow });
         } else if !successors.is_empty() {
@@ -149,14 +148,12 @@ impl GroupedPartialMatches {
     }
 
     /// The first row of the oldest partial match.
-    #[deprecated(note = "RENAME oldest oldest_start_row")]
-    pub fn oldest(&self) -> Option<u64> {
+    pub fn oldest_start_row(&self) -> Option<u64> {
         self.groups.iter().map(|(_, starts)| starts.first).min()
     }
 
     /// Whether any partial match will be complete unless the next row extends it.
-    #[deprecated(note = "RENAME is_waiting has_waiting_match")]
-    pub fn is_waiting(&self) -> bool {
+    pub fn has_waiting_match(&self) -> bool {
         self.groups.iter().any(|(positions, _)| has_position_in_stage(positions, MatchStage::Waiting))
     }
 

@@ -83,26 +83,24 @@ impl PartialMatch {
     }
 
     /// The row-to-variable assignments (paths) of this partial match and of all those merged into it.
-    #[deprecated(note = "RENAME paths all_merged_paths")]
-    pub fn paths(&self) -> impl Iterator<Item = MatchPath> {
-        let end = self.path.end();
+    pub fn all_merged_paths(&self) -> impl Iterator<Item = MatchPath> {
+        let end = self.path.end_row();
         self.merged_paths.values().map(move |path| path.clone().extended_to(end)).chain([self.path.clone()])
     }
 
-    #[deprecated(note = "RENAME oldest oldest_start_row")]
-    fn oldest(&self) -> u64 {
+    fn oldest_start_row(&self) -> u64 {
         self.merged_paths.keys().next().copied().unwrap_or(self.path.start)
     }
 
     fn push_row(&mut self, variable: u8) {
         if self.path.parts.last().is_some_and(|(last, _)| *last != variable) {
-            let end = self.path.end();
+            let end = self.path.end_row();
             for path in self.merged_paths.values_mut() {
                 *path = std::mem::take(path).extended_to(end);
-                path.push(variable);
+                path.push_row(variable);
             }
         }
-        self.path.push(variable);
+        self.path.push_row(variable);
     }
 
     /// Extends the partial match by the newest row.
@@ -117,7 +115,7 @@ impl PartialMatch {
     /// Returns false if none is left.
     fn promote_next_newest_path(&mut self) -> bool {
         let Some((_, path)) = self.merged_paths.pop_last() else { return false };
-        self.path = path.extended_to(self.path.end());
+        self.path = path.extended_to(self.path.end_row());
         true
     }
 
@@ -134,7 +132,7 @@ impl PartialMatch {
         if self.merged_paths.len() < other.merged_paths.len() {
             std::mem::swap(self, &mut other);
         }
-        let end = self.path.end();
+        let end = self.path.end_row();
         for path in other.merged_paths.into_values().chain([other.path]) {
             keep_preferred_path(&mut self.merged_paths, path);
         }
@@ -177,13 +175,12 @@ impl IndividualPartialMatches {
 
     fn refresh_cached_summary(&mut self) {
         self.is_waiting = self.runs.iter().any(|run| run.is_waiting);
-        self.oldest_start = self.runs.iter().map(PartialMatch::oldest).min();
+        self.oldest_start = self.runs.iter().map(PartialMatch::oldest_start_row).min();
     }
 
     /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to
     /// `completed`, keyed by their first row.
-    #[deprecated(note = "RENAME step advance_by_row")]
-    pub fn step(
+    pub fn advance_by_row(
         &mut self,
         automaton: &PatternAutomaton,
         rows: &mut PatternRowBuffer,
@@ -191,7 +188,7 @@ impl IndividualPartialMatches {
         completed: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
         self.runs.push_back(PartialMatch::new(
-            MatchPath::starting_at(rows.end() - 1),
+            MatchPath::starting_at(rows.next_row_number() - 1),
             RunAggregateStates::new(),
             false,
         ));
@@ -230,7 +227,7 @@ impl IndividualPartialMatches {
         let mut ended_before_row = BTreeMap::new();
         for (index, run) in self.runs.iter().enumerate() {
             if run.is_waiting && transitions.binary_search_by_key(&index, |transition| transition.run).is_err() {
-                for path in run.paths() {
+                for path in run.all_merged_paths() {
                     keep_preferred_path(&mut ended_before_row, path);
                 }
             }
@@ -239,8 +236,8 @@ impl IndividualPartialMatches {
         let mut completed = BTreeMap::new();
         for RunTransition { run, position } in transitions {
             if position.stage == MatchStage::Complete {
-                for mut path in self.runs[*run].paths() {
-                    path.push(position.variable);
+                for mut path in self.runs[*run].all_merged_paths() {
+                    path.push_row(position.variable);
                     keep_preferred_path(&mut completed, path);
                 }
             }
@@ -320,8 +317,7 @@ impl IndividualPartialMatches {
         Ok(())
     }
 
-    #[deprecated(note = "RENAME oldest oldest_start_row")]
-    pub fn oldest(&self) -> Option<u64> {
+    pub fn oldest_start_row(&self) -> Option<u64> {
         self.oldest_start
     }
 
@@ -347,7 +343,9 @@ impl IndividualPartialMatches {
             }
             let newer = if is_removed { BTreeMap::new() } else { run.merged_paths.split_off(&until) };
             if has_timed_out && run.is_waiting {
-                run.paths().filter(|path| path.start < until).for_each(|path| keep_preferred_path(completed, path));
+                run.all_merged_paths()
+                    .filter(|path| path.start < until)
+                    .for_each(|path| keep_preferred_path(completed, path));
             }
             run.merged_paths = newer;
             !is_removed

@@ -215,8 +215,7 @@ impl PatternExpressions {
     }
 
     /// Encodes rows in Arrow's row format.
-    #[deprecated(note = "RENAME encode encode_rows")]
-    pub fn encode(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
+    pub fn encode_rows(&self, batch: &RecordBatch) -> Result<arrow_row::Rows> {
         self.row_format.encode(batch.columns(), "encoding rows")
     }
 

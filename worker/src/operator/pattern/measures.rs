@@ -8,7 +8,7 @@ use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::keys::RowSelection;
 use crate::operator::accumulate::GroupAccumulators;
-use crate::operator::batches::pick;
+use crate::operator::batches::gather_rows;
 use crate::operator::row_format::RowFormat;
 use arrow_array::{ArrayRef, UInt32Array, new_null_array};
 use ef_columns::select::take;
@@ -81,8 +81,7 @@ impl PendingMatches {
     }
 
     /// Adds the matches that one row or timer has completed for the key in `slot`.
-    #[deprecated(note = "RENAME add add_completed_matches")]
-    pub fn add(&mut self, slot: u32, rows: &PatternRowBuffer, matches: &[MatchPath]) {
+    pub fn add_completed_matches(&mut self, slot: u32, rows: &PatternRowBuffer, matches: &[MatchPath]) {
         let Some(first_row) = matches.iter().map(|path| path.start).min() else { return };
         self.slots.resize(self.slots.len() + matches.len(), slot);
         self.is_among_many.resize(self.slots.len(), matches.len() >= MANY_MATCHES);
@@ -98,7 +97,7 @@ impl PendingMatches {
         // Aggregates read all rows. Otherwise a long match needs only a few of them.
         let copies_all = self.measured_items.iter().any(|item| item.accumulators.is_some());
         if copies_all {
-            let end_row = matches.iter().map(MatchPath::end).max().unwrap_or(first_row);
+            let end_row = matches.iter().map(MatchPath::end_row).max().unwrap_or(first_row);
             for row in first_row..end_row {
                 copy_row(row);
             }
@@ -108,7 +107,7 @@ impl PendingMatches {
             |rows: Range<u64>| first_copy + (rows.start - first_row) as u32..first_copy + (rows.end - first_row) as u32;
         for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured_items {
             rows.extend(matches.iter().map(|path| match path.find_item_row(item, None) {
-                _ if accumulators.is_some() => to_copied_range(path.rows(item.variable, None)),
+                _ if accumulators.is_some() => to_copied_range(path.variable_row_range(item.variable, None)),
                 Some(row) if copies_all => to_copied_range(row..row + 1),
                 Some(row) => copy_row(row),
                 None => 0..0,
@@ -117,8 +116,7 @@ impl PendingMatches {
     }
 
     /// Removes all matches, and returns the slots of their keys and a column for each measure.
-    #[deprecated(note = "RENAME take drain_and_evaluate_measures")]
-    pub fn take(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
+    pub fn drain_and_evaluate_measures(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
         let slots = std::mem::take(&mut self.slots);
         let is_among_many = std::mem::take(&mut self.is_among_many);
         let bytes = std::mem::take(&mut self.row_bytes);
@@ -181,7 +179,7 @@ fn aggregate_row_ranges(
         let rows = UInt32Array::from(rows);
         accumulators.update(
             &groups,
-            &pick(columns, &rows, CANNOT_READ)?,
+            &gather_rows(columns, &rows, CANNOT_READ)?,
             None,
             0,
             RowSelection::Some(rows.values()),
@@ -192,11 +190,11 @@ fn aggregate_row_ranges(
     let mut state = Vec::new();
     for index in (0..ranges.len()).rev().filter(|index| reuses_next_state(*index)) {
         state.clear();
-        accumulators.put(index as u32 + 1, &mut state);
-        accumulators.merge_bytes(index as u32, &mut state.as_slice())?;
+        accumulators.encode_group(index as u32 + 1, &mut state);
+        accumulators.merge_encoded_state(index as u32, &mut state.as_slice())?;
     }
 
-    let results = accumulators.finish(&(0..ranges.len() as u32).collect::<Vec<_>>())?.swap_remove(0);
+    let results = accumulators.build_results(&(0..ranges.len() as u32).collect::<Vec<_>>())?.swap_remove(0);
     accumulators.clear();
     Ok(results)
 }

@@ -74,7 +74,7 @@ impl<'a> MatchPathFinder<'a> {
     /// The pattern positions that a partial match at position `from` can reach with `row`.
     fn successor_positions(&self, row: u64, from: Option<PatternPosition>) -> Vec<PatternPosition> {
         let mut successors = Vec::new();
-        self.automaton.next(from, self.rows.get(row).variable_mask, &mut successors);
+        self.automaton.append_successors(from, self.rows.get(row).variable_mask, &mut successors);
         successors
     }
 

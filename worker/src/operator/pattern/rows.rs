@@ -4,7 +4,7 @@
 use super::rules::PatternAutomaton;
 use crate::error::{Error, Result};
 use crate::operator::inline_bytes::InlineBytes;
-use crate::operator::time_order::reserve_first;
+use crate::operator::time_order::reserve_first_row;
 use arrow_array::{Array, ArrayRef};
 use ef_proto::plan::{MatchSkipStrategy, PatternItem, PatternItemKind};
 use smallvec::SmallVec;
@@ -57,7 +57,7 @@ impl PatternRowBuffer {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
         self.row_bytes += row.bytes.allocated_bytes() + ROW_OVERHEAD_BYTES;
-        reserve_first(&mut self.rows);
+        reserve_first_row(&mut self.rows);
         self.rows.push_back(row);
     }
 
@@ -82,8 +82,7 @@ impl PatternRowBuffer {
     }
 
     /// The sequence number that the next row will get.
-    #[deprecated(note = "RENAME end next_row_number")]
-    pub fn end(&self) -> u64 {
+    pub fn next_row_number(&self) -> u64 {
         self.first + self.rows.len() as u64
     }
 
@@ -98,8 +97,7 @@ impl PatternRowBuffer {
     }
 
     /// Drops the rows before row number `first_needed`.
-    #[deprecated(note = "RENAME trim drop_rows_before")]
-    pub fn trim(&mut self, first_needed: u64) {
+    pub fn drop_rows_before(&mut self, first_needed: u64) {
         while self.first < first_needed
             && let Some(row) = self.rows.pop_front()
         {
@@ -134,14 +132,13 @@ impl MatchPath {
         MatchPath { start, parts: SmallVec::new() }
     }
 
-    #[deprecated(note = "RENAME end end_row")]
-    pub fn end(&self) -> u64 {
+    pub fn end_row(&self) -> u64 {
         self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
     }
 
     /// Assigns more rows to the last pattern variable, so that the match's row range ends at `end`.
     pub fn extended_to(mut self, end: u64) -> MatchPath {
-        let extra_rows = end - self.end();
+        let extra_rows = end - self.end_row();
         if let Some((_, count)) = self.parts.last_mut() {
             *count += extra_rows as u32;
         }
@@ -149,8 +146,7 @@ impl MatchPath {
     }
 
     /// Appends one row that matched `variable`.
-    #[deprecated(note = "RENAME push push_row")]
-    pub fn push(&mut self, variable: u8) {
+    pub fn push_row(&mut self, variable: u8) {
         match self.parts.last_mut() {
             Some((last, count)) if *last == variable => *count += 1,
             _ => self.parts.push((variable, 1)),
@@ -159,9 +155,10 @@ impl MatchPath {
 
     /// The numbers of the rows assigned to a pattern variable, or of all the match's rows if None. If
     /// `next_row_variable` is set, one more row counts as assigned to that variable.
-    #[deprecated(note = "RENAME rows variable_row_range")]
-    pub fn rows(&self, variable: Option<usize>, next_row_variable: Option<usize>) -> Range<u64> {
-        let Some(variable) = variable else { return self.start..self.end() + u64::from(next_row_variable.is_some()) };
+    pub fn variable_row_range(&self, variable: Option<usize>, next_row_variable: Option<usize>) -> Range<u64> {
+        let Some(variable) = variable else {
+            return self.start..self.end_row() + u64::from(next_row_variable.is_some());
+        };
         let extra_rows = u64::from(next_row_variable == Some(variable));
         let mut part_start = self.start;
         for (part_variable, count) in &self.parts {
@@ -177,7 +174,7 @@ impl MatchPath {
     /// `next_row_variable`.
     #[inline]
     pub fn find_item_row(&self, item: &PatternItem, next_row_variable: Option<usize>) -> Option<u64> {
-        let rows = self.rows(item.variable, next_row_variable);
+        let rows = self.variable_row_range(item.variable, next_row_variable);
         match &item.kind {
             PatternItemKind::First(first) => rows.start.checked_add(first.offset).filter(|row| *row < rows.end),
             PatternItemKind::Last(last) => (last.offset < rows.end - rows.start).then(|| rows.end - 1 - last.offset),
@@ -187,9 +184,9 @@ impl MatchPath {
 
     /// The first row at which the next match may start, by AFTER MATCH SKIP.
     pub fn next_match_start(&self, automaton: &PatternAutomaton) -> Result<u64> {
-        let rows = self.rows(automaton.skip_variable, None);
+        let rows = self.variable_row_range(automaton.skip_variable, None);
         let next_start = match automaton.skip {
-            MatchSkipStrategy::PastLast => return Ok(self.end()),
+            MatchSkipStrategy::PastLast => return Ok(self.end_row()),
             MatchSkipStrategy::ToNext => return Ok(self.start + 1),
             MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast if rows.is_empty() => {
                 return Err(Error::invalid("AFTER MATCH SKIP TO names a variable that has no row in the match"));

@@ -88,8 +88,7 @@ impl PatternAutomaton {
         }
     }
 
-    #[deprecated(note = "RENAME variables variable_count")]
-    pub fn variables(&self) -> usize {
+    pub fn variable_count(&self) -> usize {
         self.quantifiers.len()
     }
 
@@ -115,8 +114,7 @@ impl PatternAutomaton {
     }
 
     /// How close to complete a partial match is whose last row is the `count`-th row of this pattern variable.
-    #[deprecated(note = "RENAME stage match_stage_after")]
-    pub fn stage(&self, variable: usize, count: u32) -> MatchStage {
+    pub fn match_stage_after(&self, variable: usize, count: u32) -> MatchStage {
         if count < self.quantifiers[variable].min_rows { MatchStage::Open } else { self.stages[variable] }
     }
 
@@ -127,8 +125,12 @@ impl PatternAutomaton {
 
     /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match;
     /// `variable_mask` has a bit for each variable whose condition the row satisfies.
-    #[deprecated(note = "RENAME next append_successors")]
-    pub fn next(&self, from: Option<PatternPosition>, variable_mask: u64, successors: &mut Vec<PatternPosition>) {
+    pub fn append_successors(
+        &self,
+        from: Option<PatternPosition>,
+        variable_mask: u64,
+        successors: &mut Vec<PatternPosition>,
+    ) {
         let first_variable = from.map_or(0, |position| usize::from(position.variable));
         let mut count = from.map_or(0, |position| position.count);
 
@@ -138,7 +140,7 @@ impl PatternAutomaton {
                 successors.push(PatternPosition {
                     variable: variable as u8,
                     count: self.cap_repeat_count(variable, count + 1),
-                    stage: self.stage(variable, count + 1),
+                    stage: self.match_stage_after(variable, count + 1),
                 });
             }
 

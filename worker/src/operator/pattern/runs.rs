@@ -94,28 +94,29 @@ impl PatternKeyState {
         let mut runs = GroupedPartialMatches::default();
         let mut completed = BTreeMap::new();
         for (row, row_number) in self.rows.iter().zip(self.rows.first..) {
-            runs.step(automaton, row_number, row.variable_mask, &mut completed);
+            runs.advance_by_row(automaton, row_number, row.variable_mask, &mut completed);
         }
         self.storage = PartialMatchStorage::Grouped(runs, completed);
     }
 
     /// Processes the next row and returns the matches that are now complete. Their rows stay available until
     /// [`PatternKeyState::drop_unneeded_rows`].
-    #[deprecated(note = "RENAME step process_row")]
-    pub fn step(
+    pub fn process_row(
         &mut self,
         automaton: &PatternAutomaton,
         row: BufferedPatternRow,
         evaluator: &mut dyn ConditionEvaluator,
     ) -> Result<Vec<MatchPath>> {
-        let mut released = self.expire(automaton, row.time_ms)?;
-        let row_number = self.rows.end();
+        let mut released = self.expire_partial_matches(automaton, row.time_ms)?;
+        let row_number = self.rows.next_row_number();
         let variable_mask = row.variable_mask;
         self.rows.push(row);
         match &mut self.storage {
-            PartialMatchStorage::Grouped(runs, completed) => runs.step(automaton, row_number, variable_mask, completed),
+            PartialMatchStorage::Grouped(runs, completed) => {
+                runs.advance_by_row(automaton, row_number, variable_mask, completed)
+            }
             PartialMatchStorage::Individual(runs, completed) => {
-                runs.step(automaton, &mut self.rows, evaluator, completed)?
+                runs.advance_by_row(automaton, &mut self.rows, evaluator, completed)?
             }
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
                 return Err(uninitialized_error());
@@ -128,10 +129,9 @@ impl PatternKeyState {
 
     /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the
     /// matches that this completes.
-    #[deprecated(note = "RENAME expire expire_partial_matches")]
-    pub fn expire(&mut self, automaton: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
+    pub fn expire_partial_matches(&mut self, automaton: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
         let until = match automaton.within_ms {
-            _ if now_ms >= END_OF_INPUT_MS => self.rows.end(),
+            _ if now_ms >= END_OF_INPUT_MS => self.rows.next_row_number(),
             Some(within_ms) => self.rows.first_row_younger_than(within_ms, now_ms),
             None => self.rows.first,
         };
@@ -139,7 +139,7 @@ impl PatternKeyState {
             return Ok(vec![]);
         }
 
-        let last = self.rows.end() - 1;
+        let last = self.rows.next_row_number() - 1;
         match &mut self.storage {
             PartialMatchStorage::Grouped(runs, completed) => runs.remove_started_before(until, Some(last), completed),
             PartialMatchStorage::Individual(runs, completed) => runs.remove_started_before(until, true, completed),
@@ -160,7 +160,7 @@ impl PatternKeyState {
             PartialMatchStorage::Grouped(_, completed) if completed.is_empty() => {}
             PartialMatchStorage::Grouped(runs, completed) => {
                 let mut finders: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
-                while let Some(start) = first_releasable_start(completed, || runs.oldest())
+                while let Some(start) = first_releasable_start(completed, || runs.oldest_start_row())
                     && let Some(match_end) = completed.get(&start).copied()
                 {
                     let finder = finders
@@ -179,7 +179,7 @@ impl PatternKeyState {
                 }
             }
             PartialMatchStorage::Individual(runs, completed) => {
-                while first_releasable_start(completed, || runs.oldest()).is_some()
+                while first_releasable_start(completed, || runs.oldest_start_row()).is_some()
                     && let Some((_, path)) = completed.pop_first()
                 {
                     let next_start = path.next_match_start(automaton)?;
@@ -201,8 +201,10 @@ impl PatternKeyState {
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly => {
                 (!self.rows.is_empty()).then_some(self.rows.first)
             }
-            PartialMatchStorage::Grouped(runs, _) => runs.oldest(),
-            PartialMatchStorage::Individual(runs, _) | PartialMatchStorage::Version1(runs, _) => runs.oldest(),
+            PartialMatchStorage::Grouped(runs, _) => runs.oldest_start_row(),
+            PartialMatchStorage::Individual(runs, _) | PartialMatchStorage::Version1(runs, _) => {
+                runs.oldest_start_row()
+            }
         }
     }
 
@@ -221,10 +223,10 @@ impl PatternKeyState {
     pub fn drop_unneeded_rows(&mut self) {
         let completed_start = self.oldest_completed_start();
         let first_needed = self.oldest_run_start().into_iter().chain(completed_start).min();
-        self.rows.trim(first_needed.unwrap_or(self.rows.end()));
+        self.rows.drop_rows_before(first_needed.unwrap_or(self.rows.next_row_number()));
 
         self.has_held_match = match &self.storage {
-            PartialMatchStorage::Grouped(runs, _) => completed_start.is_some() || runs.is_waiting(),
+            PartialMatchStorage::Grouped(runs, _) => completed_start.is_some() || runs.has_waiting_match(),
             PartialMatchStorage::Individual(runs, _) => completed_start.is_some() || runs.is_waiting,
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
                 self.has_held_match
@@ -241,7 +243,7 @@ impl PatternKeyState {
         // A match that only waits for the next row ends with the newest one.
         let row_number = match self.storage {
             PartialMatchStorage::RowsOnly => self.rows.first,
-            _ => self.oldest_completed_start().unwrap_or(self.rows.end() - 1),
+            _ => self.oldest_completed_start().unwrap_or(self.rows.next_row_number() - 1),
         };
         Some(self.rows.get(row_number).time_ms)
     }

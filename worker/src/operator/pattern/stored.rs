@@ -29,7 +29,7 @@ fn take_byte(bytes: &mut &[u8]) -> Result<u8> {
 impl KeyedStateEntry for PatternKeyState {
     const OWNER: &'static str = "MATCH_RECOGNIZE";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         let kind = match &self.storage {
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Grouped(..) => {
                 ROWS_ONLY_KIND
@@ -62,7 +62,7 @@ impl KeyedStateEntry for PatternKeyState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<PatternKeyState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<PatternKeyState> {
         let marker_or_first_row = take_i64(bytes)?;
         if marker_or_first_row != HEADER_MARKER {
             return decode_version_1(marker_or_first_row as u64, bytes);
@@ -122,7 +122,7 @@ impl KeyedStateEntry for PatternKeyState {
         self.heap_bytes()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         self.next_expiry_ms()
     }
 }
@@ -130,7 +130,7 @@ impl KeyedStateEntry for PatternKeyState {
 /// Partial matches that were merged are written one by one.
 fn encode_runs(runs: &IndividualPartialMatches, out: &mut Vec<u8>) {
     let paths: Vec<(&PartialMatch, MatchPath)> =
-        runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
+        runs.iter().flat_map(|run| run.all_merged_paths().map(move |path| (run, path))).collect();
 
     out.extend_from_slice(&(paths.len() as u32).to_le_bytes());
     for (run, path) in paths {
@@ -199,7 +199,7 @@ fn decode_version_1(first_row: u64, bytes: &mut &[u8]) -> Result<PatternKeyState
 fn decode_version_1_run(bytes: &mut &[u8]) -> Result<PartialMatch> {
     let mut path = MatchPath::starting_at(take_i64(bytes)? as u64);
     for variable in take_slice(bytes)? {
-        path.push(*variable);
+        path.push_row(*variable);
     }
     Ok(PartialMatch::new(path, decode_aggregate_states(bytes)?, false))
 }

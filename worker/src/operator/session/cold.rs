@@ -29,8 +29,7 @@ pub fn session_store_key_range(key_group: u16) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Extracts the grouping key from a sessions entry's store key; None for a timer entry.
-#[deprecated(note = "RENAME sessions_key extract_grouping_key")]
-pub fn sessions_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
+pub fn extract_grouping_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
     match store_key {
         [_, _, SESSIONS, grouping_key @ ..] => Ok(Some(grouping_key)),
         [_, _, TIMERS, ..] => Ok(None),
@@ -48,35 +47,32 @@ fn write_timer_key_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
 /// The due times of session windows that were spilled to the store, each with the key groups that have such a timer.
 #[derive(Default)]
 pub struct SpilledSessionTimers {
-    #[deprecated(note = "RENAME due key_groups_by_due_time")]
-    due: BTreeMap<i64, KeyGroupSet>,
-    #[deprecated(note = "RENAME buffer key_buffer")]
-    buffer: Vec<u8>,
+    key_groups_by_due_time: BTreeMap<i64, KeyGroupSet>,
+    key_buffer: Vec<u8>,
 }
 
 impl SpilledSessionTimers {
     /// Whether no session is spilled.
     pub fn is_empty(&self) -> bool {
-        self.due.is_empty()
+        self.key_groups_by_due_time.is_empty()
     }
 
     pub fn find_first_timer(&self) -> Option<i64> {
-        self.due.keys().next().copied()
+        self.key_groups_by_due_time.keys().next().copied()
     }
 
     /// Stores a timer for a session that is being spilled. `key` is the store key of its sessions entry.
     pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));
-        self.due.entry(due).or_default().insert(key_group);
-        write_timer_key_prefix(key_group, due, &mut self.buffer);
-        self.buffer.extend_from_slice(&key[SESSIONS_PREFIX_BYTES..]);
-        store.put(&self.buffer, &[])
+        self.key_groups_by_due_time.entry(due).or_default().insert(key_group);
+        write_timer_key_prefix(key_group, due, &mut self.key_buffer);
+        self.key_buffer.extend_from_slice(&key[SESSIONS_PREFIX_BYTES..]);
+        store.put(&self.key_buffer, &[])
     }
 
     /// Deletes timers due by `timer_limit` and returns their keys, one key group at a time until there are at least
     /// `min_keys`. Empty if no timer is due.
-    #[deprecated(note = "RENAME take_due take_due_keys")]
-    pub fn take_due(
+    pub fn take_due_keys(
         &mut self,
         timer_limit: i64,
         min_keys: usize,
@@ -84,7 +80,7 @@ impl SpilledSessionTimers {
     ) -> Result<Vec<Vec<u8>>> {
         let mut keys = Vec::new();
         while keys.len() < min_keys
-            && let Some(mut entry) = self.due.first_entry()
+            && let Some(mut entry) = self.key_groups_by_due_time.first_entry()
             && *entry.key() <= timer_limit
         {
             let due = *entry.key();
@@ -106,7 +102,7 @@ impl SpilledSessionTimers {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         // The scan ends at the next due time or, if there is none, after all timers of the key group.
-        write_timer_key_prefix(key_group, due, &mut self.buffer);
+        write_timer_key_prefix(key_group, due, &mut self.key_buffer);
         let [high, low] = key_group.to_be_bytes();
         let mut scan_end = vec![high, low, TIMERS + 1];
         if let Some(next_due) = due.checked_add(1) {
@@ -114,7 +110,7 @@ impl SpilledSessionTimers {
         }
 
         let first_new_key = keys.len();
-        store.scan(&self.buffer, &scan_end, &mut |key, _| {
+        store.scan(&self.key_buffer, &scan_end, &mut |key, _| {
             keys.push(key.to_vec());
             Ok(true)
         })?;
@@ -142,6 +138,6 @@ impl SpilledSessionTimers {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.due.values().map(|groups| groups.words().len() * 8 + 64).sum()
+        self.key_groups_by_due_time.values().map(|groups| groups.words().len() * 8 + 64).sum()
     }
 }

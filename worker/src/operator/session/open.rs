@@ -21,8 +21,7 @@ pub struct OpenSessionWindow {
     pub next: u32,
     /// False once the session window has fired or was merged into another. Its index is freed for reuse when its timer
     /// fires.
-    #[deprecated(note = "RENAME open is_open")]
-    pub open: bool,
+    pub is_open: bool,
 }
 
 /// The open session windows of all keys in memory, with their accumulators and timers.
@@ -39,8 +38,7 @@ pub struct SessionWindowValues {
     pub timer_granularity: i64,
     /// The number of rows received so far.
     pub next_sequence: u64,
-    #[deprecated(note = "RENAME cold spilled_timers")]
-    pub cold: SpilledSessionTimers,
+    pub spilled_timers: SpilledSessionTimers,
     /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
     pub due_by: Option<i64>,
 }
@@ -57,8 +55,7 @@ pub struct EndedSession {
 pub struct PendingSessionRows<'a> {
     pub columns: &'a [ArrayRef],
     /// The arrival sequence number of the batch's first row.
-    #[deprecated(note = "RENAME first first_sequence")]
-    pub first: u64,
+    pub first_sequence: u64,
     /// Sessions that have ended by this watermark accept no rows.
     pub watermark: i64,
     pub rows: Vec<u32>,
@@ -77,31 +74,28 @@ impl SessionWindowValues {
             timers: BTreeMap::new(),
             timer_granularity: (gap / 32).max(1),
             next_sequence: 0,
-            cold: SpilledSessionTimers::default(),
+            spilled_timers: SpilledSessionTimers::default(),
             due_by: None,
         })
     }
 
-    #[deprecated(note = "RENAME end session_end")]
-    pub fn end(&self, session: u32) -> i64 {
+    pub fn session_end(&self, session: u32) -> i64 {
         self.sessions[session as usize].last.saturating_add(self.gap)
     }
 
     /// The time of the timer for a session window: its end, rounded up to the timer granularity.
-    #[deprecated(note = "RENAME due compute_timer_time")]
-    pub fn due(&self, last_row_time: i64) -> i64 {
+    pub fn compute_timer_time(&self, last_row_time: i64) -> i64 {
         let end = last_row_time.saturating_add(self.gap);
         end.saturating_add(end.wrapping_neg().rem_euclid(self.timer_granularity))
     }
 
     pub fn set_timer(&mut self, session: u32) {
-        let due = self.due(self.sessions[session as usize].last);
+        let due = self.compute_timer_time(self.sessions[session as usize].last);
         self.timers.entry(due).or_default().push(session);
     }
 
-    #[deprecated(note = "RENAME open open_session")]
-    fn open(&mut self, key: u32, start: i64, last: i64) -> u32 {
-        let session = OpenSessionWindow { start, last, key, next: self.heads[key as usize], open: true };
+    fn open_session(&mut self, key: u32, start: i64, last: i64) -> u32 {
+        let session = OpenSessionWindow { start, last, key, next: self.heads[key as usize], is_open: true };
         let index = match self.free_indexes.pop() {
             Some(index) => {
                 self.sessions[index as usize] = session;
@@ -137,8 +131,12 @@ impl SessionWindowValues {
 
     /// Assigns a row of `key` at `time` to a session, creating or merging sessions as needed. None if the row is late.
     #[inline]
-    #[deprecated(note = "RENAME place assign_row_to_session")]
-    pub fn place(&mut self, key: u32, time: i64, pending: &mut PendingSessionRows<'_>) -> Result<Option<u32>> {
+    pub fn assign_row_to_session(
+        &mut self,
+        key: u32,
+        time: i64,
+        pending: &mut PendingSessionRows<'_>,
+    ) -> Result<Option<u32>> {
         // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.heads[key as usize];
         if head != NO_GROUP {
@@ -164,7 +162,7 @@ impl SessionWindowValues {
                     }
                     Some(target) => {
                         // The row bridges two sessions. Add the pending rows of both before merging them.
-                        self.flush(pending)?;
+                        self.accumulate_pending_rows(pending)?;
                         self.merge_sessions(target, candidate)?;
                     }
                 }
@@ -178,7 +176,7 @@ impl SessionWindowValues {
 
         Ok(Some(match assigned {
             Some(index) => index,
-            None => self.open(key, time, time),
+            None => self.open_session(key, time, time),
         }))
     }
 
@@ -188,20 +186,19 @@ impl SessionWindowValues {
         let session = &mut self.sessions[target as usize];
         session.start = session.start.min(start);
         session.last = session.last.max(last);
-        self.sessions[source as usize].open = false;
+        self.sessions[source as usize].is_open = false;
 
         // Two groups of the same accumulator cannot be merged directly, so merge through encoded bytes. That is slower,
         // but sessions rarely merge.
         let mut bytes = Vec::new();
-        self.accumulators.put(source, &mut bytes);
-        self.accumulators.merge_bytes(target, &mut bytes.as_slice())?;
+        self.accumulators.encode_group(source, &mut bytes);
+        self.accumulators.merge_encoded_state(target, &mut bytes.as_slice())?;
         self.accumulators.reset(source);
         Ok(())
     }
 
     /// Adds the batch's pending rows to their sessions' accumulators.
-    #[deprecated(note = "RENAME flush accumulate_pending_rows")]
-    pub fn flush(&mut self, pending: &mut PendingSessionRows<'_>) -> Result<()> {
+    pub fn accumulate_pending_rows(&mut self, pending: &mut PendingSessionRows<'_>) -> Result<()> {
         if pending.rows.is_empty() {
             return Ok(());
         }
@@ -209,17 +206,17 @@ impl SessionWindowValues {
         let batch_rows = pending.columns.iter().map(|column| column.len()).max().unwrap_or(pending.rows.len());
         if pending.rows.len() == batch_rows {
             let all_rows = RowSelection::All(batch_rows);
-            self.accumulators.update(&pending.sessions, pending.columns, None, pending.first, all_rows)?;
+            self.accumulators.update(&pending.sessions, pending.columns, None, pending.first_sequence, all_rows)?;
         } else {
             let row_indexes = UInt32Array::from(pending.rows.clone());
             let mut columns = pending.columns.to_vec();
-            for index in GroupAccumulators::columns(&self.aggregates) {
+            for index in GroupAccumulators::list_input_columns(&self.aggregates) {
                 columns[index] =
                     ef_columns::select::take(&columns[index], &row_indexes).internal(|| "rows of sessions".into())?;
             }
 
             let selected_rows = RowSelection::Some(&pending.rows);
-            self.accumulators.update(&pending.sessions, &columns, None, pending.first, selected_rows)?;
+            self.accumulators.update(&pending.sessions, &columns, None, pending.first_sequence, selected_rows)?;
         }
 
         pending.rows.clear();
@@ -237,10 +234,10 @@ impl SessionWindowValues {
         {
             for index in entry.remove() {
                 let session = self.sessions[index as usize];
-                if !session.open {
+                if !session.is_open {
                     self.free_indexes.push(index);
-                } else if self.end(index).saturating_sub(1) <= time {
-                    ended.push(EndedSession { end: self.end(index), start: session.start, index });
+                } else if self.session_end(index).saturating_sub(1) <= time {
+                    ended.push(EndedSession { end: self.session_end(index), start: session.start, index });
                 } else {
                     still_open.push(index);
                 }
@@ -254,15 +251,14 @@ impl SessionWindowValues {
 
     /// The time of the earliest timer, in memory or in the store.
     pub fn find_first_timer(&self) -> Option<i64> {
-        self.timers.keys().next().copied().into_iter().chain(self.cold.find_first_timer()).min()
+        self.timers.keys().next().copied().into_iter().chain(self.spilled_timers.find_first_timer()).min()
     }
 
     /// Closes a session window whose timer was already removed, and returns the index of its key.
-    #[deprecated(note = "RENAME close close_session")]
-    pub fn close(&mut self, index: u32) -> u32 {
+    pub fn close_session(&mut self, index: u32) -> u32 {
         self.unlink_session(index);
         self.accumulators.reset(index);
-        self.sessions[index as usize].open = false;
+        self.sessions[index as usize].is_open = false;
         self.free_indexes.push(index);
         self.sessions[index as usize].key
     }
@@ -282,51 +278,56 @@ impl SessionWindowValues {
     }
 
     /// Stores timers for all sessions of a key that is being spilled.
-    #[deprecated(note = "RENAME set_cold_timers store_timers_of_spilled_key")]
-    pub fn set_cold_timers(&mut self, slot: u32, store_key: &[u8], store: &mut dyn KeyedStateStore) -> Result<()> {
-        let due: Vec<i64> = self.iter_key_sessions(slot).map(|(_, session)| self.due(session.last)).collect();
-        due.into_iter().try_for_each(|due| self.cold.set_timer(store_key, due, store))
+    pub fn store_timers_of_spilled_key(
+        &mut self,
+        slot: u32,
+        store_key: &[u8],
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        let due: Vec<i64> =
+            self.iter_key_sessions(slot).map(|(_, session)| self.compute_timer_time(session.last)).collect();
+        due.into_iter().try_for_each(|due| self.spilled_timers.set_timer(store_key, due, store))
     }
 }
 
 impl KeyedValues for SessionWindowValues {
     const OWNER: &'static str = "a session aggregate";
     const PREFIX: &'static [u8] = &[cold::SESSIONS];
-    const DATED: bool = false;
+    const ALWAYS_RECORDS_CHANGE_TIME: bool = false;
 
     fn resize(&mut self, slots: usize) {
         self.heads.resize(slots, NO_GROUP);
     }
 
-    fn put(&self, slot: u32, _changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, _changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.iter_key_sessions(slot).count() as u32).to_le_bytes());
         for (_, session) in self.iter_key_sessions(slot) {
             out.extend_from_slice(&session.start.to_le_bytes());
             out.extend_from_slice(&session.last.to_le_bytes());
         }
-        self.iter_key_sessions(slot).for_each(|(index, _)| self.accumulators.put(index, out));
+        self.iter_key_sessions(slot).for_each(|(index, _)| self.accumulators.encode_group(index, out));
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let mut stored = parse_stored_sessions(value)?;
         for (start, last) in stored.times {
-            let index = self.open(slot, start, last);
-            let max_sequence = self.accumulators.merge_bytes(index, &mut stored.accumulators)?;
+            let index = self.open_session(slot, start, last);
+            let max_sequence = self.accumulators.merge_encoded_state(index, &mut stored.accumulators)?;
             self.next_sequence = self.next_sequence.max(1 + max_sequence);
         }
         Ok(())
     }
 
-    fn is_unwanted(&self, value: &[u8]) -> Result<bool> {
+    fn should_skip_loading(&self, value: &[u8]) -> Result<bool> {
         let Some(due_by) = self.due_by else { return Ok(false) };
-        Ok(parse_stored_sessions(value)?.times.iter().all(|(_, last)| self.due(*last) > due_by))
+        Ok(parse_stored_sessions(value)?.times.iter().all(|(_, last)| self.compute_timer_time(*last) > due_by))
     }
 
-    fn is_complete(&self) -> bool {
-        self.cold.is_empty() && self.due_by.is_none()
+    fn are_all_keys_in_memory(&self) -> bool {
+        self.spilled_timers.is_empty() && self.due_by.is_none()
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.heads[slot as usize] = NO_GROUP;
     }
 
@@ -342,15 +343,14 @@ impl KeyedValues for SessionWindowValues {
     fn memory_bytes(&self) -> usize {
         let timers = (self.sessions.len() + self.timers.len() * 16) * 4;
         let sessions = self.sessions.capacity() * size_of::<OpenSessionWindow>() + self.heads.capacity() * 4;
-        self.accumulators.memory_bytes() + sessions + timers + self.cold.memory_bytes()
+        self.accumulators.memory_bytes() + sessions + timers + self.spilled_timers.memory_bytes()
     }
 }
 
 /// For a stored entry of session windows, returns the size of its header and the number of accumulator states that
 /// follow.
-#[deprecated(note = "RENAME head measure_header_and_count_sessions")]
-pub fn head(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
-    if cold::sessions_key(key)?.is_none() {
+pub fn measure_header_and_count_sessions(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
+    if cold::extract_grouping_key(key)?.is_none() {
         return Ok((value.len(), 0));
     }
     let stored = parse_stored_sessions(value)?;

@@ -82,7 +82,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
             _ if step == 40 => watermark = END_OF_TIME,
             0 => watermark = watermark.max(now - rng.random_range(0..25)),
             1 => {
-                late += operator.untimely().late_rows;
+                late += operator.untimely_row_counts().late_rows;
                 let mut fresh = make();
                 restart(&mut operator, &mut fresh, &mut out);
                 operator = fresh;
@@ -119,7 +119,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
                 .collect();
         }
     }
-    late += operator.untimely().late_rows;
+    late += operator.untimely_row_counts().late_rows;
     assert!(keys_in(&operator) == 0, "keys without sessions are forgotten");
     operator.snapshot(&mut out.store).unwrap();
     assert!(kind == StateStoreKind::Memory || out.store.map.is_empty());
@@ -146,7 +146,7 @@ fn an_oracle_with_another_late_rule_is_noticed() {
 
 /// The number of keys in memory.
 fn keys_in(operator: &SessionWindowOperator) -> u64 {
-    operator.contents().map_or(0, |all| all.keys)
+    operator.state_summary().map_or(0, |all| all.keys)
 }
 
 /// Returns an operator that counts rows, and a function that builds a batch for a range of keys.

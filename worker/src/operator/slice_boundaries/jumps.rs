@@ -11,11 +11,9 @@ const JUMP_STEPS: i64 = 5_000;
 /// them.
 pub struct TimeJumps {
     /// The longest gap that is filled.
-    #[deprecated(note = "RENAME gap_ms max_gap_ms")]
-    gap_ms: i64,
+    max_gap_ms: i64,
     /// The time up to which the input is known to be complete. The operator may not have reached it yet.
-    #[deprecated(note = "RENAME known_ms complete_until_ms")]
-    known_ms: i64,
+    complete_until_ms: i64,
     /// Number of values that were not carried across a jump.
     pub count: u64,
 }
@@ -24,20 +22,18 @@ impl TimeJumps {
     /// `step_ms`: the distance between generated rows. None: all gaps are filled.
     pub fn new(step_ms: Option<i64>) -> TimeJumps {
         let gap_ms = step_ms.map_or(i64::MAX, |step_ms| step_ms.saturating_mul(JUMP_STEPS).max(JUMP_MS));
-        TimeJumps { gap_ms, known_ms: i64::MIN, count: 0 }
+        TimeJumps { max_gap_ms: gap_ms, complete_until_ms: i64::MIN, count: 0 }
     }
 
     /// Records that the input is complete up to this time.
-    #[deprecated(note = "RENAME approach record_input_complete_until")]
-    pub fn approach(&mut self, time_ms: i64) {
+    pub fn record_input_complete_until(&mut self, time_ms: i64) {
         if time_ms != END_OF_TIME {
-            self.known_ms = self.known_ms.max(time_ms);
+            self.complete_until_ms = self.complete_until_ms.max(time_ms);
         }
     }
 
     /// Whether event time jumps after `from_ms`, for a key whose next reading is at `next_ms`.
-    #[deprecated(note = "RENAME is_jump is_jump_between")]
-    pub fn is_jump(&self, from_ms: i64, next_ms: i64) -> bool {
-        next_ms.min(self.known_ms).saturating_sub(from_ms) > self.gap_ms
+    pub fn is_jump_between(&self, from_ms: i64, next_ms: i64) -> bool {
+        next_ms.min(self.complete_until_ms).saturating_sub(from_ms) > self.max_gap_ms
     }
 }

@@ -27,17 +27,15 @@ impl EventTimeProgress {
         }
     }
 
-    #[deprecated(note = "RENAME advance advance_watermark")]
-    pub fn advance(&mut self, watermark: i64) {
-        self.pause.end();
+    pub fn advance_watermark(&mut self, watermark: i64) {
+        self.pause.end_idle_period();
         self.watermark = self.watermark.max(watermark);
         if watermark != END_OF_TIME {
             self.newest_ms = self.newest_ms.max(watermark + 1);
         }
     }
 
-    #[deprecated(note = "RENAME blob encode")]
-    pub fn blob(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let times = [self.emitted_until_ms, self.newest_ms, self.watermark];
         [VERSION].into_iter().chain(times.into_iter().flat_map(i64::to_le_bytes)).collect()
     }

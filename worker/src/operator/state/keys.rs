@@ -42,28 +42,24 @@ impl KeySlots {
     }
 
     /// Returns in `slots` the slot (index in the key table) of each row's key, allocating slots for new keys.
-    #[deprecated(note = "RENAME find assign_slots")]
-    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
+    pub fn assign_slots(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
     /// Returns each key's index in the key table (its slot), adding keys that are new. The keys are encoded by
     /// [`KeySlots::encode_key`].
-    #[deprecated(note = "RENAME find_encoded assign_slots_to_encoded")]
-    pub fn find_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
+    pub fn assign_slots_to_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
     /// The indexes of the keys that the last call of `assign_slots` or `assign_slots_to_encoded` added.
-    #[deprecated(note = "RENAME fresh newly_added_slots")]
-    pub fn fresh(&self) -> impl ExactSizeIterator<Item = u32> {
+    pub fn newly_added_slots(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
     /// An exclusive upper bound on the indexes (slots) of the keys in the key table.
-    #[deprecated(note = "RENAME slots slot_bound")]
-    pub fn slots(&self) -> usize {
+    pub fn slot_bound(&self) -> usize {
         self.table.bound()
     }
 
@@ -72,39 +68,34 @@ impl KeySlots {
     }
 
     /// Returns the keys at these key table indexes (slots) as columns.
-    #[deprecated(note = "RENAME export export_key_columns")]
-    pub fn export(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
+    pub fn export_key_columns(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         self.table.export(slots)
     }
 
-    #[deprecated(note = "RENAME encode encode_key")]
-    pub fn encode(&self, slot: u32, out: &mut Vec<u8>) {
+    pub fn encode_key(&self, slot: u32, out: &mut Vec<u8>) {
         self.table.encode(slot, out);
     }
 
-    #[deprecated(note = "RENAME store_key encode_store_key")]
-    pub fn store_key(&self, slot: u32, out: &mut Vec<u8>) {
+    pub fn encode_store_key(&self, slot: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&key_group(self.table.hash_of(slot), self.max_parallelism).to_be_bytes());
         out.extend_from_slice(self.prefix);
         self.table.encode(slot, out);
     }
 
     /// Extracts the grouping key from a state store key. None if its prefix shows that the entry is of another kind.
-    #[deprecated(note = "RENAME of_store_key strip_store_key_prefix")]
-    pub fn of_store_key<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
+    pub fn strip_store_key_prefix<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
         let key = key.get(2..).ok_or_else(|| Error::corrupt("a key of an operator's state is cut short"))?;
         Ok(key.strip_prefix(self.prefix))
     }
 
     /// Whether the keys that the last `assign_slots` added in memory must be looked up in the state store, which may
     /// have values for them.
-    #[deprecated(note = "RENAME must_look_up prepare_store_lookup")]
-    pub fn must_look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
+    pub fn prepare_store_lookup(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
         if !self.has_keys_only_on_disk || self.table.fresh().is_empty() {
             return Ok(false);
         }
         // Apply pending deletes first, so that removed keys are not read back.
-        self.delete(store)?;
+        self.apply_pending_deletes(store)?;
         Ok(true)
     }
 
@@ -114,20 +105,17 @@ impl KeySlots {
     }
 
     /// Schedules the deletion of a store entry.
-    #[deprecated(note = "RENAME delete_later schedule_delete")]
-    pub fn delete_later(&mut self, key: Vec<u8>) {
+    pub fn schedule_delete(&mut self, key: Vec<u8>) {
         self.pending_deletes.push(key);
     }
 
     /// Applies the scheduled deletions. Must be called before writing to the store.
-    #[deprecated(note = "RENAME delete apply_pending_deletes")]
-    pub fn delete(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+    pub fn apply_pending_deletes(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.pending_deletes.drain(..).try_for_each(|key| store.delete(&key))
     }
 
     /// Runs one step of the scan that deletes expired entries from a disk store. See [`StoreSweep`] for its pace.
-    #[deprecated(note = "RENAME sweep sweep_expired_entries")]
-    pub fn sweep(
+    pub fn sweep_expired_entries(
         &mut self,
         now_ms: i64,
         ttl_ms: u64,
@@ -137,19 +125,17 @@ impl KeySlots {
         if !self.has_keys_only_on_disk {
             return Ok(());
         }
-        self.delete(store)?;
-        self.sweep.step(now_ms, ttl_ms, store, is_expired)
+        self.apply_pending_deletes(store)?;
+        self.sweep.delete_next_expired_entries(now_ms, ttl_ms, store, is_expired)
     }
 
     /// Initializes the key table before the first row. `is_fresh_start` means that the job has no state yet.
-    #[deprecated(note = "RENAME restore init_for_store")]
-    pub fn restore(&mut self, store: &dyn KeyedStateStore, is_fresh_start: bool) {
+    pub fn init_for_store(&mut self, store: &dyn KeyedStateStore, is_fresh_start: bool) {
         self.is_on_disk = store.kind() == StateStoreKind::Disk;
         self.has_keys_only_on_disk = self.is_on_disk && !is_fresh_start;
     }
 
     /// Removes all keys from memory after they were spilled to the disk store.
-    #[deprecated(note = "RENAME clear clear_after_spill")]
     pub fn clear(&mut self) -> Result<()> {
         // Allocate a new hash table: the old one's capacity would count as used memory and make the next batch spill
         // again. Regrowing it is cheap compared with the disk lookup that each key now needs.
@@ -164,8 +150,7 @@ impl KeySlots {
     }
 
     /// Whether the state store may hold keys that are not in memory.
-    #[deprecated(note = "RENAME is_cold may_have_keys_only_on_disk")]
-    pub fn is_cold(&self) -> bool {
+    pub fn may_have_keys_only_on_disk(&self) -> bool {
         self.has_keys_only_on_disk
     }
 

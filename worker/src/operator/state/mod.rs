@@ -33,12 +33,10 @@ pub trait AnyKeyedState {
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()>;
 
     /// Whether [`AnyKeyedState::on_clock`] has anything to do.
-    #[deprecated(note = "RENAME clocked needs_clock_ticks")]
-    fn clocked(&self) -> bool;
+    fn needs_clock_ticks(&self) -> bool;
 
     /// Writes the values that the store does not have yet.
-    #[deprecated(note = "RENAME write write_to_store")]
-    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
+    fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
     /// Restores the state before the first row. `is_fresh_start` means that the job has no state yet.
     fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()>;
@@ -46,14 +44,12 @@ pub trait AnyKeyedState {
     /// Moves all values to the store.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
 
-    #[deprecated(note = "RENAME contents state_summary")]
-    fn contents(&self) -> StateSummary;
+    fn state_summary(&self) -> StateSummary;
 
     fn memory_bytes(&self) -> usize;
 
     /// Returns the error for a checkpoint blob that the operator cannot read.
-    #[deprecated(note = "RENAME unknown_form unknown_format_error")]
-    fn unknown_form(&self) -> Error;
+    fn unknown_format_error(&self) -> Error;
 }
 
 /// Flag of an index in the operator's list of keys in memory: the index is currently assigned to a key.
@@ -82,13 +78,17 @@ pub struct KeyedState<V> {
 
 impl<V: KeyedValues + Default> KeyedState<V> {
     pub fn new(key_types: Vec<DataType>, max_parallelism: u16, ttl_ms: Option<u64>) -> Result<KeyedState<V>> {
-        KeyedState::of(V::default(), key_types, max_parallelism, ttl_ms)
+        KeyedState::with_values(V::default(), key_types, max_parallelism, ttl_ms)
     }
 }
 
 impl<V: KeyedValues> KeyedState<V> {
-    #[deprecated(note = "RENAME of with_values")]
-    pub fn of(values: V, key_types: Vec<DataType>, max_parallelism: u16, ttl_ms: Option<u64>) -> Result<KeyedState<V>> {
+    pub fn with_values(
+        values: V,
+        key_types: Vec<DataType>,
+        max_parallelism: u16,
+        ttl_ms: Option<u64>,
+    ) -> Result<KeyedState<V>> {
         Ok(KeyedState {
             values,
             keys: KeySlots::new(key_types, V::PREFIX, max_parallelism)?,
@@ -102,37 +102,34 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Returns the slot (index in the key table) of each row's key. Keys that are not in memory get a new slot and are
     /// loaded from the store.
-    #[deprecated(note = "RENAME find find_or_load_slots")]
-    pub fn find(
+    pub fn find_or_load_slots(
         &mut self,
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
         store: &mut dyn KeyedStateStore,
     ) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
-        self.find_into(keys, rows, &mut slots, store)?;
+        self.find_or_load_slots_into(keys, rows, &mut slots, store)?;
         Ok(slots)
     }
 
     /// Writes the index of each row's key into a reusable buffer. Keys that are not in memory are added and loaded from
     /// the state store.
-    #[deprecated(note = "RENAME find_into find_or_load_slots_into")]
-    pub fn find_into(
+    pub fn find_or_load_slots_into(
         &mut self,
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
         slots: &mut Vec<u32>,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
-        self.keys.find(keys, rows, slots)?;
+        self.keys.assign_slots(keys, rows, slots)?;
         self.load_new_keys_from_store(store)
     }
 
     /// Returns each key's index in the key table, loading keys that are not in memory from the store. The keys are
     /// encoded by [`KeySlots::encode_key`].
-    #[deprecated(note = "RENAME find_stored find_or_load_encoded_keys")]
-    pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
-        let slots = self.keys.find_encoded(keys)?;
+    pub fn find_or_load_encoded_keys(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
+        let slots = self.keys.assign_slots_to_encoded(keys)?;
         self.load_new_keys_from_store(store)?;
         Ok(slots)
     }
@@ -140,13 +137,13 @@ impl<V: KeyedValues> KeyedState<V> {
     /// Loads from the state store the values of the keys that the last lookup added in memory.
     fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.allocate_slots();
-        if self.values.is_complete() || !self.keys.must_look_up(store)? {
+        if self.values.are_all_keys_in_memory() || !self.keys.prepare_store_lookup(store)? {
             return Ok(());
         }
 
         let mut sorted = SortedStoreKeys::default();
-        for slot in self.keys.fresh() {
-            sorted.push(slot, |out| self.keys.store_key(slot, out));
+        for slot in self.keys.newly_added_slots() {
+            sorted.push(slot, |out| self.keys.encode_store_key(slot, out));
         }
         sorted.sort();
 
@@ -159,15 +156,15 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Allocates storage for the values of the keys that the last lookup added.
     fn allocate_slots(&mut self) {
-        let bound = self.keys.slots();
+        let bound = self.keys.slot_bound();
         if self.flags.len() < bound {
             self.values.resize(bound);
             self.flags.resize(bound, 0);
-            if V::DATED || self.ttl.ttl_ms.is_some() {
+            if V::ALWAYS_RECORDS_CHANGE_TIME || self.ttl.ttl_ms.is_some() {
                 self.changed_ms.resize(bound, 0);
             }
         }
-        for slot in self.keys.fresh() {
+        for slot in self.keys.newly_added_slots() {
             self.flags[slot as usize] = USED;
             self.maybe_empty_slots.push(slot);
         }
@@ -175,28 +172,27 @@ impl<V: KeyedValues> KeyedState<V> {
 
     fn load_stored_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let index = slot as usize;
-        if self.values.is_unwanted(value)? {
+        if self.values.should_skip_loading(value)? {
             return Ok(());
         }
 
         if self.keys.is_on_disk() {
             self.flags[index] |= STORED;
         }
-        if self.values.is_over(value, &self.ttl)? {
+        if self.values.is_stored_value_expired(value, &self.ttl)? {
             return Ok(());
         }
 
         self.flags[index] |= LIVE;
         if let Some(changed_ms) = self.changed_ms.get_mut(index) {
-            *changed_ms = V::changed_ms(value)?;
+            *changed_ms = V::decode_last_change_ms(value)?;
         }
-        self.values.load(slot, value)
+        self.values.load_slot_value(slot, value)
     }
 
     /// Marks the value of the key with index `slot` as new or changed.
     #[inline]
-    #[deprecated(note = "RENAME changed mark_changed")]
-    pub fn changed(&mut self, slot: u32) {
+    pub fn mark_changed(&mut self, slot: u32) {
         self.flags[slot as usize] |= LIVE | DIRTY;
         if let Some(changed_ms) = self.changed_ms.get_mut(slot as usize) {
             *changed_ms = self.ttl.now_ms;
@@ -204,8 +200,7 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Notes that the value of the key with index `slot` may have become empty, so that `remove_empty_keys` checks it.
-    #[deprecated(note = "RENAME touch mark_maybe_empty")]
-    pub fn touch(&mut self, slot: u32) {
+    pub fn mark_maybe_empty(&mut self, slot: u32) {
         self.maybe_empty_slots.push(slot);
     }
 
@@ -213,16 +208,15 @@ impl<V: KeyedValues> KeyedState<V> {
     pub fn remove(&mut self, slot: u32) {
         if std::mem::take(&mut self.flags[slot as usize]) & STORED != 0 {
             let mut key = Vec::new();
-            self.keys.store_key(slot, &mut key);
-            self.keys.delete_later(key);
+            self.keys.encode_store_key(slot, &mut key);
+            self.keys.schedule_delete(key);
         }
-        self.values.reset(slot);
+        self.values.reset_slot(slot);
         self.keys.remove(slot);
     }
 
     /// Removes the keys that got no value or whose value became empty. Must be called after each batch and watermark.
-    #[deprecated(note = "RENAME settle remove_empty_keys")]
-    pub fn settle(&mut self) {
+    pub fn remove_empty_keys(&mut self) {
         while let Some(slot) = self.maybe_empty_slots.pop() {
             let flags = self.flags[slot as usize];
             let is_empty_key = if flags & LIVE != 0 { self.values.is_empty(slot) } else { flags & USED != 0 };
@@ -233,8 +227,7 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Advances the TTL clock. Must be called before rows are processed, so that expired state is not visible.
-    #[deprecated(note = "RENAME tick advance_ttl_clock")]
-    pub fn tick(&mut self, now_ms: i64) {
+    pub fn advance_ttl_clock(&mut self, now_ms: i64) {
         self.ttl.now_ms = self.ttl.now_ms.max(now_ms);
         if self.ttl.started_ms == 0 {
             self.ttl.started_ms = self.ttl.now_ms;
@@ -242,42 +235,44 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Runs one step of the scan that deletes expired keys from the store.
-    #[deprecated(note = "RENAME sweep sweep_expired_entries")]
-    pub fn sweep(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
+    pub fn sweep_expired_entries(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
         let values = &self.values;
         let ttl = &self.ttl;
-        self.keys.sweep(ttl.now_ms, ttl_ms, store, &|_, value| values.is_over(value, ttl))
+        self.keys
+            .sweep_expired_entries(ttl.now_ms, ttl_ms, store, &|_, value| values.is_stored_value_expired(value, ttl))
     }
 
     #[inline]
-    #[deprecated(note = "RENAME is_live has_value")]
-    pub fn is_live(&self, slot: u32) -> bool {
+    pub fn has_value(&self, slot: u32) -> bool {
         self.flags[slot as usize] & LIVE != 0
     }
 
     fn encode_stored_value(&self, slot: u32, out: &mut Vec<u8>) {
-        self.values.put(slot, self.changed_ms.get(slot as usize).copied().unwrap_or(0), out);
+        self.values.encode_slot_value(slot, self.changed_ms.get(slot as usize).copied().unwrap_or(0), out);
     }
 
     fn load_store_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
-        let keys = entries.iter().filter_map(|(key, _)| self.keys.of_store_key(key).transpose());
-        let slots = self.keys.find_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
+        let keys = entries.iter().filter_map(|(key, _)| self.keys.strip_store_key_prefix(key).transpose());
+        let slots = self.keys.assign_slots_to_encoded(&keys.collect::<Result<Vec<_>>>()?)?;
         self.allocate_slots();
         for (slot, (_, value)) in slots.iter().zip(entries) {
             self.load_stored_value(*slot, value)?;
         }
-        self.settle();
+        self.remove_empty_keys();
         Ok(())
     }
 
     /// Spills all values to the store, but keeps the keys with the indexes `slots` in memory as well.
-    #[deprecated(note = "RENAME spill_but spill_and_retain")]
-    pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn KeyedStateStore) -> Result<()> {
+    pub fn spill_and_retain(
+        &mut self,
+        slots: impl IntoIterator<Item = u32>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
         let mut retained_entries = Vec::new();
         for slot in slots {
             let mut key = Vec::new();
             let mut value = Vec::new();
-            self.keys.store_key(slot, &mut key);
+            self.keys.encode_store_key(slot, &mut key);
             self.encode_stored_value(slot, &mut value);
             retained_entries.push((key, value));
         }
@@ -289,10 +284,10 @@ impl<V: KeyedValues> KeyedState<V> {
     fn write_all_values(&self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut key = Vec::new();
         let mut value = Vec::new();
-        for slot in (0..self.flags.len() as u32).filter(|slot| self.is_live(*slot)) {
+        for slot in (0..self.flags.len() as u32).filter(|slot| self.has_value(*slot)) {
             key.clear();
             value.clear();
-            self.keys.store_key(slot, &mut key);
+            self.keys.encode_store_key(slot, &mut key);
             self.encode_stored_value(slot, &mut value);
             store.put(&key, &value)?;
         }
@@ -303,7 +298,7 @@ impl<V: KeyedValues> KeyedState<V> {
         let mut sorted = SortedStoreKeys::default();
         for slot in 0..self.flags.len() as u32 {
             if self.flags[slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY {
-                sorted.push(slot, |out| self.keys.store_key(slot, out));
+                sorted.push(slot, |out| self.keys.encode_store_key(slot, out));
             }
         }
         sorted.sort();
@@ -319,8 +314,8 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     fn should_restore_entry(&mut self, store_key: &[u8], value: &[u8]) -> Result<bool> {
-        let Some(key) = self.keys.of_store_key(store_key)? else { return Ok(false) };
-        Ok(!self.keys.is_on_disk() || self.values.is_needed(key, value)?)
+        let Some(key) = self.keys.strip_store_key_prefix(store_key)? else { return Ok(false) };
+        Ok(!self.keys.is_on_disk() || self.values.must_load_on_restore(key, value)?)
     }
 
     pub fn keys(&self) -> &KeySlots {
@@ -334,37 +329,37 @@ impl<V: KeyedValues> KeyedState<V> {
 
 impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.tick(now_ms);
+        self.advance_ttl_clock(now_ms);
         let StateTtl { ttl_ms: Some(ttl_ms), now_ms, .. } = self.ttl else { return Ok(()) };
         if now_ms >= self.next_expiry_ms {
             for slot in 0..self.flags.len() as u32 {
-                let is_expired = self.is_live(slot) && self.ttl.is_over(self.changed_ms[slot as usize]);
+                let is_expired = self.has_value(slot) && self.ttl.is_expired(self.changed_ms[slot as usize]);
                 if is_expired && self.values.may_expire(slot) {
                     self.remove(slot);
                 }
             }
             self.next_expiry_ms = now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
-        self.sweep(ttl_ms, store)
+        self.sweep_expired_entries(ttl_ms, store)
     }
 
-    fn clocked(&self) -> bool {
+    fn needs_clock_ticks(&self) -> bool {
         self.ttl.ttl_ms.is_some()
     }
 
-    fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.keys.delete(store)?;
+    fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.keys.apply_pending_deletes(store)?;
         if self.keys.is_on_disk() { self.write_changed_values(store) } else { self.write_all_values(store) }
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()> {
-        self.keys.restore(store, is_fresh_start);
-        if self.keys.is_on_disk() && (is_fresh_start || !V::NEEDED) {
+        self.keys.init_for_store(store, is_fresh_start);
+        if self.keys.is_on_disk() && (is_fresh_start || !V::SCANS_ON_RESTORE) {
             return Ok(());
         }
 
-        let mut scan = ChunkedStoreScan::all();
-        while let Some(entries) = scan.next(store, |key, value| self.should_restore_entry(key, value))? {
+        let mut scan = ChunkedStoreScan::over_all_keys();
+        while let Some(entries) = scan.next_chunk(store, |key, value| self.should_restore_entry(key, value))? {
             self.load_store_entries(&entries)?;
         }
 
@@ -373,7 +368,7 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.write(store)?;
+        self.write_to_store(store)?;
         self.values.clear(&self.keys)?;
         self.keys.clear()?;
         self.flags = Vec::new();
@@ -382,17 +377,17 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
         Ok(())
     }
 
-    fn contents(&self) -> StateSummary {
+    fn state_summary(&self) -> StateSummary {
         let keys = self.keys.len() as u64;
-        let rows = self.values.rows() as u64;
-        StateSummary { windows: 0, keys, rows, at_least: self.keys.is_cold() }
+        let rows = self.values.buffered_row_count() as u64;
+        StateSummary { windows: 0, keys, rows, at_least: self.keys.may_have_keys_only_on_disk() }
     }
 
     fn memory_bytes(&self) -> usize {
         self.keys.memory_bytes() + self.values.memory_bytes() + self.flags.capacity() + self.changed_ms.capacity() * 8
     }
 
-    fn unknown_form(&self) -> Error {
+    fn unknown_format_error(&self) -> Error {
         Error::corrupt(format!("the state of {} has an unknown format", V::OWNER))
     }
 }

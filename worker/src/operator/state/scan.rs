@@ -18,14 +18,12 @@ impl ChunkedStoreScan {
         ChunkedStoreScan { from, to }
     }
 
-    #[deprecated(note = "RENAME all over_all_keys")]
-    pub fn all() -> ChunkedStoreScan {
+    pub fn over_all_keys() -> ChunkedStoreScan {
         ChunkedStoreScan::new(Vec::new(), vec![0xff; 32])
     }
 
     /// Returns the next chunk of entries that `is_wanted` accepts, or None at the end.
-    #[deprecated(note = "RENAME next next_chunk")]
-    pub fn next(
+    pub fn next_chunk(
         &mut self,
         store: &mut dyn KeyedStateStore,
         mut is_wanted: impl FnMut(&[u8], &[u8]) -> Result<bool>,

@@ -19,8 +19,7 @@ const STEP_ENTRIES: usize = 1 << 16;
 
 impl StoreSweep {
     /// Runs one step if it is due. `is_expired` gets an entry's key and value.
-    #[deprecated(note = "RENAME step delete_next_expired_entries")]
-    pub fn step(
+    pub fn delete_next_expired_entries(
         &mut self,
         now_ms: i64,
         ttl_ms: u64,

@@ -20,17 +20,17 @@ impl KeyedValues for Numbers {
         self.0.resize(slots, 0);
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
         out.extend_from_slice(&self.0[slot as usize].to_le_bytes());
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         self.0[slot as usize] = i64::from_le_bytes(value[8..].try_into().expect("8 bytes"));
         Ok(())
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.0[slot as usize] = 0;
     }
 
@@ -50,7 +50,7 @@ fn state(ttl_ms: Option<u64>) -> KeyedState<Numbers> {
 
 fn find(state: &mut KeyedState<Numbers>, keys: &[i64], store: &mut MapStore) -> Vec<u32> {
     let column: ArrayRef = Arc::new(Int64Array::from(keys.to_vec()));
-    state.find(&[column], RowSelection::All(keys.len()), store).expect("found")
+    state.find_or_load_slots(&[column], RowSelection::All(keys.len()), store).expect("found")
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn state_returns_what_was_stored() {
         for _ in 0..60 {
             let keys: Vec<i64> = (0..rng.random_range(1..9)).map(|_| rng.random_range(0..20)).collect();
             for (key, slot) in keys.iter().zip(find(&mut here, &keys, &mut store)) {
-                let found = here.is_live(slot).then(|| here.values.0[slot as usize]);
+                let found = here.has_value(slot).then(|| here.values.0[slot as usize]);
                 assert_eq!(found, expected.get(key).copied(), "seed {seed}, {kind:?}, key {key}");
                 match rng.random_range(0..4) {
                     // This key is only read, not changed.
@@ -75,16 +75,16 @@ fn state_returns_what_was_stored() {
                     _ => {
                         let number = rng.random_range(0..1_000);
                         here.values.0[slot as usize] = number;
-                        here.changed(slot);
+                        here.mark_changed(slot);
                         expected.insert(*key, number);
                     }
                 }
             }
-            here.settle();
+            here.remove_empty_keys();
             match rng.random_range(0..8) {
                 0 if kind == StateStoreKind::Disk => here.spill(&mut store).expect("spilled"),
                 1 => {
-                    here.write(&mut store).expect("written");
+                    here.write_to_store(&mut store).expect("written");
                     assert_eq!(store.map.len(), expected.len(), "seed {seed}, {kind:?}: a checkpoint");
                     here = state(None);
                     here.restore(&mut store, false).expect("restored");
@@ -100,21 +100,21 @@ fn keys_expire_wherever_they_are() {
     for spills in [false, true] {
         let (mut here, mut store) = (state(Some(10_000)), MapStore::new(StateStoreKind::Disk));
         here.restore(&mut store, true).expect("a fresh start");
-        here.tick(1_000);
-        find(&mut here, &[1, 2], &mut store).into_iter().for_each(|slot| here.changed(slot));
-        here.settle();
+        here.advance_ttl_clock(1_000);
+        find(&mut here, &[1, 2], &mut store).into_iter().for_each(|slot| here.mark_changed(slot));
+        here.remove_empty_keys();
         if spills {
             here.spill(&mut store).expect("spilled");
         }
-        here.tick(6_000);
+        here.advance_ttl_clock(6_000);
         let slot = find(&mut here, &[2], &mut store)[0];
-        here.changed(slot);
-        here.settle();
+        here.mark_changed(slot);
+        here.remove_empty_keys();
         (7_000..=15_000).step_by(1_000).for_each(|now_ms| here.on_clock(now_ms, &mut store).expect("swept"));
-        here.write(&mut store).expect("written");
+        here.write_to_store(&mut store).expect("written");
         assert_eq!(store.map.len(), 1, "{spills}: the key that has changed since is kept");
         (16_000..40_000).step_by(1_000).for_each(|now_ms| here.on_clock(now_ms, &mut store).expect("swept"));
-        here.write(&mut store).expect("written");
-        assert!(here.contents().keys == 0 && store.map.is_empty(), "{spills}");
+        here.write_to_store(&mut store).expect("written");
+        assert!(here.state_summary().keys == 0 && store.map.is_empty(), "{spills}");
     }
 }

@@ -13,42 +13,35 @@ pub trait KeyedValues {
 
     /// Whether stored values always record the time of their last change. If false, they record it only when a state
     /// TTL is set, and 0 otherwise.
-    #[deprecated(note = "RENAME DATED ALWAYS_RECORDS_CHANGE_TIME")]
-    const DATED: bool = true;
+    const ALWAYS_RECORDS_CHANGE_TIME: bool = true;
 
     /// Whether some values must be loaded from disk when the job is restored, which needs a scan; see
     /// [`KeyedValues::must_load_on_restore`].
-    #[deprecated(note = "RENAME NEEDED SCANS_ON_RESTORE")]
-    const NEEDED: bool = false;
+    const SCANS_ON_RESTORE: bool = false;
 
     /// Grows the storage to hold the values of `slots` keys.
     fn resize(&mut self, slots: usize);
 
     /// Appends the encoded value of the key with index `slot` to `out`. `changed_ms` is the time of its last change.
-    #[deprecated(note = "RENAME put encode_slot_value")]
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
     /// Loads a stored value for the key with index `slot`, which has no value in memory yet.
-    #[deprecated(note = "RENAME load load_slot_value")]
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()>;
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
     /// Reads the time of the last change from a stored value.
-    #[deprecated(note = "RENAME changed_ms decode_last_change_ms")]
-    fn changed_ms(value: &[u8]) -> Result<i64> {
+    fn decode_last_change_ms(value: &[u8]) -> Result<i64> {
         let time = value.first_chunk().ok_or_else(|| Error::corrupt("a value of an operator's state is cut short"))?;
         Ok(i64::from_le_bytes(*time))
     }
 
     /// Whether a stored value should be left in the store instead of being loaded.
-    #[deprecated(note = "RENAME is_unwanted should_skip_loading")]
-    fn is_unwanted(&self, _value: &[u8]) -> Result<bool> {
+    fn should_skip_loading(&self, _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
     /// Whether a stored value has expired.
-    #[deprecated(note = "RENAME is_over is_stored_value_expired")]
-    fn is_over(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
-        Ok(ttl.is_over(Self::changed_ms(value)?))
+    fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
+        Ok(ttl.is_expired(Self::decode_last_change_ms(value)?))
     }
 
     /// Whether the state TTL may remove this key. It may not while the key has rows that wait for the watermark.
@@ -57,14 +50,12 @@ pub trait KeyedValues {
     }
 
     /// Whether this value must be loaded when the job is restored with a disk store.
-    #[deprecated(note = "RENAME is_needed must_load_on_restore")]
-    fn is_needed(&mut self, _key: &[u8], _value: &[u8]) -> Result<bool> {
+    fn must_load_on_restore(&mut self, _key: &[u8], _value: &[u8]) -> Result<bool> {
         Ok(false)
     }
 
     /// Whether all keys with a value are in memory, so that the store need not be read.
-    #[deprecated(note = "RENAME is_complete are_all_keys_in_memory")]
-    fn is_complete(&self) -> bool {
+    fn are_all_keys_in_memory(&self) -> bool {
         false
     }
 
@@ -74,16 +65,14 @@ pub trait KeyedValues {
     }
 
     /// Clears the value of the key with index `slot`, so that another key can reuse the index.
-    #[deprecated(note = "RENAME reset reset_slot")]
-    fn reset(&mut self, slot: u32);
+    fn reset_slot(&mut self, slot: u32);
 
     /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' indexes to
     /// their keys.
     fn clear(&mut self, keys: &KeySlots) -> Result<()>;
 
     /// The number of rows in memory, for state statistics.
-    #[deprecated(note = "RENAME rows buffered_row_count")]
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         0
     }
 
@@ -102,8 +91,7 @@ pub struct StateTtl {
 impl StateTtl {
     /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from when the
     /// operator was started or last restored.
-    #[deprecated(note = "RENAME is_over is_expired")]
-    pub fn is_over(&self, changed_ms: i64) -> bool {
+    pub fn is_expired(&self, changed_ms: i64) -> bool {
         let since_ms = if changed_ms == 0 { self.started_ms } else { changed_ms };
         self.ttl_ms.is_some_and(|ttl_ms| since_ms.saturating_add_unsigned(ttl_ms) <= self.now_ms)
     }

@@ -192,7 +192,7 @@ fn change(
     if let Some(mut inherited) = AggregateMigration::new(&after, &heir).unwrap() {
         for (key, value) in &mut world.store.map {
             let mut now = Vec::new();
-            inherited.value(key, value, &mut now).unwrap();
+            inherited.migrate_value(key, value, &mut now).unwrap();
             *value = now;
         }
     }

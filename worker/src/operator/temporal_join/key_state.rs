@@ -2,7 +2,7 @@
 
 use crate::error::Result;
 use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
-use crate::operator::search_from_end::first_not;
+use crate::operator::search_from_end::partition_point_from_end;
 use crate::operator::time_order;
 use std::collections::VecDeque;
 
@@ -43,7 +43,7 @@ pub(super) struct TemporalJoinKeyState {
 impl KeyedStateEntry for TemporalJoinKeyState {
     const OWNER: &'static str = "a temporal join";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.left_rows.len() as u32).to_le_bytes());
         for (time_ms, row) in &self.left_rows {
             out.extend_from_slice(&time_ms.to_le_bytes());
@@ -60,7 +60,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
         let mut state = TemporalJoinKeyState::default();
         for _ in 0..take_u32(bytes)? {
             let out_of_order = state.add_left_row(take_i64(bytes)?, take_bytes(bytes)?);
@@ -79,15 +79,15 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.bytes + self.rows() * ROW_OVERHEAD_BYTES
+        self.bytes + self.buffered_row_count() * ROW_OVERHEAD_BYTES
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.left_rows.len() + self.versions.len()
     }
 
     /// The earliest time at which a left row can be emitted or a version of the right row can be dropped.
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         let row = self.left_rows.front().map(|(time_ms, _)| *time_ms);
         let version = self.versions.get(1).map(|version| version.valid_from_ms);
         row.into_iter().chain(version).min()
@@ -103,7 +103,7 @@ impl TemporalJoinKeyState {
     }
 
     pub(super) fn merge_left_rows(&mut self, rows: Vec<LeftRow>) {
-        time_order::merge(&mut self.left_rows, rows, |(time_ms, _)| *time_ms);
+        time_order::merge_by_time(&mut self.left_rows, rows, |(time_ms, _)| *time_ms);
     }
 
     /// Removes the left rows up to `until_ms`, and appends each to `joined` with the version that was valid at its
@@ -139,7 +139,8 @@ impl TemporalJoinKeyState {
         let version = RowVersion { valid_from_ms, row };
         self.bytes += version.size_in_bytes();
 
-        let index = first_not(self.versions.len(), |index| self.versions[index].valid_from_ms < valid_from_ms);
+        let index =
+            partition_point_from_end(self.versions.len(), |index| self.versions[index].valid_from_ms < valid_from_ms);
         match self.versions.get_mut(index) {
             Some(existing) if existing.valid_from_ms == valid_from_ms => {
                 self.bytes -= existing.size_in_bytes();

@@ -150,7 +150,7 @@ fn deletion_without_a_time_removes_the_newest_version() {
         sorted(rows_of(&world.sink.main).into_iter().map(|row| [row[0].clone(), row[5].clone()].to_vec()).collect());
     let expected = [(1, TestValue::Int(10)), (1, TestValue::Null), (2, TestValue::Int(10)), (3, TestValue::Null)];
     assert_eq!(found, sorted(expected.map(|(key, version)| vec![TestValue::Int(key), version]).to_vec()));
-    assert_eq!(join.untimely().null_time_rows, 0);
+    assert_eq!(join.untimely_row_counts().null_time_rows, 0);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn newest_row_is_emitted_once_event_time_settles_and_its_peers_are_not_late() {
         join.on_batch(0, batch(&[row(10, 0)], false), &mut world.scope()).expect("taken");
         join.on_watermark(9, &mut world.scope()).expect("nothing is due");
         assert_eq!(rows_of(&world.sink.main).len(), versions.len(), "a version of its time may follow at once");
-        join.on_settled(10, &mut world.scope()).expect("left");
+        join.on_input_caught_up(10, &mut world.scope()).expect("left");
         versions.push(version.map_or(TestValue::Null, TestValue::Int));
         let found: Vec<TestValue> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
         assert_eq!(found, versions);

@@ -1,7 +1,7 @@
 //! One key's time-series state: the readings that wait for the watermark, and the running aggregates of earlier
 //! readings. This module does no I/O and reads no clock.
 
-use super::tally::{TimeSeriesTally, take_f64};
+use super::tally::{TimeSeriesTally, read_f64};
 use crate::error::Result;
 use crate::operator::keyed::{KeyedStateEntry, take_i64, take_u32};
 use crate::operator::slice_boundaries::{SliceBoundaries, TimeJumps};
@@ -73,8 +73,7 @@ impl TimeSeriesState {
     /// Adds a row with one value per aggregate; returns false if it is late. Readings up to the watermark can be
     /// aggregated without waiting, and slices up to `emitted_until_ms` have been emitted.
     #[inline]
-    #[deprecated(note = "RENAME add buffer_row_unless_late")]
-    pub fn add(
+    pub fn buffer_row_unless_late(
         &mut self,
         settings: &TimeSeriesSettings,
         time_ms: i64,
@@ -87,7 +86,7 @@ impl TimeSeriesState {
         }
         if self.oldest_waiting_ms <= watermark {
             let has_slices = matches!(settings.periods, TimeSeriesPeriods::Slices(_));
-            self.count(settings, if has_slices { watermark.min(self.due_ms) } else { watermark });
+            self.aggregate_readings_until(settings, if has_slices { watermark.min(self.due_ms) } else { watermark });
         }
         if time_ms < self.aggregated_until_ms || time_ms <= emitted_until_ms {
             return false;
@@ -108,7 +107,7 @@ impl TimeSeriesState {
             TimeSeriesPeriods::Slices(boundaries) if self.oldest_waiting_ms != NEVER => {
                 let reading_ms = self.oldest_waiting_ms.saturating_sub(settings.delay_ms);
                 let first_open_ms = emitted_until_ms.saturating_add(1);
-                boundaries.after(reading_ms.max(first_open_ms)) - 1
+                boundaries.next_boundary_after(reading_ms.max(first_open_ms)) - 1
             }
             _ => self.oldest_waiting_ms,
         }
@@ -122,8 +121,7 @@ impl TimeSeriesState {
     }
 
     /// Adds the buffered readings up to this time to the aggregates, stopping early at the end of a session.
-    #[deprecated(note = "RENAME count aggregate_readings_until")]
-    fn count(&mut self, settings: &TimeSeriesSettings, until_ms: i64) {
+    fn aggregate_readings_until(&mut self, settings: &TimeSeriesSettings, until_ms: i64) {
         self.sort_waiting_readings();
 
         let mut aggregated_readings = 0;
@@ -134,7 +132,7 @@ impl TimeSeriesState {
 
             if !reading.value.is_nan() {
                 let index = reading.aggregate as usize;
-                self.tallies[index].read(&settings.aggregates[index], reading.time_ms, reading.value);
+                self.tallies[index].add_reading(&settings.aggregates[index], reading.time_ms, reading.value);
             }
             self.aggregated_until_ms = reading.time_ms;
             self.has_row = true;
@@ -157,8 +155,7 @@ impl TimeSeriesState {
 
     /// Closes the window slice or session that is due at `until_ms`, and passes its time and aggregate states to
     /// `emit`. The last reading counts as still valid until `input_end_ms` at most.
-    #[deprecated(note = "RENAME close close_due_period")]
-    pub fn close(
+    pub fn close_due_period(
         &mut self,
         settings: &TimeSeriesSettings,
         until_ms: i64,
@@ -168,7 +165,7 @@ impl TimeSeriesState {
         let time_ms = match settings.periods {
             TimeSeriesPeriods::Slices(_) => self.close_slice(settings, input_end_ms),
             _ => {
-                self.count(settings, until_ms);
+                self.aggregate_readings_until(settings, until_ms);
                 self.aggregated_until_ms
             }
         };
@@ -183,7 +180,7 @@ impl TimeSeriesState {
             // A value that is carried forward makes the next slice due, even if that has no reading.
             let end_ms = time_ms + 1;
             self.due_ms = if self.has_valid_value_at(settings, end_ms) && end_ms < input_end_ms {
-                boundaries.after(end_ms) - 1
+                boundaries.next_boundary_after(end_ms) - 1
             } else {
                 self.oldest_reading_due_ms(settings, time_ms)
             };
@@ -217,7 +214,7 @@ impl TimeSeriesState {
         declared: &[TimeSeriesCall],
         jumps: &mut TimeJumps,
     ) {
-        if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.oldest_waiting_ms) {
+        if self.due_ms == NEVER || !jumps.is_jump_between(self.due_ms, self.oldest_waiting_ms) {
             return;
         }
 
@@ -241,13 +238,13 @@ impl TimeSeriesState {
     /// Closes the open window slice and returns its last millisecond.
     fn close_slice(&mut self, settings: &TimeSeriesSettings, input_end_ms: i64) -> i64 {
         let end_ms = self.due_ms + 1;
-        self.count(settings, self.due_ms);
+        self.aggregate_readings_until(settings, self.due_ms);
         // A counter reading exactly at the end of a window slice reflects growth before it, so count that growth for
         // this slice. The row itself still belongs to the next one.
         for reading in self.waiting.iter_mut().take_while(|reading| reading.time_ms == end_ms) {
             let aggregate = &settings.aggregates[reading.aggregate as usize];
             if aggregate.measure.is_counter() && !reading.value.is_nan() {
-                self.tallies[reading.aggregate as usize].read(aggregate, end_ms, reading.value);
+                self.tallies[reading.aggregate as usize].add_reading(aggregate, end_ms, reading.value);
                 reading.value = f64::NAN;
             }
         }
@@ -265,14 +262,14 @@ const SPARE_READINGS: usize = 64;
 impl KeyedStateEntry for TimeSeriesState {
     const OWNER: &'static str = "time-series aggregates";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.aggregated_until_ms.to_le_bytes());
         out.extend_from_slice(&self.due_ms.to_le_bytes());
         out.extend_from_slice(&u32::from(self.has_row).to_le_bytes());
         out.extend_from_slice(&(self.tallies.len() as u32).to_le_bytes());
         out.extend_from_slice(&(self.waiting.len() as u32).to_le_bytes());
 
-        self.tallies.iter().for_each(|tally| tally.put(out));
+        self.tallies.iter().for_each(|tally| tally.encode(out));
         for reading in &self.waiting {
             out.extend_from_slice(&reading.time_ms.to_le_bytes());
             out.extend_from_slice(&reading.value.to_le_bytes());
@@ -280,19 +277,19 @@ impl KeyedStateEntry for TimeSeriesState {
         }
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<TimeSeriesState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<TimeSeriesState> {
         let aggregated_until_ms = take_i64(bytes)?;
         let due_ms = take_i64(bytes)?;
         let has_row = take_u32(bytes)? != 0;
         let tally_count = take_u32(bytes)?;
         let reading_count = take_u32(bytes)?;
 
-        let tallies = (0..tally_count).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
+        let tallies = (0..tally_count).map(|_| TimeSeriesTally::decode(bytes)).collect::<Result<_>>()?;
         let mut waiting = Vec::new();
         for _ in 0..reading_count {
             waiting.push(BufferedReading {
                 time_ms: take_i64(bytes)?,
-                value: take_f64(bytes)?,
+                value: read_f64(bytes)?,
                 aggregate: take_u32(bytes)?,
             });
         }
@@ -317,11 +314,11 @@ impl KeyedStateEntry for TimeSeriesState {
         self.waiting.capacity() * size_of::<BufferedReading>() + self.tallies.capacity() * size_of::<TimeSeriesTally>()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         (self.due_ms != NEVER).then_some(self.due_ms)
     }
 
-    fn rows(&self) -> usize {
+    fn buffered_row_count(&self) -> usize {
         self.waiting.len() / self.tallies.len().max(1)
     }
 }

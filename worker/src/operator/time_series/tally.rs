@@ -46,17 +46,15 @@ impl TimeSeriesTally {
 
     /// Whether the last reading still counts as the current value at this time.
     pub fn is_value_valid_at(&self, aggregate: &TimeSeriesCall, time_ms: i64) -> bool {
-        aggregate.measure.holds() && self.has_value() && time_ms < self.end_ms(aggregate)
+        aggregate.measure.holds() && self.has_value() && time_ms < self.value_expiry_ms(aggregate)
     }
 
-    #[deprecated(note = "RENAME end_ms value_expiry_ms")]
-    fn end_ms(&self, aggregate: &TimeSeriesCall) -> i64 {
+    fn value_expiry_ms(&self, aggregate: &TimeSeriesCall) -> i64 {
         self.last_reading_ms.saturating_add(aggregate.max_age_ms.unwrap_or(i64::MAX))
     }
 
     #[inline]
-    #[deprecated(note = "RENAME count add_to_partial_result")]
-    fn count(&mut self, amount: f64, until_ms: i64) {
+    fn add_to_partial_result(&mut self, amount: f64, until_ms: i64) {
         self.amount = if self.has_partial_result() { self.amount + amount } else { amount };
         self.duration_ms = self.duration_ms.saturating_add(until_ms.saturating_sub(self.aggregated_until_ms));
         self.aggregated_until_ms = until_ms;
@@ -65,24 +63,23 @@ impl TimeSeriesTally {
     /// Aggregates the last reading as the current value up to `until_ms`, before which no further reading arrives.
     #[inline]
     pub fn carry_value_forward(&mut self, aggregate: &TimeSeriesCall, until_ms: i64) {
-        let until_ms = until_ms.min(self.end_ms(aggregate));
+        let until_ms = until_ms.min(self.value_expiry_ms(aggregate));
         if aggregate.measure.holds() && self.has_value() && until_ms > self.aggregated_until_ms {
-            self.count(self.value * until_ms.saturating_sub(self.aggregated_until_ms) as f64, until_ms);
+            self.add_to_partial_result(self.value * until_ms.saturating_sub(self.aggregated_until_ms) as f64, until_ms);
         }
     }
 
     #[inline]
-    #[deprecated(note = "RENAME read add_reading")]
-    pub fn read(&mut self, aggregate: &TimeSeriesCall, time_ms: i64, value: f64) {
+    pub fn add_reading(&mut self, aggregate: &TimeSeriesCall, time_ms: i64, value: f64) {
         if !aggregate.measure.is_counter() {
             self.carry_value_forward(aggregate, time_ms);
             let is_change = aggregate.measure == TimeSeriesFunction::Changes && self.has_value() && value != self.value;
             self.value = value;
             self.aggregated_until_ms = time_ms;
-            self.count(if is_change { 1.0 } else { 0.0 }, time_ms);
+            self.add_to_partial_result(if is_change { 1.0 } else { 0.0 }, time_ms);
         } else if self.has_value() {
-            let increase = self.step(aggregate, value);
-            self.count(increase, time_ms);
+            let increase = self.advance_counter(aggregate, value);
+            self.add_to_partial_result(increase, time_ms);
         } else {
             // A counter's first reading is only the base for the next one.
             self.value = value;
@@ -94,8 +91,7 @@ impl TimeSeriesTally {
 
     /// Returns how much the counter has grown with this reading.
     #[inline]
-    #[deprecated(note = "RENAME step advance_counter")]
-    fn step(&mut self, aggregate: &TimeSeriesCall, value: f64) -> f64 {
+    fn advance_counter(&mut self, aggregate: &TimeSeriesCall, value: f64) -> f64 {
         // A second low reading confirms that the counter has really dropped.
         let unconfirmed = std::mem::replace(&mut self.unconfirmed, f64::NAN);
         let mut confirmed_increase = 0.0;
@@ -119,8 +115,7 @@ impl TimeSeriesTally {
         confirmed_increase + zero_if_above_max_step(aggregate, increase)
     }
 
-    #[deprecated(note = "RENAME part partial_result")]
-    pub fn part(&self, part: TimeSeriesPart) -> Option<f64> {
+    pub fn partial_result(&self, part: TimeSeriesPart) -> Option<f64> {
         self.has_partial_result().then_some(match part {
             TimeSeriesPart::Amount => self.amount,
             TimeSeriesPart::Time => self.duration_ms as f64,
@@ -134,22 +129,20 @@ impl TimeSeriesTally {
         self.duration_ms = 0;
     }
 
-    #[deprecated(note = "RENAME put encode")]
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend(
             [self.last_reading_ms, self.aggregated_until_ms, self.duration_ms].into_iter().flat_map(i64::to_le_bytes),
         );
         out.extend([self.value, self.unconfirmed, self.amount].into_iter().flat_map(f64::to_le_bytes));
     }
 
-    #[deprecated(note = "RENAME get decode")]
-    pub fn get(bytes: &mut &[u8]) -> Result<TimeSeriesTally> {
+    pub fn decode(bytes: &mut &[u8]) -> Result<TimeSeriesTally> {
         let last_reading_ms = take_i64(bytes)?;
         let aggregated_until_ms = take_i64(bytes)?;
         let duration_ms = take_i64(bytes)?;
-        let value = take_f64(bytes)?;
-        let unconfirmed = take_f64(bytes)?;
-        let amount = take_f64(bytes)?;
+        let value = read_f64(bytes)?;
+        let unconfirmed = read_f64(bytes)?;
+        let amount = read_f64(bytes)?;
         Ok(TimeSeriesTally { last_reading_ms, value, unconfirmed, aggregated_until_ms, amount, duration_ms })
     }
 }
@@ -166,7 +159,6 @@ fn zero_if_above_max_step(aggregate: &TimeSeriesCall, increase: f64) -> f64 {
     if aggregate.max_step.is_some_and(|max_step| increase > max_step) { 0.0 } else { increase }
 }
 
-#[deprecated(note = "RENAME take_f64 read_f64")]
-pub fn take_f64(bytes: &mut &[u8]) -> Result<f64> {
+pub fn read_f64(bytes: &mut &[u8]) -> Result<f64> {
     take_i64(bytes).map(|bits| f64::from_bits(bits as u64))
 }

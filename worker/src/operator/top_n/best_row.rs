@@ -8,7 +8,7 @@ use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
 use crate::operator::DownstreamState;
-use crate::operator::batches::{pick, select_columns};
+use crate::operator::batches::{gather_rows, select_columns};
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
@@ -74,7 +74,7 @@ impl KeyedValues for BestRows {
         self.rows.resize_with(slots, BestRow::default);
     }
 
-    fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+    fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         let BestRow { bytes, sort_key_len, .. } = &self.rows[slot as usize];
         out.extend_from_slice(&changed_ms.to_le_bytes());
         if let Some(bytes) = bytes {
@@ -82,7 +82,7 @@ impl KeyedValues for BestRows {
         }
     }
 
-    fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
+    fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let mut rows = value.get(8..).ok_or_else(truncated_value_error)?;
         if !rows.is_empty() {
             let (bytes, sort_key_len) = decode_stored_row(&mut rows)?;
@@ -95,7 +95,7 @@ impl KeyedValues for BestRows {
         self.rows[slot as usize].bytes.is_none()
     }
 
-    fn reset(&mut self, slot: u32) {
+    fn reset_slot(&mut self, slot: u32) {
         self.replace_row(slot, None, 0);
     }
 
@@ -122,8 +122,7 @@ pub struct BestRowOperator {
 
 impl BestRowOperator {
     /// Whether this operator can run the Top-N.
-    #[deprecated(note = "RENAME runs supports_plan")]
-    pub fn runs(plan: &plan::TopN) -> bool {
+    pub fn supports_plan(plan: &plan::TopN) -> bool {
         plan.limit == 1 && !plan.retracting && !plan.strict
     }
 
@@ -149,7 +148,7 @@ impl BestRowOperator {
             slots.iter().copied().filter(|slot| self.state.values.rows[*slot as usize].winner.is_none()).collect();
         unchanged.sort_unstable();
         unchanged.dedup();
-        unchanged.iter().for_each(|slot| self.state.changed(*slot));
+        unchanged.iter().for_each(|slot| self.state.mark_changed(*slot));
         unchanged
     }
 
@@ -222,13 +221,14 @@ impl BestRowOperator {
 
 impl StreamOperator for BestRowOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
+        self.state.advance_ttl_clock(context.now_ms);
         let keys = select_columns(&batch, &self.plan.keys);
-        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
         let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, &batch)?;
         let winners = UInt32Array::from(self.find_new_best_rows(&slots, &sort_keys));
-        let new_rows = self.row_format.encode(&pick(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
+        let new_rows =
+            self.row_format.encode(&gather_rows(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
         let unchanged_slots = self.refresh_ttl_of_unchanged_keys(&slots);
 
         let mut old_rows = Vec::with_capacity(winners.len());
@@ -240,9 +240,9 @@ impl StreamOperator for BestRowOperator {
             buffer.extend_from_slice(sort_key);
             buffer.extend_from_slice(new_row.data());
             old_rows.push(self.state.values.replace_row(slot, Some(&buffer), sort_key.len() as u32));
-            self.state.changed(slot);
+            self.state.mark_changed(slot);
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
 
         let changes = self.build_changelog(&old_rows, &new_rows, &unchanged_slots);
         self.emit_changes(&changes, context)
@@ -252,11 +252,11 @@ impl StreamOperator for BestRowOperator {
         self.repeats_results = downstream.expires;
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 }

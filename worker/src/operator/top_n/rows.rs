@@ -172,7 +172,7 @@ impl RankedRows {
     #[inline]
     fn adjust_sorted_boundary(&mut self, limit: usize, order: RowOrder) {
         let Some(index) = &mut self.index else { return };
-        let sorted_count = self.sorted_rows.rows() as usize;
+        let sorted_count = self.sorted_rows.count_rows() as usize;
         let target_count = limit.saturating_add(SCANNED_MAX + self.len / SORTED_FRACTION);
         if sorted_count >= limit.min(self.len) && sorted_count / 4 <= target_count {
             return;
@@ -194,11 +194,11 @@ impl RankedRows {
 
     /// The first and the last row. Only for a key that keeps no more than its top N, all of which are sorted.
     pub fn first(&self) -> Option<&RankedRow> {
-        self.sorted_rows.at_rank(0).map(|(row, _)| row)
+        self.sorted_rows.find_value_at_rank(0).map(|(row, _)| row)
     }
 
     pub fn last(&self) -> Option<&RankedRow> {
-        self.sorted_rows.last()
+        self.sorted_rows.max_value()
     }
 
     pub fn insert(&mut self, row: RankedRow, order: RowOrder) {

@@ -122,7 +122,7 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
             top.on_batch(0, batch(&rows, true), &mut world.scope()).expect("ranked");
             top.snapshot(&mut world.store).expect("written");
             assert_eq!(
-                (top.contents().map(|all| all.keys), top.state.values.bytes),
+                (top.state_summary().map(|all| all.keys), top.state.values.bytes),
                 (Some(0), 0),
                 "seed {seed}, {store:?}"
             );

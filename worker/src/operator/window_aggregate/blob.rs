@@ -30,8 +30,7 @@ pub struct WindowAggregateBlob {
     pub slices: Vec<(SliceSpan, KeyGroupSet)>,
 }
 
-#[deprecated(note = "RENAME write encode_checkpoint_blob")]
-pub fn write(
+pub fn encode_checkpoint_blob(
     progress: i64,
     next_sequence: u64,
     early_fired: &BTreeSet<SliceSpan>,
@@ -81,8 +80,7 @@ impl WindowAggregateBlob {
 }
 
 /// Decodes a blob, keeping only these key groups for each slice.
-#[deprecated(note = "RENAME parse decode_checkpoint_blob")]
-pub fn parse(blob: &[u8], key_groups: &Range<u16>) -> Result<WindowAggregateBlob> {
+pub fn decode_checkpoint_blob(blob: &[u8], key_groups: &Range<u16>) -> Result<WindowAggregateBlob> {
     try_decode_blob(blob, key_groups)
         .ok_or_else(|| Error::corrupt("the state of a window aggregate has an unknown format"))
 }

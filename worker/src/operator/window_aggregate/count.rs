@@ -27,14 +27,14 @@ impl WindowAggregateOperator {
         key_windows.dedup_by_key(|(key_hash, _)| *key_hash);
         let keys = key_windows.len() as u64;
 
-        StateSummary { windows, keys, rows: 0, at_least: self.panes.values().any(|pane| pane.spilled) }
+        StateSummary { windows, keys, rows: 0, at_least: self.panes.values().any(|pane| pane.is_spilled) }
     }
 
     /// The key hash and span of each window that has not been emitted yet. None if there are too many.
     fn list_open_windows_per_key(&self) -> Option<Vec<(u64, SliceSpan)>> {
         let mut key_windows = Vec::new();
         for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
-            for window in self.windows_of(*span).filter(|window| !self.early_fired.windows.contains(window)) {
+            for window in self.iter_unfired_windows(*span).filter(|window| !self.early_fired.windows.contains(window)) {
                 if key_windows.len() + pane.keys.len() > EXACT_COUNT_MAX {
                     return None;
                 }
@@ -45,10 +45,9 @@ impl WindowAggregateOperator {
     }
 
     /// The windows that contain this slice and have not fired yet.
-    #[deprecated(note = "RENAME windows_of iter_unfired_windows")]
-    pub(super) fn windows_of(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
-        let last_end = self.last_end(span);
-        let window_ends = std::iter::successors(Some(self.next_end(span)), move |end| {
+    pub(super) fn iter_unfired_windows(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
+        let last_end = self.last_window_end(span);
+        let window_ends = std::iter::successors(Some(self.next_unfired_window_end(span)), move |end| {
             self.slicer.map(|slicer| slicer.next_window_end(span.end, end - 1))
         });
 

@@ -46,16 +46,15 @@ fn has_unfired_rows(subtask: &WindowAggregateBlob, window: SliceSpan, is_sliced:
 impl WindowAggregateOperator {
     /// Fires windows while the input is idle and event time follows the processing clock; see
     /// [`crate::time::IdleEventTime`].
-    #[deprecated(note = "RENAME fire_in_pause fire_windows_while_idle")]
-    pub(super) fn fire_in_pause(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn fire_windows_while_idle(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         if time < self.early_fired.due {
             return Ok(());
         }
 
         // If downstream operators need each result exactly once, this firing is final: rows that arrive for these
         // windows later are dropped as late.
-        if self.pause.feeds()
-            && let Some(last_fired_end) = self.fire_ended(time, context)?
+        if self.pause.feeds_stateful_operator()
+            && let Some(last_fired_end) = self.fire_ended_windows(time, context)?
         {
             self.progress = self.progress.max(last_fired_end - 1);
         }
@@ -63,7 +62,7 @@ impl WindowAggregateOperator {
         let mut ended_windows = Vec::new();
         let mut next_due = i64::MAX;
         for span in self.panes.keys() {
-            for window in self.windows_of(*span) {
+            for window in self.iter_unfired_windows(*span) {
                 if window.end - 1 > time {
                     next_due = next_due.min(window.end - 1);
                     break;
@@ -77,7 +76,7 @@ impl WindowAggregateOperator {
         ended_windows.sort_unstable();
         ended_windows.dedup();
         for window in ended_windows {
-            self.emit_slices(window, context)?;
+            self.merge_and_emit_window(window, context)?;
             self.early_fired.windows.insert(window);
         }
 

@@ -36,8 +36,7 @@ pub struct SliceMergeTable {
     pub keys: KeyTable,
     pub accumulators: SlidingAccumulators,
     /// For each grouping key, the number of merged slices that have it.
-    #[deprecated(note = "RENAME slices slice_counts")]
-    slices: Vec<u32>,
+    slice_counts: Vec<u32>,
     /// The time range whose slices are merged.
     current_window: Option<PivotedWindow>,
     /// How many groups of slices have entered the table.
@@ -50,7 +49,7 @@ impl SliceMergeTable {
         Ok(SliceMergeTable {
             keys: KeyTable::new(types)?,
             accumulators: SlidingAccumulators::new(aggregates)?,
-            slices: Vec::new(),
+            slice_counts: Vec::new(),
             current_window: None,
             #[cfg(test)]
             merged_groups: 0,
@@ -58,8 +57,7 @@ impl SliceMergeTable {
     }
 
     /// Prepares the move to `window`. Returns the time after which its slices are not merged yet.
-    #[deprecated(note = "RENAME begin prepare_slide_to")]
-    pub fn begin(&mut self, window: PivotedWindow) -> i64 {
+    pub fn prepare_slide_to(&mut self, window: PivotedWindow) -> i64 {
         if let Some(current) = self.current_window
             && current.pivot == window.pivot
             && current.start <= window.start
@@ -73,35 +71,39 @@ impl SliceMergeTable {
     }
 
     /// Moves to `window`, and returns the groups that have rows in it. Its slices must be in memory.
-    #[deprecated(note = "RENAME merge slide_to_window")]
-    pub fn merge(&mut self, panes: &mut BTreeMap<SliceSpan, WindowPane>, window: PivotedWindow) -> Result<Vec<u32>> {
-        let merged_until = self.begin(window);
+    pub fn slide_to_window(
+        &mut self,
+        panes: &mut BTreeMap<SliceSpan, WindowPane>,
+        window: PivotedWindow,
+    ) -> Result<Vec<u32>> {
+        let merged_until = self.prepare_slide_to(window);
         if let Some(current) = self.current_window {
             for (span, pane) in panes.range(slices_between(current.start, window.start)) {
-                self.remove(*span, pane)?;
+                self.remove_oldest_slice(*span, pane)?;
             }
         } else {
             self.accumulators.clear();
-            self.slices.fill(0);
+            self.slice_counts.fill(0);
         }
 
         self.register_pane_keys(panes.range_mut(slices_between(merged_until, window.end)))?;
         self.accumulators.resize(self.keys.bound());
         for (_, pane) in panes.range(slices_between(merged_until, window.pivot)).rev() {
-            self.accumulators.push_older(&pane.merged, &pane.accumulators)?;
+            self.accumulators.add_slice_before_pivot(&pane.merge_table_groups, &pane.accumulators)?;
         }
         for (_, pane) in panes.range(slices_between(merged_until.max(window.pivot), window.end)) {
-            self.accumulators.push_newer(&pane.merged, &pane.accumulators)?;
+            self.accumulators.add_slice_after_pivot(&pane.merge_table_groups, &pane.accumulators)?;
         }
 
         let mut all_slices = panes
             .range(slices_between(window.start, window.end))
-            .map(|(_, pane)| (pane.merged.as_slice(), &pane.accumulators));
-        self.accumulators.merge_again(&mut all_slices)?;
+            .map(|(_, pane)| (pane.merge_table_groups.as_slice(), &pane.accumulators));
+        self.accumulators.recompute_non_sliding_aggregates(&mut all_slices)?;
         self.current_window = Some(window);
 
-        let groups: Vec<u32> = (0..self.slices.len() as u32).filter(|group| self.slices[*group as usize] > 0).collect();
-        self.accumulators.window(&groups)?;
+        let groups: Vec<u32> =
+            (0..self.slice_counts.len() as u32).filter(|group| self.slice_counts[*group as usize] > 0).collect();
+        self.accumulators.compute_window(&groups)?;
         Ok(groups)
     }
 
@@ -110,34 +112,32 @@ impl SliceMergeTable {
         let mut hashes = Vec::new();
         let mut groups = Vec::new();
         for (_, pane) in entering_panes {
-            let uncached: Vec<u32> = (pane.merged.len() as u32..pane.keys.bound() as u32).collect();
+            let uncached: Vec<u32> = (pane.merge_table_groups.len() as u32..pane.keys.bound() as u32).collect();
             if !uncached.is_empty() {
                 let columns = pane.keys.export(&uncached)?;
                 hash_rows(&columns, &mut hashes)?;
                 self.keys.intern(&columns, &hashes, RowSelection::All(uncached.len()), &mut groups)?;
-                pane.merged.extend_from_slice(&groups);
-                self.slices.resize(self.keys.bound(), 0);
+                pane.merge_table_groups.extend_from_slice(&groups);
+                self.slice_counts.resize(self.keys.bound(), 0);
             }
 
-            pane.merged.iter().for_each(|group| self.slices[*group as usize] += 1);
+            pane.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] += 1);
             #[cfg(test)]
             {
-                self.merged_groups += pane.merged.len();
+                self.merged_groups += pane.merge_table_groups.len();
             }
         }
         Ok(())
     }
 
-    #[deprecated(note = "RENAME holds contains_slice")]
-    fn holds(&self, span: SliceSpan) -> bool {
+    fn contains_slice(&self, span: SliceSpan) -> bool {
         self.current_window.is_some_and(|window| window.start < span.end && span.end <= window.end)
     }
 
     /// Takes the oldest slice out of the table, if it is there.
-    #[deprecated(note = "RENAME remove remove_oldest_slice")]
-    pub fn remove(&mut self, span: SliceSpan, pane: &WindowPane) -> Result<()> {
+    pub fn remove_oldest_slice(&mut self, span: SliceSpan, pane: &WindowPane) -> Result<()> {
         let Some(current_window) = self.current_window else { return Ok(()) };
-        if !self.holds(span) {
+        if !self.contains_slice(span) {
             return Ok(());
         }
 
@@ -149,30 +149,28 @@ impl SliceMergeTable {
         }
 
         self.current_window = Some(PivotedWindow { start: span.end, ..current_window });
-        pane.merged.iter().for_each(|group| self.slices[*group as usize] -= 1);
-        self.accumulators.pop_older(&pane.merged, &pane.accumulators)
+        pane.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] -= 1);
+        self.accumulators.remove_oldest_slice(&pane.merge_table_groups, &pane.accumulators)
     }
 
     /// Notes that a slice gets rows.
-    #[deprecated(note = "RENAME changed invalidate_if_slice_is_merged")]
-    pub fn changed(&mut self, span: SliceSpan) {
-        if self.holds(span) {
+    pub fn invalidate_if_slice_is_merged(&mut self, span: SliceSpan) {
+        if self.contains_slice(span) {
             self.current_window = None;
         }
     }
 
     /// Clears the key table once most of its keys are stale. `live_keys` is the number of keys in the last window.
-    #[deprecated(note = "RENAME tidy clear_if_mostly_stale")]
-    pub fn tidy(&mut self, live_keys: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
+    pub fn clear_if_mostly_stale(&mut self, live_keys: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
         if self.keys.bound() > 2 * live_keys + STALE_KEYS_MAX {
             self.keys.clear();
-            self.slices.clear();
+            self.slice_counts.clear();
             self.current_window = None;
-            panes.values_mut().for_each(|pane| pane.merged.clear());
+            panes.values_mut().for_each(|pane| pane.merge_table_groups.clear());
         }
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.accumulators.memory_bytes() + self.slices.capacity() * 4
+        self.keys.memory_bytes() + self.accumulators.memory_bytes() + self.slice_counts.capacity() * 4
     }
 }

@@ -76,8 +76,7 @@ pub struct WindowAggregateOperator {
     /// The keys and accumulators of each slice that has rows.
     panes: BTreeMap<SliceSpan, WindowPane>,
     spare_panes: Vec<WindowPane>,
-    #[deprecated(note = "RENAME merged merge_table")]
-    merged: SliceMergeTable,
+    merge_table: SliceMergeTable,
     fractions: PercentileFractions,
     /// Windows that end at or before this time have fired.
     progress: i64,
@@ -91,8 +90,7 @@ pub struct WindowAggregateOperator {
     /// Whether the input is idle. Rows can still arrive then, from operators that release them by the clock.
     is_idle: bool,
     /// The end of the last window that the watermark has fired.
-    #[deprecated(note = "RENAME last_end last_fired_end")]
-    last_end: Option<i64>,
+    last_fired_end: Option<i64>,
     early_fired: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
     now: i64,
@@ -122,7 +120,7 @@ impl WindowAggregateOperator {
         max_parallelism: u16,
         key_groups: Range<u16>,
     ) -> Result<WindowAggregateOperator> {
-        let slicer = WindowSlicer::of(&plan.window);
+        let slicer = WindowSlicer::from_window(&plan.window);
         if matches!(plan.window, WindowKind::Session { .. }) {
             return Err(invalid_plan_error("SESSION windows must be run by the session window operator"));
         }
@@ -142,7 +140,7 @@ impl WindowAggregateOperator {
         }
 
         let merged = SliceMergeTable::new(&key_types, &plan.aggregates)?;
-        let time_zone = WindowTimeZone::of(plan.zone.as_deref())?;
+        let time_zone = WindowTimeZone::from_name(plan.zone.as_deref())?;
         Ok(WindowAggregateOperator {
             plan,
             key_types,
@@ -153,7 +151,7 @@ impl WindowAggregateOperator {
             key_groups,
             panes: BTreeMap::new(),
             spare_panes: Vec::new(),
-            merged,
+            merge_table: merged,
             fractions: PercentileFractions::default(),
             progress: i64::MIN,
             restored: RestoredProgress::default(),
@@ -162,7 +160,7 @@ impl WindowAggregateOperator {
             pause: IdleEventTime::default(),
             has_become_idle: false,
             is_idle: false,
-            last_end: None,
+            last_fired_end: None,
             early_fired: EarlyFiredWindows::default(),
             now: i64::MIN,
             next_sequence: 0,
@@ -179,11 +177,11 @@ impl WindowAggregateOperator {
     }
 
     /// Advances processing time. Fired windows do not reopen if the clock jumps back.
-    #[deprecated(note = "RENAME tick advance_processing_time")]
-    fn tick(&mut self, now_ms: i64) {
+    fn advance_processing_time(&mut self, now_ms: i64) {
         if self.uses_processing_time() {
             // Local time may go back at a daylight saving change; the repeated hour's windows are still open.
-            let now = if self.time_zone.is_local() { self.time_zone.of_row(now_ms) } else { self.now.max(now_ms) };
+            let now =
+                if self.time_zone.is_local() { self.time_zone.row_time_to_local(now_ms) } else { self.now.max(now_ms) };
             self.now = now.max(self.progress.saturating_add(1));
         }
     }
@@ -191,49 +189,53 @@ impl WindowAggregateOperator {
 
 impl StreamOperator for WindowAggregateOperator {
     fn on_start(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.catch_up(context)?;
-        if std::mem::take(&mut self.must_rewind) { self.rewind(context) } else { Ok(()) }
+        self.fire_until_restored_progress(context)?;
+        if std::mem::take(&mut self.must_rewind) { self.emit_all_and_reset_time(context) } else { Ok(()) }
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.tick(context.now_ms);
-        let late = self.assign(&batch)?;
+        self.advance_processing_time(context.now_ms);
+        let late = self.assign_slices_and_find_late_rows(&batch)?;
         if !late.is_empty() && self.plan.late_output {
             let rows = UInt32Array::from(late);
             let late = ef_columns::select::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
             context.out.emit_to(EdgeOutput::Late, late)?;
         }
 
-        self.add(&batch)?;
+        self.accumulate_batch(&batch)?;
         if self.is_idle && self.plan.phase.is_partial() {
             // No watermark will follow, and the next phase does not wait for one.
-            self.flush(END_OF_TIME, context)?;
+            self.flush_partial_results(END_OF_TIME, context)?;
         } else if self.plan.phase == AggregationPhase::Local {
             let groups: usize = self.panes.values().map(|pane| pane.keys.len()).sum();
             if groups > LOCAL_GROUPS || self.memory_bytes() > LOCAL_BYTES {
-                self.flush(END_OF_TIME, context)?;
+                self.flush_partial_results(END_OF_TIME, context)?;
             }
         }
         Ok(())
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.pause.end();
+        self.pause.end_idle_period();
         self.is_idle = false;
         self.watermark = self.watermark.max(watermark);
 
         match self.plan.phase {
-            AggregationPhase::Local => self.flush(self.time_zone.passed(watermark), context),
-            AggregationPhase::Slices | AggregationPhase::Merge => {
-                let time = self.time_zone.passed(watermark);
-                self.progress = self.progress.max(time);
-                self.flush(time, context)
+            AggregationPhase::Local => {
+                self.flush_partial_results(self.time_zone.watermark_to_local(watermark), context)
             }
-            _ if !self.uses_processing_time() => self.fire_until(self.time_zone.passed(watermark), context),
+            AggregationPhase::Slices | AggregationPhase::Merge => {
+                let time = self.time_zone.watermark_to_local(watermark);
+                self.progress = self.progress.max(time);
+                self.flush_partial_results(time, context)
+            }
+            _ if !self.uses_processing_time() => {
+                self.fire_and_advance_progress(self.time_zone.watermark_to_local(watermark), context)
+            }
             // Processing-time windows ignore watermarks, except to fire the last windows of a bounded input.
             _ if watermark == END_OF_TIME => {
                 self.on_clock(context)?;
-                self.fire_until(END_OF_TIME, context)
+                self.fire_and_advance_progress(END_OF_TIME, context)
             }
             _ => Ok(()),
         }
@@ -241,7 +243,7 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn may_hold_result_at(&self, time: i64) -> bool {
         let Some(oldest_slice) = self.panes.keys().next() else { return false };
-        self.next_end(*oldest_slice).saturating_sub(1) <= self.time_zone.passed(time)
+        self.next_unfired_window_end(*oldest_slice).saturating_sub(1) <= self.time_zone.watermark_to_local(time)
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
@@ -249,23 +251,23 @@ impl StreamOperator for WindowAggregateOperator {
             return None;
         }
         let oldest_slice = self.panes.keys().next()?;
-        Some(self.time_zone.instant(self.next_end(*oldest_slice) - 1))
+        Some(self.time_zone.local_to_instant(self.next_unfired_window_end(*oldest_slice) - 1))
     }
 
-    fn closed_until_ms(&self) -> Option<i64> {
+    fn windows_closed_until_ms(&self) -> Option<i64> {
         if self.uses_processing_time() || self.progress == i64::MIN {
             return None;
         }
-        Some(self.time_zone.instant(self.progress).saturating_add(1))
+        Some(self.time_zone.local_to_instant(self.progress).saturating_add(1))
     }
 
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.last_end.map(|end| self.time_zone.instant(end - 1))
+        self.last_fired_end.map(|end| self.time_zone.local_to_instant(end - 1))
     }
 
-    fn on_pause(&mut self, since_ms: Option<i64>) {
+    fn on_input_idle(&mut self, since_ms: Option<i64>) {
         let fires_while_idle = !self.uses_processing_time() && !self.plan.phase.is_partial();
-        self.pause.begin(if fires_while_idle { since_ms } else { None });
+        self.pause.begin_idle_period(if fires_while_idle { since_ms } else { None });
         self.early_fired.due = i64::MIN;
         self.has_become_idle = true;
         self.is_idle = true;
@@ -280,18 +282,21 @@ impl StreamOperator for WindowAggregateOperator {
         self.memory_share = bytes;
     }
 
-    fn set_position(&mut self, pause: IdleEventTime) {
+    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.uses_processing_time() {
-            self.tick(context.now_ms);
-            return self.fire_until(self.time_zone.passed(context.now_ms.saturating_sub(1)), context);
+            self.advance_processing_time(context.now_ms);
+            return self.fire_and_advance_progress(
+                self.time_zone.watermark_to_local(context.now_ms.saturating_sub(1)),
+                context,
+            );
         }
 
-        if let Some(time) = self.pause.reached(self.watermark, context.now_ms) {
-            self.fire_in_pause(self.time_zone.passed(time), context)?;
+        if let Some(time) = self.pause.extrapolate_event_time(self.watermark, context.now_ms) {
+            self.fire_windows_while_idle(self.time_zone.watermark_to_local(time), context)?;
         }
         Ok(())
     }
@@ -300,8 +305,8 @@ impl StreamOperator for WindowAggregateOperator {
         self.uses_processing_time()
     }
 
-    fn clocked(&self) -> bool {
-        self.uses_processing_time() || self.pause.is_on()
+    fn needs_clock_ticks(&self) -> bool {
+        self.uses_processing_time() || self.pause.is_idle()
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -309,7 +314,7 @@ impl StreamOperator for WindowAggregateOperator {
         // operator.
         let has_become_idle = std::mem::take(&mut self.has_become_idle);
         if self.plan.phase == AggregationPhase::Local || self.plan.phase.keeps_slices() && has_become_idle {
-            self.flush(END_OF_TIME, context)?;
+            self.flush_partial_results(END_OF_TIME, context)?;
         }
         Ok(())
     }
@@ -321,10 +326,10 @@ impl StreamOperator for WindowAggregateOperator {
             return Ok(Vec::new());
         }
         for (span, pane) in &mut self.panes {
-            pane.put(*span, self.max_parallelism, store)?;
+            pane.write_to_store(*span, self.max_parallelism, store)?;
         }
-        let slices: Vec<_> = self.panes.iter().map(|(span, pane)| (*span, &pane.stored)).collect();
-        Ok(blob::write(self.progress, self.next_sequence, &self.early_fired.windows, &slices))
+        let slices: Vec<_> = self.panes.iter().map(|(span, pane)| (*span, &pane.stored_key_groups)).collect();
+        Ok(blob::encode_checkpoint_blob(self.progress, self.next_sequence, &self.early_fired.windows, &slices))
     }
 
     fn set_stored_key_order(&mut self, order: &[usize]) {
@@ -350,37 +355,39 @@ impl StreamOperator for WindowAggregateOperator {
     fn rewind_to_clock(&mut self, now_ms: i64) {
         let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
         self.must_rewind = !matches!(self.progress, i64::MIN | END_OF_TIME)
-            && ef_proto::clock::is_ahead(self.time_zone.instant(self.progress).saturating_sub(size_ms), now_ms);
+            && ef_proto::clock::is_ahead(
+                self.time_zone.local_to_instant(self.progress).saturating_sub(size_ms),
+                now_ms,
+            );
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         for (span, pane) in self.panes.iter_mut().filter(|(_, pane)| !pane.keys.is_empty()) {
-            pane.put(*span, self.max_parallelism, store)?;
-            pane.spilled(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
+            pane.write_to_store(*span, self.max_parallelism, store)?;
+            pane.release_memory_after_spill(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
         }
         self.fits_in_memory = false;
         self.spare_panes.clear();
-        self.merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
+        self.merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         Ok(())
     }
 
-    fn contents(&self) -> Option<StateSummary> {
+    fn state_summary(&self) -> Option<StateSummary> {
         Some(self.summarize_state())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.panes.values().map(WindowPane::memory_bytes).sum::<usize>() + self.merged.memory_bytes()
+        self.panes.values().map(WindowPane::memory_bytes).sum::<usize>() + self.merge_table.memory_bytes()
     }
 
-    fn untimely(&self) -> UntimelyRowCounts {
+    fn untimely_row_counts(&self) -> UntimelyRowCounts {
         self.untimely
     }
 }
 
 impl WindowAggregateOperator {
     /// Returns the keys and accumulators of a window slice, creating empty ones if the slice is new.
-    #[deprecated(note = "RENAME pane get_or_create_pane")]
-    fn pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
+    fn get_or_create_pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
         match self.panes.entry(span) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
@@ -395,8 +402,7 @@ impl WindowAggregateOperator {
 }
 
 /// The number of a timestamp column's units in one millisecond.
-#[deprecated(note = "RENAME per_milli timestamp_units_per_ms")]
-pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
+pub(super) fn timestamp_units_per_ms(column: &ArrayRef) -> Result<i64> {
     match column.data_type() {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => Ok(1),
         Arrow::Timestamp(TimeUnit::Microsecond, _) => Ok(1_000),

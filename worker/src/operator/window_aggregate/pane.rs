@@ -57,19 +57,15 @@ pub struct WindowPane {
     pub accumulators: GroupAccumulators,
     /// For each key of this window slice that was merged into a window before, its cached index in the
     /// [`super::merged::SliceMergeTable`].
-    #[deprecated(note = "RENAME merged merge_table_groups")]
-    pub merged: Vec<u32>,
+    pub merge_table_groups: Vec<u32>,
     flags: Vec<u8>,
     /// Whether the store may hold state of this window slice that is not in memory.
-    #[deprecated(note = "RENAME spilled is_spilled")]
-    pub spilled: bool,
+    pub is_spilled: bool,
     /// The key groups in which the store, or the last snapshot, has entries for this window slice.
-    #[deprecated(note = "RENAME stored stored_key_groups")]
-    pub stored: KeyGroupSet,
+    pub stored_key_groups: KeyGroupSet,
 }
 
-#[deprecated(note = "RENAME prefix write_store_key_prefix")]
-pub fn prefix(key_group: u16, span: SliceSpan, out: &mut Vec<u8>) {
+pub fn write_store_key_prefix(key_group: u16, span: SliceSpan, out: &mut Vec<u8>) {
     out.extend_from_slice(&key_group.to_be_bytes());
     for time in [span.end, span.start] {
         out.extend_from_slice(&((time as u64) ^ (1 << 63)).to_be_bytes());
@@ -94,16 +90,15 @@ impl WindowPane {
         Ok(WindowPane {
             keys: KeyTable::new(types)?,
             accumulators: GroupAccumulators::new(aggregates, false)?,
-            merged: Vec::new(),
+            merge_table_groups: Vec::new(),
             flags: Vec::new(),
-            spilled: false,
-            stored: KeyGroupSet::default(),
+            is_spilled: false,
+            stored_key_groups: KeyGroupSet::default(),
         })
     }
 
     /// Looks up or creates the groups of these rows, and grows the accumulators to match.
-    #[deprecated(note = "RENAME intern find_or_create_groups")]
-    pub fn intern(
+    pub fn find_or_create_groups(
         &mut self,
         columns: &[ArrayRef],
         hashes: &[u64],
@@ -115,8 +110,7 @@ impl WindowPane {
         Ok(())
     }
 
-    #[deprecated(note = "RENAME mark mark_dirty")]
-    pub fn mark(&mut self, groups: &[u32]) {
+    pub fn mark_dirty(&mut self, groups: &[u32]) {
         self.grow_flags();
         for group in groups {
             self.flags[*group as usize] |= DIRTY;
@@ -124,32 +118,35 @@ impl WindowPane {
     }
 
     fn grow_flags(&mut self) {
-        let initial_flags = if self.spilled { 0 } else { COMPLETE };
+        let initial_flags = if self.is_spilled { 0 } else { COMPLETE };
         self.flags.resize(self.keys.bound().max(self.flags.len()), initial_flags);
     }
 
     pub fn clear(&mut self) {
         self.keys.clear();
         self.accumulators.clear();
-        self.merged.clear();
+        self.merge_table_groups.clear();
         self.flags.clear();
-        self.spilled = false;
-        self.stored.clear();
+        self.is_spilled = false;
+        self.stored_key_groups.clear();
     }
 
     /// Appends the group's store key to `out` and returns its key group.
-    #[deprecated(note = "RENAME store_key write_store_key")]
-    fn store_key(&self, group: u32, span: SliceSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
+    fn write_store_key(&self, group: u32, span: SliceSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
         let key_group = key_group(self.keys.hash_of(group), max_parallelism);
-        prefix(key_group, span, out);
+        write_store_key_prefix(key_group, span, out);
         self.keys.encode(group, out);
         key_group
     }
 
     /// Writes the changed groups to the store, first merging in any spilled state for them. A memory store gets all
     /// groups, in any order.
-    #[deprecated(note = "RENAME put write_to_store")]
-    pub fn put(&mut self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
+    pub fn write_to_store(
+        &mut self,
+        span: SliceSpan,
+        max_parallelism: u16,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
         self.grow_flags();
         if store.kind() == StateStoreKind::Memory {
             self.write_all_groups(span, max_parallelism, store)
@@ -168,11 +165,11 @@ impl WindowPane {
         let mut value = Vec::new();
         for group in 0..self.keys.bound() as u32 {
             key.clear();
-            let key_group = self.store_key(group, span, max_parallelism, &mut key);
-            self.stored.insert(key_group);
+            let key_group = self.write_store_key(group, span, max_parallelism, &mut key);
+            self.stored_key_groups.insert(key_group);
 
             value.clear();
-            self.accumulators.put(group, &mut value);
+            self.accumulators.encode_group(group, &mut value);
             store.put(&key, &value)?;
         }
         Ok(())
@@ -184,25 +181,25 @@ impl WindowPane {
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
-        let mut dirty_keys = SortedStoreKeys::with_common(2..KEY_PREFIX_BYTES);
+        let mut dirty_keys = SortedStoreKeys::with_common_byte_range(2..KEY_PREFIX_BYTES);
         for group in 0..self.keys.bound() as u32 {
             if self.flags[group as usize] & DIRTY != 0 {
                 dirty_keys.push(group, |out| {
-                    let key_group = self.store_key(group, span, max_parallelism, out);
-                    self.stored.insert(key_group);
+                    let key_group = self.write_store_key(group, span, max_parallelism, out);
+                    self.stored_key_groups.insert(key_group);
                 });
             }
         }
         dirty_keys.sort();
 
-        if self.spilled {
+        if self.is_spilled {
             self.merge_spilled_state(&dirty_keys, store)?;
         }
 
         let mut value = Vec::new();
         for (key, group) in dirty_keys.iter() {
             value.clear();
-            self.accumulators.put(group, &mut value);
+            self.accumulators.encode_group(group, &mut value);
             store.put(key, &value)?;
             self.flags[group as usize] = COMPLETE | STORED;
         }
@@ -216,7 +213,7 @@ impl WindowPane {
 
         store.get_many(&incomplete_keys, &mut |index, value| {
             if let Some(mut value) = value {
-                self.accumulators.merge_bytes(groups[index], &mut value)?;
+                self.accumulators.merge_encoded_state(groups[index], &mut value)?;
             }
             Ok(())
         })
@@ -224,17 +221,15 @@ impl WindowPane {
 
     /// Marks the slice as spilled and replaces its tables with the empty ones of `fresh`. The old tables are dropped
     /// rather than reused, to free their memory.
-    #[deprecated(note = "RENAME spilled release_memory_after_spill")]
-    pub fn spilled(&mut self, fresh: WindowPane) {
-        let stored = std::mem::take(&mut self.stored);
-        *self = WindowPane { spilled: true, stored, ..fresh };
+    pub fn release_memory_after_spill(&mut self, fresh: WindowPane) {
+        let stored = std::mem::take(&mut self.stored_key_groups);
+        *self = WindowPane { is_spilled: true, stored_key_groups: stored, ..fresh };
     }
 
     /// Loads the window slice's state that was spilled to disk. Returns the highest row number in it (rows are numbered
     /// in arrival order).
-    #[deprecated(note = "RENAME unspill load_spilled_state")]
-    pub fn unspill(&mut self, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
-        if !self.spilled {
+    pub fn load_spilled_state(&mut self, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
+        if !self.is_spilled {
             return Ok(0);
         }
 
@@ -244,41 +239,45 @@ impl WindowPane {
         let mut to = Vec::new();
         let mut entries: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
 
-        for key_group in self.stored.clone().iter() {
-            range(key_group, span, &mut from, &mut to);
+        for key_group in self.stored_key_groups.clone().iter() {
+            write_store_key_range(key_group, span, &mut from, &mut to);
             store.scan(&from, &to, &mut |key, value| {
                 entries.push((key[KEY_PREFIX_BYTES..].to_vec(), value.to_vec()));
                 if entries.len() == LOAD_CHUNK_ENTRIES {
-                    max_sequence = max_sequence.max(self.take_in(&entries)?);
+                    max_sequence = max_sequence.max(self.merge_stored_entries(&entries)?);
                     entries.clear();
                 }
                 Ok(true)
             })?;
         }
 
-        max_sequence = max_sequence.max(self.take_in(&entries)?);
-        self.spilled = false;
+        max_sequence = max_sequence.max(self.merge_stored_entries(&entries)?);
+        self.is_spilled = false;
         Ok(max_sequence)
     }
 
     /// Adds one key group of a stored slice to these keys, which must be of other key groups. Returns the highest row
     /// number.
     pub fn load_key_group(&mut self, key_group: u16, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
-        self.stored.clear();
-        self.stored.insert(key_group);
-        self.spilled = true;
-        self.unspill(span, store)
+        self.stored_key_groups.clear();
+        self.stored_key_groups.insert(key_group);
+        self.is_spilled = true;
+        self.load_spilled_state(span, store)
     }
 
     /// Deletes the window slice from the state store. All its keys must be in memory.
-    #[deprecated(note = "RENAME delete delete_from_store")]
-    pub fn delete(&self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
-        assert!(!self.spilled, "a spilled window slice must be loaded into memory before it is deleted");
-        let mut keys = SortedStoreKeys::with_common(2..KEY_PREFIX_BYTES);
+    pub fn delete_from_store(
+        &self,
+        span: SliceSpan,
+        max_parallelism: u16,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        assert!(!self.is_spilled, "a spilled window slice must be loaded into memory before it is deleted");
+        let mut keys = SortedStoreKeys::with_common_byte_range(2..KEY_PREFIX_BYTES);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {
                 keys.push(group as u32, |out| {
-                    self.store_key(group as u32, span, max_parallelism, out);
+                    self.write_store_key(group as u32, span, max_parallelism, out);
                 });
             }
         }
@@ -292,7 +291,12 @@ impl WindowPane {
             if group_keys.len() < RANGE_KEYS {
                 group_keys.iter().try_for_each(|key| store.delete(key))?;
             } else {
-                range(u16::from_be_bytes([group_keys[0][0], group_keys[0][1]]), span, &mut from, &mut to);
+                write_store_key_range(
+                    u16::from_be_bytes([group_keys[0][0], group_keys[0][1]]),
+                    span,
+                    &mut from,
+                    &mut to,
+                );
                 store.delete_range(&from, &to)?;
             }
         }
@@ -301,8 +305,7 @@ impl WindowPane {
 
     /// Merges entries read from the state store, each a grouping key and its state, into the accumulators that do not
     /// include them yet.
-    #[deprecated(note = "RENAME take_in merge_stored_entries")]
-    pub fn take_in(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<u64> {
+    pub fn merge_stored_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<u64> {
         if entries.is_empty() {
             return Ok(0);
         }
@@ -314,9 +317,9 @@ impl WindowPane {
 
         let mut max_sequence = 0;
         for (group, (_, state)) in groups.iter().zip(entries) {
-            let is_already_loaded = self.spilled && self.flags[*group as usize] & COMPLETE != 0;
+            let is_already_loaded = self.is_spilled && self.flags[*group as usize] & COMPLETE != 0;
             if !is_already_loaded {
-                max_sequence = max_sequence.max(self.accumulators.merge_bytes(*group, &mut state.as_slice())?);
+                max_sequence = max_sequence.max(self.accumulators.merge_encoded_state(*group, &mut state.as_slice())?);
                 self.flags[*group as usize] |= COMPLETE | STORED;
             }
         }
@@ -324,15 +327,17 @@ impl WindowPane {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.accumulators.memory_bytes() + self.merged.capacity() * 4 + self.flags.capacity()
+        self.keys.memory_bytes()
+            + self.accumulators.memory_bytes()
+            + self.merge_table_groups.capacity() * 4
+            + self.flags.capacity()
     }
 }
 
 /// Computes the store key range of one window slice in one key group.
-#[deprecated(note = "RENAME range write_store_key_range")]
-pub fn range(key_group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
+pub fn write_store_key_range(key_group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
     from.clear();
-    prefix(key_group, span, from);
+    write_store_key_prefix(key_group, span, from);
     to.clear();
     to.extend_from_slice(from);
     // The range ends at the next prefix: increment the last byte, with carry.

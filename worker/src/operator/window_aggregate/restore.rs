@@ -26,7 +26,7 @@ impl WindowAggregateOperator {
         let stored_key_groups = if are_keys_reordered { 0..self.max_parallelism } else { self.key_groups.clone() };
         let mut subtasks = Vec::new();
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
-            subtasks.push(blob::parse(blob, &stored_key_groups)?);
+            subtasks.push(blob::decode_checkpoint_blob(blob, &stored_key_groups)?);
         }
 
         if !self.plan.phase.is_partial() {
@@ -46,7 +46,7 @@ impl WindowAggregateOperator {
 
         if let Some(progress) = subtasks.iter().map(|subtask| subtask.progress).min() {
             self.progress = progress;
-            self.watermark = if progress == i64::MIN { progress } else { self.time_zone.instant(progress) };
+            self.watermark = if progress == i64::MIN { progress } else { self.time_zone.local_to_instant(progress) };
             self.early_fired.restore(subtasks, self.slicer.is_some());
         }
     }
@@ -55,9 +55,9 @@ impl WindowAggregateOperator {
     fn register_spilled_slices(&mut self, subtasks: &[WindowAggregateBlob]) -> Result<()> {
         for (span, key_groups) in subtasks.iter().flat_map(|subtask| &subtask.slices) {
             if !key_groups.is_empty() {
-                let pane = self.pane(*span)?;
-                pane.spilled = true;
-                pane.stored.extend(key_groups);
+                let pane = self.get_or_create_pane(*span)?;
+                pane.is_spilled = true;
+                pane.stored_key_groups.extend(key_groups);
             }
         }
         Ok(())
@@ -82,7 +82,7 @@ impl WindowAggregateOperator {
 
     fn move_chunk_into_pane(&mut self, chunk: &mut SliceChunk) -> Result<()> {
         if let Some(span) = chunk.span {
-            let max_sequence = self.pane(span)?.take_in(&chunk.entries)?;
+            let max_sequence = self.get_or_create_pane(span)?.merge_stored_entries(&chunk.entries)?;
             self.next_sequence = self.next_sequence.max(1 + max_sequence);
             chunk.entries.clear();
         }

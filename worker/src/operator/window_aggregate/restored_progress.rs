@@ -49,8 +49,7 @@ impl RestoredProgress {
 
 impl WindowAggregateOperator {
     /// Those of `groups` for which the window was not emitted before the checkpoint.
-    #[deprecated(note = "RENAME list_unemitted list_unemitted_groups")]
-    pub(super) fn list_unemitted(&self, keys: &KeyTable, groups: &[u32], window_end: i64) -> Result<Vec<u32>> {
+    pub(super) fn list_unemitted_groups(&self, keys: &KeyTable, groups: &[u32], window_end: i64) -> Result<Vec<u32>> {
         let mut unemitted = Vec::new();
         for chunk in groups.chunks(BATCH_ROWS) {
             for (group, hash) in chunk.iter().zip(self.hash_stored_keys(keys, chunk)?) {
@@ -80,35 +79,33 @@ impl WindowAggregateOperator {
     }
 
     /// Emits the open windows, whose rows have times from a wrong clock, and starts again without a time.
-    #[deprecated(note = "RENAME rewind emit_all_and_reset_time")]
-    pub(super) fn rewind(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn emit_all_and_reset_time(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.plan.phase.is_partial() {
-            self.flush(END_OF_TIME, context)?;
+            self.flush_partial_results(END_OF_TIME, context)?;
         } else {
-            self.fire_ended(END_OF_TIME, context)?;
+            self.fire_ended_windows(END_OF_TIME, context)?;
         }
 
-        self.merged = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
+        self.merge_table = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         self.early_fired = Default::default();
         self.progress = i64::MIN;
         self.watermark = i64::MIN;
-        self.last_end = None;
+        self.last_fired_end = None;
         Ok(())
     }
 
     /// Fires the windows that only some of the checkpointed subtasks had fired.
-    #[deprecated(note = "RENAME catch_up fire_until_restored_progress")]
-    pub(super) fn catch_up(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn fire_until_restored_progress(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         let Some(mut latest) = self.restored.subtasks.iter().map(|subtask| subtask.fired_until).max() else {
             return Ok(());
         };
         if self.uses_processing_time() {
             // Another machine's clock may have been wrong.
-            latest = latest.min(self.time_zone.passed(context.now_ms.saturating_sub(1)));
+            latest = latest.min(self.time_zone.watermark_to_local(context.now_ms.saturating_sub(1)));
         }
 
         if latest > self.progress {
-            self.fire_until(latest, context)?;
+            self.fire_and_advance_progress(latest, context)?;
         }
         self.restored = RestoredProgress::default();
         Ok(())

@@ -2,7 +2,7 @@
 
 use super::pane::SliceSpan;
 use super::slicer::WindowSlicer;
-use super::{SliceAssignBuffers, WindowAggregateOperator, per_milli};
+use super::{SliceAssignBuffers, WindowAggregateOperator, timestamp_units_per_ms};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
 use crate::operator::accumulate::GroupAccumulators;
@@ -13,13 +13,11 @@ use std::borrow::Cow;
 
 impl WindowAggregateOperator {
     /// End of the last window that the slice belongs to.
-    #[deprecated(note = "RENAME last_end last_window_end")]
-    pub(super) fn last_end(&self, span: SliceSpan) -> Option<i64> {
+    pub(super) fn last_window_end(&self, span: SliceSpan) -> Option<i64> {
         self.slicer.map_or(Some(span.end), |slicer| slicer.last_window_end(span.end))
     }
 
-    #[deprecated(note = "RENAME next_end next_unfired_window_end")]
-    pub(super) fn next_end(&self, span: SliceSpan) -> i64 {
+    pub(super) fn next_unfired_window_end(&self, span: SliceSpan) -> i64 {
         self.slicer.map_or(span.end, |slicer| slicer.next_window_end(span.end, self.progress))
     }
 
@@ -39,13 +37,13 @@ impl WindowAggregateOperator {
         if self.uses_processing_time() && self.slicer.is_none() {
             return false;
         }
-        self.plan.phase != AggregationPhase::Local && self.last_end(span).is_some_and(|end| end - 1 <= self.progress)
+        self.plan.phase != AggregationPhase::Local
+            && self.last_window_end(span).is_some_and(|end| end - 1 <= self.progress)
     }
 
-    #[deprecated(note = "RENAME late_row describe_late_row")]
-    fn late_row(&self, span: SliceSpan) -> LateRow {
+    fn describe_late_row(&self, span: SliceSpan) -> LateRow {
         LateRow {
-            window_end_ms: self.last_end(span).unwrap_or(span.end),
+            window_end_ms: self.last_window_end(span).unwrap_or(span.end),
             event_time_ms: if self.time_zone.is_local() { self.progress } else { self.progress.max(self.watermark) },
         }
     }
@@ -76,7 +74,7 @@ impl WindowAggregateOperator {
 
     fn group_rows_by_event_time(&mut self, time_column: &ArrayRef) -> Result<()> {
         let slicer = self.require_slicer()?;
-        let units_per_ms = per_milli(time_column)?;
+        let units_per_ms = timestamp_units_per_ms(time_column)?;
         let nulls = time_column.nulls().filter(|nulls| nulls.null_count() > 0);
         let is_null = |row: usize| nulls.is_some_and(|nulls| nulls.is_null(row));
 
@@ -85,7 +83,7 @@ impl WindowAggregateOperator {
         if units_per_ms > 1 || self.time_zone.is_local() {
             for (row, time) in times.to_mut().iter_mut().enumerate() {
                 if !is_null(row) {
-                    *time = self.time_zone.of_row(time.div_euclid(units_per_ms));
+                    *time = self.time_zone.row_time_to_local(time.div_euclid(units_per_ms));
                 }
             }
         }
@@ -122,8 +120,7 @@ impl WindowAggregateOperator {
     }
 
     /// Assigns the batch's rows to window slices for [`Self::accumulate_batch`]. Counts and returns the late rows.
-    #[deprecated(note = "RENAME assign assign_slices_and_find_late_rows")]
-    pub(super) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
+    pub(super) fn assign_slices_and_find_late_rows(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
         self.group_rows_by_slice(batch)?;
         let slices = &self.scratch.slices;
         let late_slices = || slices.iter().filter(|(span, _)| self.is_late(*span));
@@ -139,7 +136,7 @@ impl WindowAggregateOperator {
         let late_rows: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_late[*row as usize]).collect();
 
         if self.untimely.first_late.is_none() {
-            self.untimely.first_late = Some(self.late_row(first_late_slice));
+            self.untimely.first_late = Some(self.describe_late_row(first_late_slice));
         }
         self.untimely.late_rows += match self.plan.phase {
             // A partial result stands for several rows.
@@ -153,8 +150,7 @@ impl WindowAggregateOperator {
     }
 
     /// Adds the rows that are not late to their slices.
-    #[deprecated(note = "RENAME add accumulate_batch")]
-    pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
+    pub(super) fn accumulate_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         hash_rows(&keys, &mut self.scratch.hashes)?;
         let first_sequence = self.next_sequence;
@@ -162,24 +158,24 @@ impl WindowAggregateOperator {
 
         let slices = std::mem::take(&mut self.scratch.slices);
         let open_slices: Vec<_> =
-            slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_end(*span).is_some()).collect();
+            slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_window_end(*span).is_some()).collect();
         match open_slices.as_slice() {
             [] => {}
             [(span, rows)] if rows.len() == batch.num_rows() => {
-                self.add_slice(*span, batch.columns(), &keys, RowSelection::All(rows.len()), first_sequence)?
+                self.add_rows_to_slice(*span, batch.columns(), &keys, RowSelection::All(rows.len()), first_sequence)?
             }
             // Reorder the argument columns once, and give each slice its range.
             _ => {
                 let rows = UInt32Array::from(slices.rows.clone());
                 let mut columns = batch.columns().to_vec();
-                for index in self.read_columns(batch) {
+                for index in self.list_aggregated_columns(batch) {
                     columns[index] =
                         ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
                 }
                 for (span, rows) in open_slices {
                     let slice_columns: Vec<ArrayRef> =
                         columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
-                    self.add_slice(
+                    self.add_rows_to_slice(
                         span,
                         &slice_columns,
                         &keys,
@@ -195,17 +191,15 @@ impl WindowAggregateOperator {
     }
 
     /// The non-key columns that `add_rows_to_slice` reads.
-    #[deprecated(note = "RENAME read_columns list_aggregated_columns")]
-    fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
+    fn list_aggregated_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
             AggregationPhase::Global | AggregationPhase::Merge => (self.plan.keys.len()..batch.num_columns()).collect(),
-            _ => GroupAccumulators::columns(&self.plan.aggregates),
+            _ => GroupAccumulators::list_input_columns(&self.plan.aggregates),
         }
     }
 
     /// Adds rows to one window slice. `scratch.hashes` must hold the hashes of `keys`.
-    #[deprecated(note = "RENAME add_slice add_rows_to_slice")]
-    fn add_slice(
+    fn add_rows_to_slice(
         &mut self,
         span: SliceSpan,
         columns: &[ArrayRef],
@@ -213,29 +207,31 @@ impl WindowAggregateOperator {
         rows: RowSelection<'_>,
         first_sequence: u64,
     ) -> Result<()> {
-        if self.pause.is_on() || !self.early_fired.windows.is_empty() {
+        if self.pause.is_idle() || !self.early_fired.windows.is_empty() {
             self.early_fired.reopen_windows_including(span, self.slicer.is_some());
         }
 
-        self.merged.changed(span);
-        self.pane(span)?;
+        self.merge_table.invalidate_if_slice_is_merged(span);
+        self.get_or_create_pane(span)?;
         let pane = self.panes.get_mut(&span).expect("made above");
         let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;
-        pane.intern(keys, hashes, rows, groups)?;
+        pane.find_or_create_groups(keys, hashes, rows, groups)?;
 
         match self.plan.phase {
-            AggregationPhase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
+            AggregationPhase::Global => {
+                pane.accumulators.merge_partial_results(groups, &columns[self.plan.keys.len()..])?
+            }
             AggregationPhase::Merge => {
                 // The row count is an accumulator here, and follows `slice_end`.
                 let mut states = columns[self.plan.keys.len()..].to_vec();
                 states.remove(states.len() - 2);
-                pane.accumulators.merge_states(groups, &states)?;
+                pane.accumulators.merge_partial_results(groups, &states)?;
             }
             _ => pane.accumulators.update(groups, columns, None, first_sequence, rows)?,
         }
 
         if self.uses_disk_store {
-            pane.mark(groups);
+            pane.mark_dirty(groups);
         }
         Ok(())
     }
@@ -250,8 +246,8 @@ fn read_window_spans(
     let mut end_buffer = Vec::new();
     let starts = as_i64(start_column, start_buffer);
     let ends = as_i64(end_column, &mut end_buffer);
-    let start_units_per_ms = per_milli(start_column)?;
-    let end_units_per_ms = per_milli(end_column)?;
+    let start_units_per_ms = timestamp_units_per_ms(start_column)?;
+    let end_units_per_ms = timestamp_units_per_ms(end_column)?;
 
     let spans = (0..start_column.len()).map(|row| {
         if start_column.is_null(row) || end_column.is_null(row) {

@@ -24,14 +24,12 @@ pub struct WindowSlicer {
 impl WindowSlicer {
     /// Returns None for windows that cannot be cut into slices: SESSION windows, and those that an
     /// upstream operator has assigned.
-    #[deprecated(note = "RENAME of from_window")]
-    pub fn of(window: &WindowKind) -> Option<WindowSlicer> {
+    pub fn from_window(window: &WindowKind) -> Option<WindowSlicer> {
         let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
         Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
     }
 
-    #[deprecated(note = "RENAME floor floor_to_grid")]
-    fn floor(&self, time: i64, unit: i64) -> i64 {
+    fn floor_to_grid(&self, time: i64, unit: i64) -> i64 {
         let since_offset = time.saturating_sub(self.offset);
         since_offset.saturating_sub(since_offset.rem_euclid(unit)).saturating_add(self.offset)
     }
@@ -46,7 +44,7 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return calendar.slice_end(time);
         }
-        self.floor(time, self.slice).saturating_add(self.slice)
+        self.floor_to_grid(time, self.slice).saturating_add(self.slice)
     }
 
     /// The start of the window slice that ends at `end`.
@@ -63,7 +61,7 @@ impl WindowSlicer {
             return Some(calendar.last_window_end(slice_end));
         }
         let unit = if self.cumulate { self.size } else { self.step };
-        let end = self.floor(slice_end.saturating_sub(self.slice), unit).saturating_add(self.size);
+        let end = self.floor_to_grid(slice_end.saturating_sub(self.slice), unit).saturating_add(self.size);
         (end >= slice_end).then_some(end)
     }
 
@@ -84,17 +82,16 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return calendar.window_start(end);
         }
-        if self.cumulate { self.floor(end - 1, self.size) } else { end - self.size }
+        if self.cumulate { self.floor_to_grid(end - 1, self.size) } else { end - self.size }
     }
 
     /// The time at which the slices of a window are divided for merging. Many consecutive HOP
     /// windows share it. Windows that overlap little are cheaper to merge from their start.
-    #[deprecated(note = "RENAME pivot choose_merge_pivot")]
-    pub fn pivot(&self, window_start: i64) -> i64 {
+    pub fn choose_merge_pivot(&self, window_start: i64) -> i64 {
         if self.cumulate || self.calendar.is_some() || self.size / self.step <= OVERLAP_MAX {
             return window_start;
         }
-        self.floor(window_start.saturating_sub(1), self.size).saturating_add(self.size)
+        self.floor_to_grid(window_start.saturating_sub(1), self.size).saturating_add(self.size)
     }
 }
 
@@ -131,7 +128,7 @@ mod tests {
 
     #[test]
     fn slices_at_the_ends_of_time_saturate() {
-        let slicer = WindowSlicer::of(&WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 }).unwrap();
+        let slicer = WindowSlicer::from_window(&WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 }).unwrap();
         let (first, last) = (slicer.slice_end(i64::MIN), slicer.slice_end(i64::MAX));
         assert_eq!((slicer.slice_start(first), last), (i64::MIN, i64::MAX));
         assert_eq!(slicer.next_window_end(last, i64::MAX), i64::MAX);
@@ -147,7 +144,7 @@ mod tests {
             WindowKind::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 7 },
         ];
         for window in windows {
-            let slicer = WindowSlicer::of(&window).unwrap();
+            let slicer = WindowSlicer::from_window(&window).unwrap();
             for time in -100..100 {
                 let expected = windows_of(&window, time);
                 let slice = slicer.slice_end(time);

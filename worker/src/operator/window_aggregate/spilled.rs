@@ -18,14 +18,13 @@ const SLICES_MAX: usize = 32;
 impl WindowAggregateOperator {
     /// Whether the window has slices on disk, and is not known to fit into memory.
     #[inline]
-    #[deprecated(note = "RENAME is_on_disk should_emit_from_disk")]
-    pub(super) fn is_on_disk(&self, window: SliceSpan) -> bool {
+    pub(super) fn should_emit_from_disk(&self, window: SliceSpan) -> bool {
         let slices = slices_between(window.start, window.end);
         // Small runtimes leave this code out. Other builds without RocksDB may have a simulated disk.
         (CLUSTER || cfg!(feature = "rocksdb"))
             && !self.fits_in_memory
             && self.panes.range(slices).nth(SLICES_MAX).is_none()
-            && self.panes.range(slices).any(|(_, pane)| pane.spilled)
+            && self.panes.range(slices).any(|(_, pane)| pane.is_spilled)
     }
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.
@@ -33,14 +32,14 @@ impl WindowAggregateOperator {
         let slices = slices_between(window.start, window.end);
         let mut key_groups = KeyGroupSet::default();
         for (span, pane) in self.panes.range_mut(slices) {
-            pane.put(*span, self.max_parallelism, context.store)?;
-            key_groups.extend(&pane.stored);
+            pane.write_to_store(*span, self.max_parallelism, context.store)?;
+            key_groups.extend(&pane.stored_key_groups);
         }
 
         let mut loaded_parts = BTreeMap::<SliceSpan, WindowPane>::new();
         let mut window_bytes = 0;
         while let Some(key_group) = key_groups.pop() {
-            for (span, _) in self.panes.range(slices).filter(|(_, pane)| pane.stored.contains(key_group)) {
+            for (span, _) in self.panes.range(slices).filter(|(_, pane)| pane.stored_key_groups.contains(key_group)) {
                 let part = match loaded_parts.entry(*span) {
                     Entry::Occupied(part) => part.into_mut(),
                     Entry::Vacant(part) => part.insert(WindowPane::new(&self.key_types, &self.plan.aggregates)?),
@@ -51,8 +50,8 @@ impl WindowAggregateOperator {
             let loaded_keys: usize = loaded_parts.values().map(|part| part.keys.len()).sum();
             if key_groups.is_empty() || loaded_keys >= BATCH_ROWS {
                 let mut merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-                let groups = merge_table.merge(&mut loaded_parts, window)?;
-                let accumulators = merge_table.accumulators.last_window();
+                let groups = merge_table.slide_to_window(&mut loaded_parts, window)?;
+                let accumulators = merge_table.accumulators.last_computed_window();
                 let window_span = SliceSpan { start: window.start, end: window.end };
                 self.emit_window(&merge_table.keys, accumulators, &groups, window_span, context)?;
 

@@ -7,7 +7,7 @@ use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::normal_floats;
 use crate::operator::OutputCollector;
-use crate::operator::batches::{null_keys, pick};
+use crate::operator::batches::{combine_null_masks, gather_rows};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
@@ -168,8 +168,8 @@ impl WindowHashJoin {
 
         let left_rows = UInt32Array::from(std::mem::take(&mut candidates.left_rows));
         let right_rows = UInt32Array::from(std::mem::take(&mut candidates.right_rows));
-        let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
-        columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
+        let mut columns = gather_rows(left.columns(), &left_rows, "cannot select the rows of a join")?;
+        columns.extend(gather_rows(right.columns(), &right_rows, "cannot select the rows of a join")?);
 
         let mut pairs = RecordBatch::try_new(self.pair_schema.clone(), columns)
             .internal(|| "cannot build the row pairs of a join".into())?;
@@ -208,7 +208,7 @@ impl WindowHashJoin {
         for_each_selected_chunk(has_matched, false, |rows| {
             let other_schema = if side == 0 { &self.right_schema } else { &self.left_schema };
             let nulls = other_schema.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
-            let side_columns = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
+            let side_columns = gather_rows(batch.columns(), &rows, "cannot select the rows of a join")?;
             let columns: Vec<ArrayRef> = if side == 0 {
                 side_columns.into_iter().chain(nulls).collect()
             } else {
@@ -229,7 +229,7 @@ fn encode_join_keys(
     batch: &RecordBatch,
     key_columns: &[usize],
 ) -> Result<Vec<Option<Box<[u8]>>>> {
-    let nulls = null_keys(key_columns.iter().map(|column| batch.column(*column)));
+    let nulls = combine_null_masks(key_columns.iter().map(|column| batch.column(*column)));
     let columns: Vec<_> = key_columns.iter().map(|column| normal_floats(batch.column(*column))).collect();
     let encoded = converter.convert_columns(&columns).internal(|| "encoding join keys".into())?;
 
@@ -248,7 +248,7 @@ fn emit_rows_by_match_status(
     out: &mut dyn OutputCollector,
 ) -> Result<()> {
     for_each_selected_chunk(has_matched, wants_matched, |rows| {
-        let columns = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
+        let columns = gather_rows(batch.columns(), &rows, "cannot select the rows of a join")?;
         out.emit(
             RecordBatch::try_new(batch.schema(), columns)
                 .internal(|| "cannot build the output rows of a semi join".into())?,

@@ -229,7 +229,7 @@ fn run(
                 let (mut entries, mut blobs) = (BTreeMap::new(), vec![]);
                 for (join, store, groups) in &mut subtasks {
                     blobs.push(join.snapshot(store).expect("snapshot"));
-                    for (key, value) in store.checkpoint() {
+                    for (key, value) in store.take_checkpoint_entries() {
                         assert!(groups.contains(&u16::from_be_bytes([key[0], key[1]])));
                         entries.insert(key, value);
                     }
@@ -292,9 +292,9 @@ fn run(
         join.on_watermark(i64::MAX, &mut scope(&mut rows, store)).expect("fired");
         join.on_end(&mut scope(&mut rows, store)).expect("ended");
         assert!(join.windows.is_empty());
-        late += join.untimely().late_rows;
+        late += join.untimely_row_counts().late_rows;
         join.snapshot(store).expect("snapshot");
-        assert!(store.checkpoint().is_empty(), "fired windows leave nothing behind");
+        assert!(store.take_checkpoint_entries().is_empty(), "fired windows leave nothing behind");
     }
     rows.0.sort();
     (rows.0, late)
@@ -344,17 +344,23 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     // The window must not fire yet: the watermark is 1 ms before its last millisecond.
     join.on_watermark(8, &mut scope(&mut rows, &mut store)).expect("nothing fires");
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!((rows.0.len(), join.untimely().late_rows), (0, 0));
+    assert_eq!((rows.0.len(), join.untimely_row_counts().late_rows), (0, 0));
     join.on_watermark(9, &mut scope(&mut rows, &mut store)).expect("fires");
     assert_eq!(rows.0.len(), 1);
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!(join.untimely().late_rows, 1);
+    assert_eq!(join.untimely_row_counts().late_rows, 1);
     let blob = join.snapshot(&mut store).expect("snapshot");
     let mut again = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
-    again.restore(&mut SortedMapStore::new(StateStoreKind::Memory, store.checkpoint()), &[blob]).expect("restored");
+    again
+        .restore(&mut SortedMapStore::new(StateStoreKind::Memory, store.take_checkpoint_entries()), &[blob])
+        .expect("restored");
     feed(&mut again, &mut store, 0, 0);
     feed(&mut again, &mut store, 0, SIZE);
-    assert_eq!(again.untimely().late_rows, 1, "counters are of the run: the row before the restore is not in it");
+    assert_eq!(
+        again.untimely_row_counts().late_rows,
+        1,
+        "counters are of the run: the row before the restore is not in it"
+    );
 }
 
 /// Creates one subtask of a join without keys, restored from the `entries` in its key groups.
@@ -393,7 +399,7 @@ fn a_join_without_keys_keeps_its_rows_at_a_restore_also_with_another_parallelism
                     join.on_batch(input, batch(&mine), &mut scope(&mut Rows::default(), &mut store)).expect("taken");
                 }
                 blobs.push(join.snapshot(&mut store).expect("snapshot"));
-                entries.extend(store.checkpoint());
+                entries.extend(store.take_checkpoint_entries());
             }
             let mut found = Rows::default();
             for index in 0..after {

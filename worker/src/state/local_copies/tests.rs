@@ -1,7 +1,7 @@
 //! Which files a worker keeps, and that a restore needs the store only for the others.
 
 use super::*;
-use crate::state::{StoreRoot, download, prefetch};
+use crate::state::{StoreRoot, download, prefetch_missing_files};
 use ef_proto::checkpoint::{KeyedStateLayout, SubtaskState};
 use object_store::memory::InMemory;
 
@@ -19,7 +19,7 @@ fn file(name: &str) -> StateFile {
 impl Worker {
     fn new() -> Worker {
         let disk = tempfile::tempdir().expect("a directory");
-        let copies = LocalStateCopies::open(disk.path().join("copies"), 0).job("j", 0);
+        let copies = LocalStateCopies::open(disk.path().join("copies"), 0).get_or_create_job_copies("j", 0);
         Worker { disk, copies, store: StoreRoot::new(Arc::new(InMemory::new()), Default::default()) }
     }
 
@@ -27,13 +27,16 @@ impl Worker {
         for name in names {
             let live = self.disk.path().join(name);
             std::fs::write(&live, name).expect("writable");
-            self.copies.keep(&live, &file(name), Epoch(epoch));
+            self.copies.keep_copy(&live, &file(name), Epoch(epoch));
             std::fs::remove_file(live).expect("a compaction deletes it");
         }
     }
 
     fn kept(&self) -> Vec<&'static str> {
-        ["a.sst", "b.sst", "c.sst", "d.sst"].into_iter().filter(|name| self.copies.path(&file(name)).exists()).collect()
+        ["a.sst", "b.sst", "c.sst", "d.sst"]
+            .into_iter()
+            .filter(|name| self.copies.path_of_copy(&file(name)).exists())
+            .collect()
     }
 
     async fn restore(&self, names: &[&str]) -> crate::error::Result<Vec<String>> {
@@ -56,13 +59,13 @@ impl Worker {
 fn files_of_the_last_completed_checkpoint_and_of_the_next_are_kept() {
     let worker = Worker::new();
     worker.checkpoint(1, &["a.sst", "b.sst"]);
-    worker.copies.completed(Epoch(1));
+    worker.copies.delete_copies_older_than(Epoch(1));
     worker.checkpoint(2, &["a.sst", "c.sst"]);
     assert_eq!(worker.kept(), ["a.sst", "b.sst", "c.sst"]);
-    worker.copies.aborted(Epoch(2));
+    worker.copies.delete_copies_of_aborted_checkpoint(Epoch(2));
     assert_eq!(worker.kept(), ["a.sst", "b.sst"]);
     worker.checkpoint(3, &["a.sst", "d.sst"]);
-    worker.copies.completed(Epoch(3));
+    worker.copies.delete_copies_older_than(Epoch(3));
     assert_eq!(worker.kept(), ["a.sst", "d.sst"]);
 }
 
@@ -70,7 +73,7 @@ fn files_of_the_last_completed_checkpoint_and_of_the_next_are_kept() {
 async fn restore_downloads_only_what_is_missing_or_damaged() {
     let worker = Worker::new();
     worker.checkpoint(1, &["a.sst", "b.sst"]);
-    std::fs::write(worker.copies.path(&file("b.sst")), "b.ss?").expect("writable");
+    std::fs::write(worker.copies.path_of_copy(&file("b.sst")), "b.ss?").expect("writable");
     assert_eq!(worker.restore(&["a.sst"]).await.expect("the store is not needed"), ["a.sst"]);
     assert!(worker.restore(&["b.sst"]).await.is_err(), "the copy is damaged, and the store is empty");
     worker.store("b.sst").await;
@@ -89,11 +92,13 @@ async fn prefetched_files_outlast_checkpoints_and_a_deleted_one_is_skipped() {
     worker.store("a.sst").await;
     worker.store("c.sst").await;
     let files = ["a.sst", "b.sst", "c.sst"].map(file).to_vec();
-    prefetch(&worker.store, files, worker.disk.path().join("prefetch"), &worker.copies, Epoch(1)).await.expect("done");
-    worker.copies.completed(Epoch(5));
+    prefetch_missing_files(&worker.store, files, worker.disk.path().join("prefetch"), &worker.copies, Epoch(1))
+        .await
+        .expect("done");
+    worker.copies.delete_copies_older_than(Epoch(5));
     assert_eq!(worker.kept(), ["a.sst", "c.sst"]);
-    worker.copies.pin(&[]);
-    worker.copies.completed(Epoch(6));
+    worker.copies.protect_from_deletion(&[]);
+    worker.copies.delete_copies_older_than(Epoch(6));
     assert_eq!(worker.kept(), [""; 0]);
 }
 
@@ -102,12 +107,12 @@ fn copies_survive_a_restart_and_expire_when_unused() {
     let worker = Worker::new();
     worker.checkpoint(1, &["a.sst"]);
     let mut restarted = LocalStateCopies::open(worker.disk.path().join("copies"), 0);
-    let deployed = restarted.job("j", 0);
-    assert!(restarted.expire(UNUSED_MS).is_empty(), "the job has tasks here");
+    let deployed = restarted.get_or_create_job_copies("j", 0);
+    assert!(restarted.expire_unused_jobs(UNUSED_MS).is_empty(), "the job has tasks here");
     assert_eq!(worker.kept(), ["a.sst"]);
-    deployed.completed(Epoch(2));
+    deployed.delete_copies_older_than(Epoch(2));
     assert_eq!(worker.kept(), [""; 0], "the new process has adopted the file");
     drop(deployed);
-    assert!(restarted.expire(2 * UNUSED_MS - 1).is_empty());
-    assert_eq!(restarted.expire(2 * UNUSED_MS), [worker.disk.path().join("copies/j")]);
+    assert!(restarted.expire_unused_jobs(2 * UNUSED_MS - 1).is_empty());
+    assert_eq!(restarted.expire_unused_jobs(2 * UNUSED_MS), [worker.disk.path().join("copies/j")]);
 }

@@ -32,8 +32,7 @@ impl RocksSharedMemory {
     }
 }
 
-#[deprecated(note = "RENAME options build_database_options")]
-pub(super) fn options(shared: &RocksSharedMemory) -> Options {
+pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Options {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(&shared.cache);
     // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.

@@ -5,8 +5,8 @@
 //! groups are deleted from it. After scaling out, several subtasks therefore refer to the same objects in the
 //! checkpoint store. After scaling in, the entries of the remaining subtasks are rewritten into new files.
 
-use super::options::{RocksSharedMemory, SST_BYTES, options};
-use super::{RocksStore, by_name};
+use super::options::{RocksSharedMemory, SST_BYTES, build_database_options};
+use super::{RocksStore, index_ssts_by_name};
 use crate::error::{ErrorContext, Result};
 use crate::state::{DownloadedState, KeyedStateStore, restore};
 use ef_proto::checkpoint::KeyedStateLayout;
@@ -31,7 +31,9 @@ impl RocksStore {
         if downloads.iter().any(|downloaded| downloaded.state.layout != KeyedStateLayout::RocksDb) {
             let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
             for downloaded in downloads {
-                restore::entries(downloaded, &key_groups, &mut |key, value| store.put(key, value).map(|()| true))?;
+                restore::visit_entries(downloaded, &key_groups, &mut |key, value| {
+                    store.put(key, value).map(|()| true)
+                })?;
             }
             return Ok(store);
         }
@@ -43,14 +45,14 @@ impl RocksStore {
         };
 
         let base = downloads.remove(base_index);
-        link_files(base, &directory.join("db"))?;
+        link_or_copy_files(base, &directory.join("db"))?;
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
-        store.confirmed = by_name(base.state.keyed.clone());
+        store.confirmed_ssts = index_ssts_by_name(base.state.keyed.clone());
 
         store.delete_key_groups(base.state.key_groups.start..key_groups.start)?;
         store.delete_key_groups(key_groups.end..base.state.key_groups.end)?;
         store.flush_batch()?;
-        store.ingest(&downloads, &key_groups)?;
+        store.ingest_entries_as_ssts(&downloads, &key_groups)?;
         Ok(store)
     }
 
@@ -70,16 +72,15 @@ impl RocksStore {
     }
 
     /// Writes sorted entries straight into SSTs: no memtable, no compaction.
-    #[deprecated(note = "RENAME ingest ingest_entries_as_ssts")]
-    fn ingest(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
-        let options = options(&self.shared);
+    fn ingest_entries_as_ssts(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
+        let options = build_database_options(&self.shared_memory);
         let error_context = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();
         for downloaded in downloads {
             // Start a new file for each previous subtask. A file that spans two would overlap the key groups between
             // them, so RocksDB could not add it to the bottom level.
             let mut writer: Option<SstFileWriter<'_>> = None;
-            restore::entries(downloaded, key_groups, &mut |key, value| {
+            restore::visit_entries(downloaded, key_groups, &mut |key, value| {
                 if let Some(mut full_writer) = writer.take_if(|writer| writer.file_size() >= SST_BYTES) {
                     full_writer.finish().unavailable(error_context)?;
                 }
@@ -109,8 +110,7 @@ impl RocksStore {
 }
 
 /// Moves downloaded files into the database directory: SSTs are immutable and hard-linked, other files are copied.
-#[deprecated(note = "RENAME link_files link_or_copy_files")]
-fn link_files(downloaded: &DownloadedState, db_directory: &Path) -> Result<()> {
+fn link_or_copy_files(downloaded: &DownloadedState, db_directory: &Path) -> Result<()> {
     let error_context = || format!("cannot restore RocksDB's files to `{}`", db_directory.display());
     std::fs::create_dir_all(db_directory).unavailable(error_context)?;
     for file in &downloaded.state.keyed {

@@ -127,11 +127,11 @@ fn store_matches_a_sorted_map_across_checkpoints_and_crashes() {
             let sequence = staged.sequence;
             match random.random_range(0..4) {
                 0 => drop(staged), // the checkpoint is aborted before its upload
-                1 => store.uploaded(sequence, world.upload(staged, 0, epoch).keyed), // the checkpoint is aborted after its upload
+                1 => store.record_uploaded_files(sequence, world.upload(staged, 0, epoch).keyed), // the checkpoint is aborted after its upload
                 _ => {
                     let state = world.upload(staged, 0, epoch);
-                    store.uploaded(sequence, state.keyed.clone());
-                    store.confirm(sequence);
+                    store.record_uploaded_files(sequence, state.keyed.clone());
+                    store.confirm_snapshot(sequence);
                     completed = (Some(state), model.clone());
                 }
             }
@@ -189,10 +189,10 @@ fn only_files_of_a_confirmed_snapshot_are_reused() {
     assert_eq!(reused(&first), [] as [&str; 0]);
     let sequence = first.sequence;
     let state = world.upload(first, 0, 1);
-    store.uploaded(sequence, state.keyed.clone());
+    store.record_uploaded_files(sequence, state.keyed.clone());
     let second = store.snapshot().expect("snapshots");
     assert_eq!(reused(&second), [] as [&str; 0], "the first is not confirmed");
-    store.confirm(sequence);
+    store.confirm_snapshot(sequence);
     let third = store.snapshot().expect("snapshots");
     let ssts: Vec<_> = state.keyed.iter().map(|file| file.name.clone()).filter(|name| name.ends_with(".sst")).collect();
     assert!(!ssts.is_empty());
@@ -223,10 +223,10 @@ fn interrupted_store_fails_calls_that_would_block() {
     let mut world = World::new();
     let mut store = world.open(0..GROUPS, &[]);
     store.put(&[0, 1], b"value").expect("writes");
-    let interrupt = store.interrupt().expect("there is a database");
+    let interrupt = store.interrupt_callback().expect("there is a database");
     interrupt();
     assert!(store.snapshot().is_err(), "it waits for a flush");
-    let late = store.interrupt().expect("there is a database");
+    let late = store.interrupt_callback().expect("there is a database");
     drop(store);
     late();
 }
@@ -252,8 +252,8 @@ fn checkpoint(world: &World, store: &mut RocksStore, subtask: u32, epoch: u64) -
     let new: Vec<String> = staged.files.iter().filter(is_new).map(|file| file.name.clone()).collect();
     let sequence = staged.sequence;
     let state = world.upload(staged, subtask, epoch);
-    store.uploaded(sequence, state.keyed.clone());
-    store.confirm(sequence);
+    store.record_uploaded_files(sequence, state.keyed.clone());
+    store.confirm_snapshot(sequence);
     let uploaded = state.keyed.iter().filter(|file| new.contains(&file.name)).map(|file| file.bytes).sum();
     (state, uploaded)
 }

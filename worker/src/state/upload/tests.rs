@@ -124,7 +124,7 @@ async fn store_learns_that_its_files_could_not_be_synced() {
         assert_eq!(files.len(), 1);
         Err(Error::new(ErrorCode::Unavailable, "the disk is broken"))
     };
-    let error = upload_with(&root, bad, origin(2), broken).await.expect_err("not on the disk");
+    let error = upload_and_sync(&root, bad, origin(2), broken).await.expect_err("not on the disk");
     assert!(error.message.contains("the disk is broken"), "{error}");
     synced.check().expect_err("no checkpoint counts any more");
 }

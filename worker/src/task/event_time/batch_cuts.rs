@@ -15,19 +15,16 @@ pub struct BatchTimes<'a> {
     /// None: every row has a time.
     pub nulls: Option<&'a NullBuffer>,
     pub delay_ticks: i64,
-    #[deprecated(note = "RENAME per_milli ticks_per_ms")]
-    pub per_milli: i64,
+    pub ticks_per_ms: i64,
     /// The greatest plausible event time. Later times are attributed to a wrong clock and do not advance the watermark.
-    #[deprecated(note = "RENAME believed_ticks plausible_ticks_max")]
-    pub believed_ticks: i64,
+    pub plausible_ticks_max: i64,
 }
 
 impl BatchTimes<'_> {
     /// Calls `visit` for every row that is older than the watermark of the rows before it, with its index, its time and
     /// that watermark. `initial_watermark` is the one before the batch.
-    #[deprecated(note = "RENAME behind for_each_row_behind_watermark")]
-    fn behind(&self, initial_watermark: i64, mut visit: impl FnMut(usize, i64, i64)) {
-        let mut newest_ticks = initial_watermark.saturating_mul(self.per_milli).saturating_add(self.delay_ticks);
+    fn for_each_row_behind_watermark(&self, initial_watermark: i64, mut visit: impl FnMut(usize, i64, i64)) {
+        let mut newest_ticks = initial_watermark.saturating_mul(self.ticks_per_ms).saturating_add(self.delay_ticks);
         // The oldest time that cannot be late after the newest row so far.
         let mut watermark_ticks = newest_ticks.saturating_sub(self.delay_ticks);
 
@@ -45,7 +42,7 @@ impl BatchTimes<'_> {
                 }
             }
 
-            if time > newest_ticks && time <= self.believed_ticks {
+            if time > newest_ticks && time <= self.plausible_ticks_max {
                 newest_ticks = time;
                 watermark_ticks = time.saturating_sub(self.delay_ticks);
             }
@@ -54,23 +51,22 @@ impl BatchTimes<'_> {
 
     #[inline]
     fn ticks_to_ms(&self, ticks: i64) -> i64 {
-        if self.per_milli == 1 { ticks } else { ticks.div_euclid(self.per_milli) }
+        if self.ticks_per_ms == 1 { ticks } else { ticks.div_euclid(self.ticks_per_ms) }
     }
 
     /// Appends each row before which the watermark has advanced, with that watermark.
-    #[deprecated(note = "RENAME advances find_watermark_advances")]
-    fn advances(&self, mut sent_watermark: i64, cuts: &mut Vec<(usize, i64)>) {
+    fn find_watermark_advances(&self, mut sent_watermark: i64, cuts: &mut Vec<(usize, i64)>) {
         let mut newest_ticks: Option<i64> = None;
         for (row, time) in self.ticks.iter().enumerate() {
             if let Some(newest_ticks) = newest_ticks {
-                let watermark = newest_ticks.saturating_sub(self.delay_ticks).div_euclid(self.per_milli);
+                let watermark = newest_ticks.saturating_sub(self.delay_ticks).div_euclid(self.ticks_per_ms);
                 if watermark > sent_watermark {
                     cuts.push((row, watermark));
                     sent_watermark = watermark;
                 }
             }
 
-            if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) && *time <= self.believed_ticks {
+            if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) && *time <= self.plausible_ticks_max {
                 newest_ticks = newest_ticks.max(Some(*time));
             }
         }
@@ -78,18 +74,22 @@ impl BatchTimes<'_> {
 
     /// Finds the rows before which the batch must be split to insert a watermark, and returns each with that watermark.
     /// `sent_watermark` is the one already sent downstream.
-    #[deprecated(note = "RENAME cuts find_watermark_cuts")]
-    pub fn cuts(&self, mut sent_watermark: i64, ends: &DownstreamWindowEnds, cuts: &mut Vec<(usize, i64)>) {
+    pub fn find_watermark_cuts(
+        &self,
+        mut sent_watermark: i64,
+        ends: &DownstreamWindowEnds,
+        cuts: &mut Vec<(usize, i64)>,
+    ) {
         cuts.clear();
-        if ends.is_none() {
+        if ends.is_event_time_unused() {
             return;
         }
-        if ends.each {
-            return self.advances(sent_watermark, cuts);
+        if ends.needs_watermark_per_row {
+            return self.find_watermark_advances(sent_watermark, cuts);
         }
 
         let mut search = WindowEndSearch::new(ends);
-        self.behind(sent_watermark, |row, time, watermark| {
+        self.for_each_row_behind_watermark(sent_watermark, |row, time, watermark| {
             if search.has_window_end_between(time, sent_watermark, watermark) {
                 cuts.push((row, watermark));
                 sent_watermark = watermark;
@@ -100,8 +100,7 @@ impl BatchTimes<'_> {
     /// Finds the rows that are late by their own partition's watermark but not yet by `sent_watermark`, the one sent
     /// downstream. Each is returned with the watermark of the rows before it. `partition_watermark` is the one
     /// before the batch.
-    #[deprecated(note = "RENAME early find_rows_late_in_partition")]
-    pub fn early(
+    pub fn find_rows_late_in_partition(
         &self,
         partition_watermark: i64,
         sent_watermark: i64,
@@ -109,11 +108,11 @@ impl BatchTimes<'_> {
         late_rows: &mut Vec<(usize, i64)>,
     ) {
         late_rows.clear();
-        if ends.is_none() {
+        if ends.is_event_time_unused() {
             return;
         }
         let mut search = WindowEndSearch::new(ends);
-        self.behind(partition_watermark, |row, time, watermark| {
+        self.for_each_row_behind_watermark(partition_watermark, |row, time, watermark| {
             if search.has_window_end_between(time, sent_watermark, watermark) {
                 late_rows.push((row, watermark));
             }
@@ -130,11 +129,11 @@ mod tests {
 
     fn ends(windows: &[WindowKind]) -> DownstreamWindowEnds {
         let windows: Vec<_> = windows.iter().map(|window| (window.clone(), TimeDomain::Event { column: 0 })).collect();
-        DownstreamWindowEnds::of(&windows)
+        DownstreamWindowEnds::from_windows(&windows)
     }
 
     fn times(ticks: &[i64], delay_ticks: i64) -> BatchTimes<'_> {
-        BatchTimes { ticks, nulls: None, delay_ticks, per_milli: 1, believed_ticks: i64::MAX }
+        BatchTimes { ticks, nulls: None, delay_ticks, ticks_per_ms: 1, plausible_ticks_max: i64::MAX }
     }
 
     const TUMBLE: WindowKind = WindowKind::Tumble { size_ms: 100, offset_ms: 7 };
@@ -145,7 +144,7 @@ mod tests {
         for (delay, jitter) in [(0, 0), (50, 50)] {
             let mut rng = SmallRng::seed_from_u64(delay as u64);
             let rows: Vec<i64> = (0..5000).map(|i| i / 3 + rng.random_range(0..=jitter)).collect();
-            times(&rows, delay).cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
+            times(&rows, delay).find_watermark_cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
             assert_eq!(cuts, [], "not even in the last millisecond of a window");
         }
     }
@@ -154,18 +153,26 @@ mod tests {
     fn a_batch_is_cut_where_a_window_of_a_row_has_ended() {
         let mut cuts = Vec::new();
         let rows = [10, 120, 106, 107, 230, 50, 60, 110, 240, 130];
-        times(&rows, 0).cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
+        times(&rows, 0).find_watermark_cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
         // The batch is split before row 2 (time 106), whose window ended at 107, and before row 7 (time 110), whose
         // window ended at 207.
         assert_eq!(cuts, [(2, 120), (7, 230)]);
-        times(&rows, 0).cuts(207, &ends(&[TUMBLE]), &mut cuts);
+        times(&rows, 0).find_watermark_cuts(207, &ends(&[TUMBLE]), &mut cuts);
         assert_eq!(cuts, [], "those below know already that these windows have ended");
-        BatchTimes { believed_ticks: 200, ..times(&rows, 0) }.cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
+        BatchTimes { plausible_ticks_max: 200, ..times(&rows, 0) }.find_watermark_cuts(
+            i64::MIN,
+            &ends(&[TUMBLE]),
+            &mut cuts,
+        );
         assert_eq!(cuts, [(2, 120)]);
         let nulls = NullBuffer::from(rows.map(|time| time != 120).to_vec());
-        BatchTimes { nulls: Some(&nulls), ..times(&rows, 0) }.cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
+        BatchTimes { nulls: Some(&nulls), ..times(&rows, 0) }.find_watermark_cuts(
+            i64::MIN,
+            &ends(&[TUMBLE]),
+            &mut cuts,
+        );
         assert_eq!(cuts, [(5, 230)]);
-        times(&rows, 0).cuts(i64::MIN, &DownstreamWindowEnds::default(), &mut cuts);
+        times(&rows, 0).find_watermark_cuts(i64::MIN, &DownstreamWindowEnds::default(), &mut cuts);
         assert_eq!(cuts, [], "there is no window");
     }
 
@@ -201,8 +208,8 @@ mod tests {
             let (mut found, mut cuts, mut sent_watermark, mut from) = (Vec::new(), Vec::new(), i64::MIN / 2, 0);
             while from < rows.len() {
                 let to = (from + rng.random_range(1..900)).min(rows.len());
-                let batch = BatchTimes { per_milli, ..times(&rows[from..to], delay * per_milli) };
-                batch.cuts(sent_watermark, &at_ends, &mut cuts);
+                let batch = BatchTimes { ticks_per_ms: per_milli, ..times(&rows[from..to], delay * per_milli) };
+                batch.find_watermark_cuts(sent_watermark, &at_ends, &mut cuts);
                 cuts.push((to - from, watermark(rows[..to].iter().copied().max().expect("some"))));
                 let mut at = from;
                 for (end, reached) in &cuts {

@@ -7,112 +7,107 @@
 //! always accepted. No clock and no I/O.
 
 /// The minimum number of rows with far-future times before those times are trusted over the processing clock.
-#[deprecated(note = "RENAME FEW FUTURE_ROWS_TO_TRUST")]
-const FEW: u64 = 5;
+const FUTURE_ROWS_TO_TRUST: u64 = 5;
 
 /// Rows with far-future times must outnumber the other rows by this factor before their times are trusted over the
 /// processing clock.
-#[deprecated(note = "RENAME MANY FUTURE_RATIO_TO_TRUST")]
-const MANY: u64 = 10;
+const FUTURE_RATIO_TO_TRUST: u64 = 10;
 
 /// When this many rows have been counted, the counts of far-future rows and of accepted rows are halved, so that recent
 /// rows dominate.
-#[deprecated(note = "RENAME NEIGHBOURS RECENT_ROWS_MAX")]
-const NEIGHBOURS: u64 = 10_000;
+const RECENT_ROWS_MAX: u64 = 10_000;
 
 /// Keeps timestamps that are too far in the future from advancing a source's watermark.
 pub struct FutureTimestampFilter {
     limit_ms: i64,
     /// The greatest accepted event time. It is set only once so many rows were far in the future that their times are
     /// trusted over the processing clock.
-    #[deprecated(note = "RENAME known_ms trusted_ms")]
-    known_ms: Option<i64>,
+    trusted_ms: Option<i64>,
     /// The numbers of recent rows with an accepted time, and with a far-future time.
-    #[deprecated(note = "RENAME believed recent_accepted")]
-    believed: u64,
-    #[deprecated(note = "RENAME doubted recent_rejected")]
-    doubted: u64,
+    recent_accepted: u64,
+    recent_rejected: u64,
     /// The number of rows whose times were too far in the future, excluding those that were accepted later.
-    #[deprecated(note = "RENAME rows rejected_rows")]
-    rows: u64,
+    rejected_rows: u64,
     /// The time of the first row that was too far in the future.
-    #[deprecated(note = "RENAME first_ms first_rejected_ms")]
-    first_ms: Option<i64>,
+    first_rejected_ms: Option<i64>,
 }
 
 impl FutureTimestampFilter {
     pub fn new(limit_ms: u64) -> FutureTimestampFilter {
         let limit_ms = i64::try_from(limit_ms).unwrap_or(i64::MAX);
-        FutureTimestampFilter { limit_ms, known_ms: None, believed: 0, doubted: 0, rows: 0, first_ms: None }
+        FutureTimestampFilter {
+            limit_ms,
+            trusted_ms: None,
+            recent_accepted: 0,
+            recent_rejected: 0,
+            rejected_rows: 0,
+            first_rejected_ms: None,
+        }
     }
 
     /// The number of rows that were too far in the future to advance the watermark.
-    #[deprecated(note = "RENAME rows rejected_row_count")]
-    pub fn rows(&self) -> u64 {
-        self.rows
+    pub fn rejected_row_count(&self) -> u64 {
+        self.rejected_rows
     }
 
     /// The time of the first row that was too far in the future, if any.
-    #[deprecated(note = "RENAME first_ms first_rejected_time_ms")]
-    pub fn first_ms(&self) -> Option<i64> {
-        if self.rows > 0 { self.first_ms } else { None }
+    pub fn first_rejected_time_ms(&self) -> Option<i64> {
+        if self.rejected_rows > 0 { self.first_rejected_ms } else { None }
     }
 
     /// The greatest event time that may advance the watermark now. Once the source's future times are trusted, the next
     /// may exceed the last by as much as the last exceeds the processing clock.
-    #[deprecated(note = "RENAME reach max_plausible_time_ms")]
-    pub fn reach(&self, now_ms: i64) -> i64 {
+    pub fn max_plausible_time_ms(&self, now_ms: i64) -> i64 {
         let limit_by_clock = now_ms.saturating_add(self.limit_ms);
-        let Some(trusted_ms) = self.known_ms else { return limit_by_clock };
+        let Some(trusted_ms) = self.trusted_ms else { return limit_by_clock };
 
         let allowed_jump_ms = trusted_ms.saturating_sub(now_ms).max(self.limit_ms);
         trusted_ms.saturating_add(allowed_jump_ms).max(limit_by_clock)
     }
 
     /// Records a batch of `rows` rows, none of which is too far in the future.
-    #[deprecated(note = "RENAME believe record_plausible_rows")]
-    pub fn believe(&mut self, newest_ms: i64, rows: u64) {
-        self.known_ms = self.known_ms.map(|trusted_ms| trusted_ms.max(newest_ms));
-        self.believed += rows;
-        self.forget();
+    pub fn record_plausible_rows(&mut self, newest_ms: i64, rows: u64) {
+        self.trusted_ms = self.trusted_ms.map(|trusted_ms| trusted_ms.max(newest_ms));
+        self.recent_accepted += rows;
+        self.decay_row_counts();
     }
 
     /// Records a batch in which some times are too far ahead, and returns its greatest accepted time, if any.
-    #[deprecated(note = "RENAME judge record_and_find_newest_plausible")]
-    pub fn judge(&mut self, times_ms: &[i64], now_ms: i64) -> Option<i64> {
-        let plausible_max_ms = self.reach(now_ms);
+    pub fn record_and_find_newest_plausible(&mut self, times_ms: &[i64], now_ms: i64) -> Option<i64> {
+        let plausible_max_ms = self.max_plausible_time_ms(now_ms);
         let (plausible_times, mut future_times): (Vec<i64>, Vec<i64>) =
             times_ms.iter().copied().partition(|time| *time <= plausible_max_ms);
-        self.rows += future_times.len() as u64;
-        self.doubted += future_times.len() as u64;
-        if self.rows == future_times.len() as u64 {
-            self.first_ms = future_times.first().copied();
+        self.rejected_rows += future_times.len() as u64;
+        self.recent_rejected += future_times.len() as u64;
+        if self.rejected_rows == future_times.len() as u64 {
+            self.first_rejected_ms = future_times.first().copied();
         }
 
         let mut newest_accepted_ms = plausible_times.iter().copied().max();
-        self.believe(newest_accepted_ms.unwrap_or(i64::MIN), plausible_times.len() as u64);
-        if self.doubted >= FEW && self.doubted > MANY * self.believed {
+        self.record_plausible_rows(newest_accepted_ms.unwrap_or(i64::MIN), plausible_times.len() as u64);
+        if self.recent_rejected >= FUTURE_ROWS_TO_TRUST
+            && self.recent_rejected > FUTURE_RATIO_TO_TRUST * self.recent_accepted
+        {
             // Trust the median of the far-future times, so that a time far ahead of even these rows is still rejected.
             future_times.sort_unstable();
-            self.known_ms = Some(future_times[(future_times.len() - 1) / 2]);
-            let plausible_max_ms = self.reach(now_ms);
+            self.trusted_ms = Some(future_times[(future_times.len() - 1) / 2]);
+            let plausible_max_ms = self.max_plausible_time_ms(now_ms);
             newest_accepted_ms =
                 future_times.iter().copied().filter(|time| *time <= plausible_max_ms).max().max(newest_accepted_ms);
 
             let still_rejected = future_times.iter().filter(|time| **time > plausible_max_ms).count() as u64;
-            self.rows = self.rows.saturating_sub(self.doubted) + still_rejected;
-            self.believed = self.doubted - still_rejected;
-            self.doubted = still_rejected;
-            self.believe(newest_accepted_ms.unwrap_or(i64::MIN), 0);
+            self.rejected_rows = self.rejected_rows.saturating_sub(self.recent_rejected) + still_rejected;
+            self.recent_accepted = self.recent_rejected - still_rejected;
+            self.recent_rejected = still_rejected;
+            self.record_plausible_rows(newest_accepted_ms.unwrap_or(i64::MIN), 0);
         }
         newest_accepted_ms
     }
 
-    #[deprecated(note = "RENAME forget decay_row_counts")]
-    fn forget(&mut self) {
-        if self.believed + self.doubted > NEIGHBOURS {
-            self.believed /= 2;
-            self.doubted /= 2;
+    fn decay_row_counts(&mut self) {
+        if self.recent_accepted + self.recent_rejected > RECENT_ROWS_MAX {
+            self.recent_accepted /= 2;
+            self.recent_rejected /= 2;
         }
     }
 }
@@ -129,10 +124,10 @@ mod tests {
 
     fn read(ahead: &mut FutureTimestampFilter, times: &[i64], now: i64) -> Option<i64> {
         let most = *times.iter().max().expect("rows");
-        if most > ahead.reach(now) {
-            return ahead.judge(times, now);
+        if most > ahead.max_plausible_time_ms(now) {
+            return ahead.record_and_find_newest_plausible(times, now);
         }
-        ahead.believe(most, times.len() as u64);
+        ahead.record_plausible_rows(most, times.len() as u64);
         Some(most)
     }
 
@@ -150,7 +145,7 @@ mod tests {
                         let right = rows.iter().copied().filter(|time| *time < WRONG).max();
                         assert_eq!(read(&mut ahead, rows, NOW), right, "{wrong:?} of {batch}");
                     }
-                    assert_eq!(ahead.rows(), wrong.len() as u64);
+                    assert_eq!(ahead.rejected_row_count(), wrong.len() as u64);
                 }
             }
         }
@@ -166,10 +161,10 @@ mod tests {
                 for rows in times.chunks(batch) {
                     let found = read(&mut ahead, rows, NOW);
                     read_rows += rows.len() as u64;
-                    let expected = (read_rows >= FEW).then(|| *rows.last().expect("rows"));
+                    let expected = (read_rows >= FUTURE_ROWS_TO_TRUST).then(|| *rows.last().expect("rows"));
                     assert_eq!(found, expected, "row {read_rows}, step {step}, batches of {batch}");
                 }
-                assert_eq!(ahead.rows(), 0, "they were believed in the end");
+                assert_eq!(ahead.rejected_row_count(), 0, "they were believed in the end");
             }
         }
     }

@@ -29,7 +29,7 @@ use arrow_array::RecordBatch;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{self, Plan, WatermarkProgress};
 use partition_watermarks::PartitionWatermarks;
-use recent_rows::{ROWS, RecentRowsWatermark, SEEN_ROWS};
+use recent_rows::{RECENT_ROWS, RECENT_ROWS_AFTER_PRESCAN, RecentRowsWatermark};
 use row_time::{PrescanTimeEvaluator, RowTimeEvaluator};
 use settling::SettledTimeTracker;
 use std::vec::Drain;
@@ -64,8 +64,7 @@ pub enum WatermarkPace {
 pub struct SourceEventTime {
     pace: WatermarkPace,
     /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
-    #[deprecated(note = "RENAME times time_evaluator")]
-    times: Option<RowTimeEvaluator>,
+    time_evaluator: Option<RowTimeEvaluator>,
     partitions: PartitionWatermarks,
     /// Rows that are late in their own partition, held back until the merged watermark of all partitions makes them
     /// late too.
@@ -87,8 +86,7 @@ pub struct SourceEventTime {
     is_idle: bool,
     /// The time of the newest row, sent as the last watermark before the end. None if no operator needs it.
     newest_ms: Option<i64>,
-    #[deprecated(note = "RENAME steps emissions")]
-    steps: Vec<SourceEmission>,
+    emissions: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is split, each with the watermark to insert there.
     cuts: Vec<(usize, i64)>,
 }
@@ -103,16 +101,20 @@ impl SourceEventTime {
         reader: &mut dyn Source,
         parked: ParkedLateRows,
     ) -> Result<SourceEventTime> {
-        let window_ends = DownstreamWindowEnds::below(plan, id);
-        let settling = SettledTimeTracker::new(window_ends.is_in_order());
-        let newest_ms = window_ends.fills().then_some(i64::MIN);
+        let window_ends = DownstreamWindowEnds::from_plan(plan, id);
+        let settling = SettledTimeTracker::new(window_ends.has_time_ordered_operator());
+        let newest_ms = window_ends.has_gap_filling_operator().then_some(i64::MIN);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
 
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
             WatermarkProgress::LookAhead if is_bounded && window_ends.needs_all_rows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
-                WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
+                WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead {
+                    RECENT_ROWS_AFTER_PRESCAN
+                } else {
+                    RECENT_ROWS
+                }))
             }
             WatermarkProgress::AtEnd if is_bounded => WatermarkPace::AtEnd,
             _ => WatermarkPace::ByRow(window_ends),
@@ -132,14 +134,13 @@ impl SourceEventTime {
             parked,
             settling,
             newest_ms,
-            ..SourceEventTime::with(pace, times, is_bounded)
+            ..SourceEventTime::with_pace(pace, times, is_bounded)
         })
     }
 
-    #[deprecated(note = "RENAME with with_pace")]
-    fn with(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
+    fn with_pace(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
         SourceEventTime {
-            times,
+            time_evaluator: times,
             pace,
             partitions: PartitionWatermarks::default(),
             parked: ParkedLateRows::default(),
@@ -153,14 +154,13 @@ impl SourceEventTime {
             watermark: i64::MIN,
             is_idle: false,
             newest_ms: None,
-            steps: Vec::new(),
+            emissions: Vec::new(),
             cuts: Vec::new(),
         }
     }
 
     /// The watermark of each partition.
-    #[deprecated(note = "RENAME watermarks partition_watermarks")]
-    pub fn watermarks(&self) -> &[i64] {
+    pub fn partition_watermarks(&self) -> &[i64] {
         self.partitions.watermarks()
     }
 
@@ -168,15 +168,20 @@ impl SourceEventTime {
     pub fn greatest_watermark(&self) -> Option<i64> {
         // A restarted source may end without opening a partition, and the watermarks of a bounded one trail its rows.
         let newest_ms = self.newest_ms.filter(|ms| *ms > i64::MIN && (self.stores_watermarks || self.is_bounded));
-        let newest_row_watermark =
-            newest_ms.zip(self.times.as_ref()).map(|(ms, times)| ms.saturating_sub(times.delay_ms()));
+        let newest_row_watermark = newest_ms
+            .zip(self.time_evaluator.as_ref())
+            .map(|(ms, times)| ms.saturating_sub(times.watermark_delay_ms()));
 
-        if self.stores_watermarks { newest_row_watermark } else { self.partitions.greatest().max(newest_row_watermark) }
+        if self.stores_watermarks {
+            newest_row_watermark
+        } else {
+            self.partitions.greatest_watermark().max(newest_row_watermark)
+        }
     }
 
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest(if self.stores_watermarks { None } else { watermark });
+        self.partitions.restore_greatest_watermark(if self.stores_watermarks { None } else { watermark });
         self.restore_newest_time(watermark);
     }
 
@@ -190,52 +195,46 @@ impl SourceEventTime {
         let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
         if let Some(newest_ms) = &mut self.newest_ms
             && let Some(watermark) = watermark
-            && let Some(times) = &self.times
+            && let Some(times) = &self.time_evaluator
         {
-            *newest_ms = watermark.saturating_add(times.delay_ms()).max(*newest_ms);
+            *newest_ms = watermark.saturating_add(times.watermark_delay_ms()).max(*newest_ms);
         }
     }
 
     /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
-    #[deprecated(note = "RENAME position encode_position_with_parked_rows")]
-    pub fn position(&self, source_position: Vec<u8>) -> Result<Vec<u8>> {
-        self.parked.with(source_position)
+    pub fn encode_position_with_parked_rows(&self, source_position: Vec<u8>) -> Result<Vec<u8>> {
+        self.parked.prepend_to_position(source_position)
     }
 
     /// How many rows had a time too far ahead to move the watermark, and the first such time in milliseconds.
-    #[deprecated(note = "RENAME ahead_rows future_row_count_and_first_time")]
-    pub fn ahead_rows(&self) -> (u64, Option<i64>) {
-        self.times.as_ref().map_or((0, None), RowTimeEvaluator::ahead_rows)
+    pub fn future_row_count_and_first_time(&self) -> (u64, Option<i64>) {
+        self.time_evaluator.as_ref().map_or((0, None), RowTimeEvaluator::future_row_count_and_first_time)
     }
 
     /// Whether the source must pre-scan its input before the first poll.
-    #[deprecated(note = "RENAME looks_ahead needs_prescan")]
-    pub fn looks_ahead(&self) -> bool {
+    pub fn needs_prescan(&self) -> bool {
         matches!(self.pace, WatermarkPace::LookAhead(_))
     }
 
     /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
-    #[deprecated(note = "RENAME look_ahead continue_prescan")]
-    pub fn look_ahead(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
-        match (&mut self.times, source.partition_times()) {
-            (Some(time), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { time, now_ms }),
+    pub fn continue_prescan(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
+        match (&mut self.time_evaluator, source.partition_times()) {
+            (Some(time), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { evaluator: time, now_ms }),
             _ => Ok(true),
         }
     }
 
     /// Called before the first poll. If the first watermark may take long, announces to downstream tasks now that rows
     /// will follow.
-    #[deprecated(note = "RENAME start on_start")]
-    pub fn start(&mut self) -> Drain<'_, SourceEmission> {
+    pub fn on_start(&mut self) -> Drain<'_, SourceEmission> {
         if !matches!(self.pace, WatermarkPace::ByRow(_)) {
-            self.announce();
+            self.announce_rows_once();
         }
-        self.steps.drain(..)
+        self.emissions.drain(..)
     }
 
     /// Handles one poll result. For a batch, `rows` are its rows with all table columns computed.
-    #[deprecated(note = "RENAME next on_poll_result")]
-    pub fn next(
+    pub fn on_poll_result(
         &mut self,
         polled: &PollResult,
         rows: Option<RecordBatch>,
@@ -243,112 +242,108 @@ impl SourceEventTime {
         now_ms: i64,
     ) -> Result<Drain<'_, SourceEmission>> {
         if !matches!(polled, PollResult::End) {
-            self.announce();
+            self.announce_rows_once();
         }
 
         let change = match polled {
             PollResult::Opened(partition) => {
-                self.open(*partition, source);
-                return Ok(self.steps.drain(..));
+                self.open_partition(*partition, source);
+                return Ok(self.emissions.drain(..));
             }
             PollResult::Batch(batch) => {
-                self.partitions.active(batch.lane);
-                self.settling.stir();
+                self.partitions.record_activity(batch.lane);
+                self.settling.record_activity();
                 match rows {
-                    Some(rows) => self.batch(batch.lane, &batch.batch, rows, source, now_ms)?,
+                    Some(rows) => {
+                        self.emit_batch_and_advance_watermark(batch.lane, &batch.batch, rows, source, now_ms)?
+                    }
                     None => WatermarkChange::None,
                 }
             }
-            PollResult::Watermark(partition, watermark) => self.partitions.advance(*partition, *watermark),
-            PollResult::Quiet(partition) => self.partitions.quieten(*partition),
+            PollResult::Watermark(partition, watermark) => self.partitions.advance_watermark(*partition, *watermark),
+            PollResult::Quiet(partition) => self.partitions.mark_partition_idle(*partition),
             PollResult::Closed(partition) => {
                 self.partitions.has_forgotten_watermarks |=
-                    self.closes_idle_partitions && self.partitions.greatest().is_some();
-                self.partitions.close(*partition)
+                    self.closes_idle_partitions && self.partitions.greatest_watermark().is_some();
+                self.partitions.close_partition(*partition)
             }
-            PollResult::Idle => self.partitions.rest(),
-            PollResult::Active => self.partitions.resume(),
-            PollResult::Apart => self.partitions.stand_apart(),
-            PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
+            PollResult::Idle => self.partitions.mark_source_idle_if_inactive(),
+            PollResult::Active => self.partitions.mark_source_active(),
+            PollResult::Apart => self.partitions.mark_source_idle(),
+            PollResult::Wait(_) | PollResult::End => return Ok(self.emissions.drain(..)),
         };
 
         self.are_senders_idle =
             matches!(change, WatermarkChange::Idle(_)) && source.is_some_and(PartitionTimes::are_senders_idle);
-        self.merged(change);
-        Ok(self.steps.drain(..))
+        self.on_merged_watermark_change(change);
+        Ok(self.emissions.drain(..))
     }
 
     /// Records that the source had nothing to read for `ms`.
-    #[deprecated(note = "RENAME dry add_time_without_input")]
-    pub fn dry(&mut self, ms: u64) {
-        self.partitions.dry(ms);
+    pub fn add_time_without_input(&mut self, ms: u64) {
+        self.partitions.add_time_without_input(ms);
     }
 
     /// Handles a poll that found nothing to read.
-    #[deprecated(note = "RENAME wait on_empty_poll")]
-    pub fn wait(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
+    pub fn on_empty_poll(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
         if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
-            let change = recent_rows.waited(now_ms);
-            self.send(change);
+            let change = recent_rows.expire_old_batches(now_ms);
+            self.emit_watermark_change(change);
         }
         if self.closes_idle_partitions && !self.is_idle {
-            let change = self.partitions.catch_up();
-            self.merged(change);
+            let change = self.partitions.advance_to_greatest_if_all_idle();
+            self.on_merged_watermark_change(change);
         }
 
-        self.settle();
+        self.emit_settled_if_due();
         if let Some(timeout_ms) = self.idle_timeout_ms {
             loop {
-                match self.partitions.quiet(timeout_ms) {
+                match self.partitions.apply_idle_timeout(timeout_ms) {
                     WatermarkChange::None => break,
-                    change => self.merged(change),
+                    change => self.on_merged_watermark_change(change),
                 }
             }
         }
-        self.steps.drain(..)
+        self.emissions.drain(..)
     }
 
     /// Must be called every few milliseconds.
     pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
-        if !self.is_bounded && self.settling.is_overdue(self.watermark, now_ms) {
-            self.settle();
+        if !self.is_bounded && self.settling.is_watermark_stalled(self.watermark, now_ms) {
+            self.emit_settled_if_due();
         }
-        self.steps.drain(..)
+        self.emissions.drain(..)
     }
 
     /// Handles the end of input: advances to the end of time, so that all windows fire.
-    #[deprecated(note = "RENAME end on_end_of_input")]
-    pub fn end(&mut self) -> Drain<'_, SourceEmission> {
-        self.release(END_OF_TIME);
+    pub fn on_end_of_input(&mut self) -> Drain<'_, SourceEmission> {
+        self.release_parked_rows(END_OF_TIME);
 
         // The last watermark of a site is the time of its newest row.
         if let Some(newest_ms) = self.newest_ms {
-            let last_watermark = newest_ms.max(self.partitions.greatest().unwrap_or(i64::MIN));
+            let last_watermark = newest_ms.max(self.partitions.greatest_watermark().unwrap_or(i64::MIN));
             if last_watermark > self.watermark {
-                self.advance(last_watermark);
+                self.emit_watermark(last_watermark);
             }
         }
 
-        self.advance(END_OF_TIME);
-        self.steps.drain(..)
+        self.emit_watermark(END_OF_TIME);
+        self.emissions.drain(..)
     }
 
-    #[deprecated(note = "RENAME announce announce_rows_once")]
-    fn announce(&mut self) {
+    fn announce_rows_once(&mut self) {
         if !self.is_announced {
             self.is_announced = true;
-            self.count_again();
+            self.announce_active();
         }
     }
 
-    #[deprecated(note = "RENAME count_again announce_active")]
-    fn count_again(&mut self) {
+    fn announce_active(&mut self) {
         self.is_idle = false;
-        self.steps.push(SourceEmission::Announce);
+        self.emissions.push(SourceEmission::Announce);
     }
 
-    #[deprecated(note = "RENAME open open_partition")]
-    fn open(&mut self, partition: usize, source: Option<&dyn PartitionTimes>) {
+    fn open_partition(&mut self, partition: usize, source: Option<&dyn PartitionTimes>) {
         let initial_watermark = source.and_then(|source| match self.pace {
             WatermarkPace::ByRow(_) => source.restored_watermark(partition),
             WatermarkPace::LookAhead(_) => source.least_ahead(partition),
@@ -359,72 +354,67 @@ impl SourceEventTime {
         }
 
         match initial_watermark {
-            Some(watermark) => self.partitions.open_at(partition, watermark),
-            None => self.partitions.open(partition),
+            Some(watermark) => self.partitions.open_partition_at(partition, watermark),
+            None => self.partitions.open_partition(partition),
         }
     }
 
     /// Handles a possible change of the merged partition watermark.
-    #[deprecated(note = "RENAME merged on_merged_watermark_change")]
-    fn merged(&mut self, change: WatermarkChange) {
+    fn on_merged_watermark_change(&mut self, change: WatermarkChange) {
         let change = match &mut self.pace {
             WatermarkPace::ByRow(_) => change,
-            WatermarkPace::LookAhead(recent_rows) => recent_rows.allow(change),
+            WatermarkPace::LookAhead(recent_rows) => recent_rows.limit_to_oldest_recent_row(change),
             WatermarkPace::AtEnd => WatermarkChange::None,
         };
         if let WatermarkChange::Advanced(watermark) | WatermarkChange::Idle(Some(watermark)) = change {
-            self.release(watermark);
+            self.release_parked_rows(watermark);
         }
-        self.send(change);
+        self.emit_watermark_change(change);
     }
 
     /// Emits the held-back rows that are late at `watermark`. Each is preceded by the watermark that makes it late.
-    #[deprecated(note = "RENAME release release_parked_rows")]
-    fn release(&mut self, watermark: i64) {
-        while let Some((awaited_watermark, rows)) = self.parked.next(watermark) {
+    fn release_parked_rows(&mut self, watermark: i64) {
+        while let Some((awaited_watermark, rows)) = self.parked.pop_due_rows(watermark) {
             if awaited_watermark > self.watermark {
-                self.advance(awaited_watermark);
+                self.emit_watermark(awaited_watermark);
             }
-            self.steps.push(SourceEmission::Rows(rows));
+            self.emissions.push(SourceEmission::Rows(rows));
         }
     }
 
-    #[deprecated(note = "RENAME send emit_watermark_change")]
-    fn send(&mut self, change: WatermarkChange) {
+    fn emit_watermark_change(&mut self, change: WatermarkChange) {
         match change {
             WatermarkChange::None => {}
-            WatermarkChange::Advanced(i64::MIN) => self.count_again(),
-            WatermarkChange::Advanced(watermark) => self.advance(watermark),
+            WatermarkChange::Advanced(i64::MIN) => self.announce_active(),
+            WatermarkChange::Advanced(watermark) => self.emit_watermark(watermark),
             WatermarkChange::Idle(last_watermark) => {
                 if let Some(watermark) = last_watermark {
-                    self.advance(watermark);
+                    self.emit_watermark(watermark);
                 }
 
                 self.is_idle = true;
                 let silent_ms = if self.idle_timeout_ms.is_some() {
-                    Some(self.partitions.silent_ms())
+                    Some(self.partitions.waited_ms_since_last_rows())
                 } else {
                     self.are_senders_idle.then_some(0)
                 };
-                self.steps.push(SourceEmission::Idle(silent_ms));
+                self.emissions.push(SourceEmission::Idle(silent_ms));
             }
         }
     }
 
-    #[deprecated(note = "RENAME advance emit_watermark")]
-    fn advance(&mut self, watermark: i64) {
-        self.settling.stir();
+    fn emit_watermark(&mut self, watermark: i64) {
+        self.settling.record_activity();
         self.watermark = watermark;
         self.is_idle = false;
-        self.steps.push(SourceEmission::Watermark(watermark));
+        self.emissions.push(SourceEmission::Watermark(watermark));
     }
 
     /// Reports downstream that the source has nothing more to read for now, unless that is already known. An idle
     /// source does not report it, because any message would make downstream tasks wait for this source again.
-    #[deprecated(note = "RENAME settle emit_settled_if_due")]
-    fn settle(&mut self) {
-        if !self.is_idle && self.settling.is_due(self.watermark) {
-            self.steps.push(SourceEmission::Settled(self.watermark));
+    fn emit_settled_if_due(&mut self) {
+        if !self.is_idle && self.settling.should_report_settled(self.watermark) {
+            self.emissions.push(SourceEmission::Settled(self.watermark));
         }
     }
 }

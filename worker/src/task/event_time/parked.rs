@@ -23,14 +23,12 @@ const MAGIC: &[u8; 8] = b"\0parked\x01";
 pub struct ParkedLateRows {
     /// The held-back rows, ordered by the watermark that they wait for, then by read order.
     rows: BTreeMap<(i64, u64), RecordBatch>,
-    #[deprecated(note = "RENAME count next_sequence")]
-    count: u64,
+    next_sequence: u64,
 }
 
 impl ParkedLateRows {
     /// Holds back the rows that `late_rows` lists, each until the watermark listed with it, and returns the other rows.
-    #[deprecated(note = "RENAME park_early park_late_rows")]
-    pub fn park_early(&mut self, rows: RecordBatch, late_rows: &[(usize, i64)]) -> Result<RecordBatch> {
+    pub fn park_late_rows(&mut self, rows: RecordBatch, late_rows: &[(usize, i64)]) -> Result<RecordBatch> {
         if late_rows.is_empty() {
             return Ok(rows);
         }
@@ -38,7 +36,7 @@ impl ParkedLateRows {
         for group in late_rows.chunk_by(|(_, watermark), (_, next_watermark)| watermark == next_watermark) {
             let (_, watermark) = group[0];
             let indices = group.iter().map(|(row, _)| *row as u32).collect();
-            self.park(watermark, select_rows(&rows, indices)?);
+            self.park_until_watermark(watermark, select_rows(&rows, indices)?);
         }
 
         let mut parked_indices = late_rows.iter().map(|(row, _)| *row as u32).peekable();
@@ -47,23 +45,20 @@ impl ParkedLateRows {
         select_rows(&rows, other_indices)
     }
 
-    #[deprecated(note = "RENAME park park_until_watermark")]
-    fn park(&mut self, watermark: i64, rows: RecordBatch) {
-        self.rows.insert((watermark, self.count), rows);
-        self.count += 1;
+    fn park_until_watermark(&mut self, watermark: i64, rows: RecordBatch) {
+        self.rows.insert((watermark, self.next_sequence), rows);
+        self.next_sequence += 1;
     }
 
     /// Removes and returns the next rows that wait for a watermark of at most `watermark`.
-    #[deprecated(note = "RENAME next pop_due_rows")]
-    pub fn next(&mut self, watermark: i64) -> Option<(i64, RecordBatch)> {
+    pub fn pop_due_rows(&mut self, watermark: i64) -> Option<(i64, RecordBatch)> {
         let entry = self.rows.first_entry().filter(|entry| entry.key().0 <= watermark)?;
         let ((watermark, _), rows) = entry.remove_entry();
         Some((watermark, rows))
     }
 
     /// Puts the held-back late rows in front of a source's `position`, for a checkpoint.
-    #[deprecated(note = "RENAME with prepend_to_position")]
-    pub fn with(&self, position: Vec<u8>) -> Result<Vec<u8>> {
+    pub fn prepend_to_position(&self, position: Vec<u8>) -> Result<Vec<u8>> {
         let Some(first) = self.rows.values().next() else { return Ok(position) };
         let mut encoder = IpcBatchEncoder::new(first.schema(), BatchCompression::None)?;
         let mut bytes = MAGIC.to_vec();
@@ -84,13 +79,13 @@ impl ParkedLateRows {
 
     /// Restores the held-back late rows from a checkpoint blob written by [`ParkedLateRows::prepend_to_position`],
     /// leaving only the position in it.
-    #[deprecated(note = "RENAME take restore_and_strip_from_blob")]
-    pub fn take(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
+    pub fn restore_and_strip_from_blob(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
-        for _ in 0..number(&mut rest)? {
-            let watermark = number(&mut rest)? as i64;
-            let payload = EncodedBatch { metadata: part(&mut rest)?, body: part(&mut rest)? };
-            self.park(watermark, decode(schema, payload).corrupt(|| "rows that wait".into())?);
+        for _ in 0..read_u64(&mut rest)? {
+            let watermark = read_u64(&mut rest)? as i64;
+            let payload =
+                EncodedBatch { metadata: read_length_prefixed(&mut rest)?, body: read_length_prefixed(&mut rest)? };
+            self.park_until_watermark(watermark, decode(schema, payload).corrupt(|| "rows that wait".into())?);
         }
         *blob = rest.to_vec();
         Ok(())
@@ -101,19 +96,16 @@ fn select_rows(rows: &RecordBatch, indices: Vec<u32>) -> Result<RecordBatch> {
     take_record_batch(rows, &UInt32Array::from(indices)).internal(|| "rows that wait".into())
 }
 
-#[deprecated(note = "RENAME number read_u64")]
-fn number(rest: &mut &[u8]) -> Result<u64> {
-    rest.try_get_u64_le().map_err(|_| broken())
+fn read_u64(rest: &mut &[u8]) -> Result<u64> {
+    rest.try_get_u64_le().map_err(|_| corrupt_rows_error())
 }
 
-#[deprecated(note = "RENAME part read_length_prefixed")]
-fn part(rest: &mut &[u8]) -> Result<Bytes> {
-    let length = usize::try_from(number(rest)?).map_err(|_| broken())?;
-    rest.split_off(..length).map(Bytes::copy_from_slice).ok_or_else(broken)
+fn read_length_prefixed(rest: &mut &[u8]) -> Result<Bytes> {
+    let length = usize::try_from(read_u64(rest)?).map_err(|_| corrupt_rows_error())?;
+    rest.split_off(..length).map(Bytes::copy_from_slice).ok_or_else(corrupt_rows_error)
 }
 
-#[deprecated(note = "RENAME broken corrupt_rows_error")]
-fn broken() -> Error {
+fn corrupt_rows_error() -> Error {
     Error::corrupt("the late rows that a source stored with its checkpoint position cannot be decoded")
 }
 
@@ -135,25 +127,28 @@ mod tests {
     #[test]
     fn rows_are_released_by_watermark_then_read_order_also_after_a_checkpoint() {
         let mut parked = ParkedLateRows::default();
-        assert_eq!(parked.with(b"{}".to_vec()).expect("nothing waits"), b"{}");
+        assert_eq!(parked.prepend_to_position(b"{}".to_vec()).expect("nothing waits"), b"{}");
         for (watermark, numbers) in [(7, &[1, 2][..]), (-3, &[3]), (7, &[4]), (9, &[5, 6])] {
-            parked.park(watermark, rows(numbers));
+            parked.park_until_watermark(watermark, rows(numbers));
         }
-        let mut blob = parked.with(b"{}".to_vec()).expect("encodes");
+        let mut blob = parked.prepend_to_position(b"{}".to_vec()).expect("encodes");
         let mut again = ParkedLateRows::default();
-        again.take(&mut blob, &rows(&[]).schema()).expect("reads back");
+        again.restore_and_strip_from_blob(&mut blob, &rows(&[]).schema()).expect("reads back");
         assert_eq!(blob, b"{}");
         for parked in [&mut parked, &mut again] {
-            assert_eq!(parked.next(-4), None);
-            let found: Vec<_> = std::iter::from_fn(|| parked.next(8)).collect();
+            assert_eq!(parked.pop_due_rows(-4), None);
+            let found: Vec<_> = std::iter::from_fn(|| parked.pop_due_rows(8)).collect();
             assert_eq!(found, [(-3, rows(&[3])), (7, rows(&[1, 2])), (7, rows(&[4]))]);
-            assert_eq!(parked.next(9), Some((9, rows(&[5, 6]))));
+            assert_eq!(parked.pop_due_rows(9), Some((9, rows(&[5, 6]))));
         }
         let mut cut = ParkedLateRows::default();
-        parked.park(1, rows(&[1]));
-        let whole = parked.with(vec![]).expect("encodes");
+        parked.park_until_watermark(1, rows(&[1]));
+        let whole = parked.prepend_to_position(vec![]).expect("encodes");
         for length in MAGIC.len()..whole.len() {
-            assert!(cut.take(&mut whole[..length].to_vec(), &rows(&[]).schema()).is_err(), "{length}");
+            assert!(
+                cut.restore_and_strip_from_blob(&mut whole[..length].to_vec(), &rows(&[]).schema()).is_err(),
+                "{length}"
+            );
         }
     }
 }

@@ -13,13 +13,11 @@ use std::collections::VecDeque;
 
 /// The watermark of a bounded input never passes the oldest of this many most recent rows. They are about 10 MB of
 /// sensor data, so even a small device has memory for their windows.
-#[deprecated(note = "RENAME ROWS RECENT_ROWS")]
-pub const ROWS: u64 = 1 << 17;
+pub const RECENT_ROWS: u64 = 1 << 17;
 
 /// If the input was pre-scanned, the watermark never passes the oldest of this many most recent rows. Their windows fit
 /// into the CPU cache.
-#[deprecated(note = "RENAME SEEN_ROWS RECENT_ROWS_AFTER_PRESCAN")]
-pub const SEEN_ROWS: u64 = 1 << 15;
+pub const RECENT_ROWS_AFTER_PRESCAN: u64 = 1 << 15;
 
 const AGE_MS: i64 = 1_000;
 
@@ -27,94 +25,84 @@ const AGE_MS: i64 = 1_000;
 #[derive(Clone, Copy, Debug)]
 struct RecentBatch {
     /// Number of rows read up to the end of the batch.
-    #[deprecated(note = "RENAME end end_row")]
-    end: u64,
+    end_row: u64,
     read_at: i64,
-    #[deprecated(note = "RENAME least oldest_ms")]
-    least: i64,
+    oldest_ms: i64,
 }
 
 /// Holds a bounded source's watermark at the oldest of its recent rows, so that rows slightly out of order are not
 /// late.
 pub struct RecentRowsWatermark {
     /// The watermark never passes the oldest of this many most recent rows.
-    #[deprecated(note = "RENAME length recent_row_count")]
-    length: u64,
-    #[deprecated(note = "RENAME rows rows_read")]
-    rows: u64,
+    recent_row_count: u64,
+    rows_read: u64,
     /// A monotonic queue for the minimum event time of the recent batches: a batch is dropped when a later one has
     /// older rows.
-    #[deprecated(note = "RENAME stretches batches")]
-    stretches: VecDeque<RecentBatch>,
+    batches: VecDeque<RecentBatch>,
     /// Whether any rows have dropped out of the sliding window of recent rows.
-    #[deprecated(note = "RENAME past has_expired_rows")]
-    past: bool,
+    has_expired_rows: bool,
     /// The merged watermark of the partitions, and the last watermark sent downstream.
-    #[deprecated(note = "RENAME reached merged_watermark")]
-    reached: Option<i64>,
-    #[deprecated(note = "RENAME sent sent_watermark")]
-    sent: Option<i64>,
-    #[deprecated(note = "RENAME idle is_idle")]
-    idle: bool,
+    merged_watermark: Option<i64>,
+    sent_watermark: Option<i64>,
+    is_idle: bool,
 }
 
 impl RecentRowsWatermark {
     pub fn new(recent_row_count: u64) -> RecentRowsWatermark {
         RecentRowsWatermark {
-            length: recent_row_count,
-            rows: 0,
-            stretches: VecDeque::new(),
-            past: false,
-            reached: None,
-            sent: None,
-            idle: false,
+            recent_row_count,
+            rows_read: 0,
+            batches: VecDeque::new(),
+            has_expired_rows: false,
+            merged_watermark: None,
+            sent_watermark: None,
+            is_idle: false,
         }
     }
 
     /// Records a batch. `oldest_ms` is its minimum event time, if it has one.
-    #[deprecated(note = "RENAME read record_batch")]
-    pub fn read(&mut self, rows: u64, oldest_ms: Option<i64>, now_ms: i64) {
-        self.rows += rows;
+    pub fn record_batch(&mut self, rows: u64, oldest_ms: Option<i64>, now_ms: i64) {
+        self.rows_read += rows;
         if let Some(oldest_ms) = oldest_ms {
-            while self.stretches.pop_back_if(|batch| batch.least >= oldest_ms).is_some() {}
-            self.stretches.push_back(RecentBatch { end: self.rows, read_at: now_ms, least: oldest_ms });
+            while self.batches.pop_back_if(|batch| batch.oldest_ms >= oldest_ms).is_some() {}
+            self.batches.push_back(RecentBatch { end_row: self.rows_read, read_at: now_ms, oldest_ms });
         }
 
         // Expire the batches that are no longer among the recent rows.
-        while self.stretches.pop_front_if(|batch| batch.end + self.length <= self.rows).is_some() {}
-        self.past |= self.rows >= self.length;
+        while self.batches.pop_front_if(|batch| batch.end_row + self.recent_row_count <= self.rows_read).is_some() {}
+        self.has_expired_rows |= self.rows_read >= self.recent_row_count;
     }
 
     /// Handles a poll that found nothing to read, by expiring batches older than `AGE_MS`.
-    #[deprecated(note = "RENAME waited expire_old_batches")]
-    pub fn waited(&mut self, now_ms: i64) -> WatermarkChange {
-        while self.stretches.pop_front_if(|batch| batch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
-            self.past = true;
+    pub fn expire_old_batches(&mut self, now_ms: i64) -> WatermarkChange {
+        while self.batches.pop_front_if(|batch| batch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
+            self.has_expired_rows = true;
         }
-        self.next()
+        self.advance_watermark()
     }
 
     /// Limits a change of the partitions' merged watermark, so that it does not pass the oldest recent row.
-    #[deprecated(note = "RENAME allow limit_to_oldest_recent_row")]
-    pub fn allow(&mut self, change: WatermarkChange) -> WatermarkChange {
+    pub fn limit_to_oldest_recent_row(&mut self, change: WatermarkChange) -> WatermarkChange {
         match change {
-            WatermarkChange::None => self.next(),
+            WatermarkChange::None => self.advance_watermark(),
             WatermarkChange::Advanced(watermark) => {
-                self.reached = Some(watermark);
-                let was_idle = std::mem::replace(&mut self.idle, false);
-                match self.next() {
+                self.merged_watermark = Some(watermark);
+                let was_idle = std::mem::replace(&mut self.is_idle, false);
+                match self.advance_watermark() {
                     // Resend the watermark: downstream operators treat this source as active again only after one.
-                    WatermarkChange::None if was_idle => WatermarkChange::Advanced(self.sent.unwrap_or(i64::MIN)),
+                    WatermarkChange::None if was_idle => {
+                        WatermarkChange::Advanced(self.sent_watermark.unwrap_or(i64::MIN))
+                    }
                     change => change,
                 }
             }
             WatermarkChange::Idle(last_watermark) => {
-                self.idle = true;
-                self.reached = last_watermark.or(self.reached);
-                self.stretches.clear();
-                self.past = true;
+                self.is_idle = true;
+                self.merged_watermark = last_watermark.or(self.merged_watermark);
+                self.batches.clear();
+                self.has_expired_rows = true;
 
-                match self.next() {
+                match self.advance_watermark() {
                     WatermarkChange::Advanced(watermark) => WatermarkChange::Idle(Some(watermark)),
                     _ => WatermarkChange::Idle(None),
                 }
@@ -122,19 +110,18 @@ impl RecentRowsWatermark {
         }
     }
 
-    #[deprecated(note = "RENAME next advance_watermark")]
-    fn next(&mut self) -> WatermarkChange {
-        if !self.past {
+    fn advance_watermark(&mut self) -> WatermarkChange {
+        if !self.has_expired_rows {
             return WatermarkChange::None;
         }
 
-        let Some(merged_watermark) = self.reached else { return WatermarkChange::None };
-        let watermark = self.stretches.front().map_or(merged_watermark, |batch| merged_watermark.min(batch.least));
-        if self.sent.is_some_and(|sent| watermark <= sent) {
+        let Some(merged_watermark) = self.merged_watermark else { return WatermarkChange::None };
+        let watermark = self.batches.front().map_or(merged_watermark, |batch| merged_watermark.min(batch.oldest_ms));
+        if self.sent_watermark.is_some_and(|sent| watermark <= sent) {
             return WatermarkChange::None;
         }
 
-        self.sent = Some(watermark);
+        self.sent_watermark = Some(watermark);
         WatermarkChange::Advanced(watermark)
     }
 }
@@ -149,16 +136,19 @@ mod tests {
 
     #[test]
     fn no_watermark_is_sent_until_enough_rows_are_read() {
-        let mut recent = RecentRowsWatermark::new(ROWS);
-        for batch in 0..ROWS / BATCH - 1 {
-            recent.read(BATCH, Some(batch as i64), 0);
-            assert_eq!(recent.allow(WatermarkChange::Advanced(batch as i64)), WatermarkChange::None);
+        let mut recent = RecentRowsWatermark::new(RECENT_ROWS);
+        for batch in 0..RECENT_ROWS / BATCH - 1 {
+            recent.record_batch(BATCH, Some(batch as i64), 0);
+            assert_eq!(
+                recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(batch as i64)),
+                WatermarkChange::None
+            );
         }
-        recent.read(BATCH, Some(15), 0);
-        assert_eq!(recent.allow(WatermarkChange::Advanced(15)), WatermarkChange::Advanced(0));
-        recent.read(BATCH, Some(16), 0);
+        recent.record_batch(BATCH, Some(15), 0);
+        assert_eq!(recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(15)), WatermarkChange::Advanced(0));
+        recent.record_batch(BATCH, Some(16), 0);
         assert_eq!(
-            recent.allow(WatermarkChange::None),
+            recent.limit_to_oldest_recent_row(WatermarkChange::None),
             WatermarkChange::Advanced(1),
             "the first batch does not count any more"
         );
@@ -166,12 +156,14 @@ mod tests {
 
     #[test]
     fn future_time_has_no_effect_and_old_time_holds_the_watermark_while_recent() {
-        let mut recent = RecentRowsWatermark::new(ROWS);
+        let mut recent = RecentRowsWatermark::new(RECENT_ROWS);
         let mut sent = Vec::new();
         for batch in 0..60 {
             let least = if batch == 20 { 3 } else { batch };
-            recent.read(BATCH, Some(least), 0);
-            if let WatermarkChange::Advanced(watermark) = recent.allow(WatermarkChange::Advanced(i64::MAX - 1)) {
+            recent.record_batch(BATCH, Some(least), 0);
+            if let WatermarkChange::Advanced(watermark) =
+                recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(i64::MAX - 1))
+            {
                 sent.push((batch, watermark));
             }
         }
@@ -184,24 +176,28 @@ mod tests {
 
     #[test]
     fn rows_of_a_waiting_input_stay_recent_for_a_second() {
-        let mut recent = RecentRowsWatermark::new(ROWS);
-        recent.read(2, Some(100), 5_000);
-        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
-        assert_eq!(recent.waited(5_999), WatermarkChange::None);
-        recent.read(1, Some(200), 5_999);
-        assert_eq!(recent.allow(WatermarkChange::Advanced(190)), WatermarkChange::None);
-        assert_eq!(recent.waited(6_000), WatermarkChange::Advanced(190));
-        assert_eq!(recent.waited(6_999), WatermarkChange::None);
+        let mut recent = RecentRowsWatermark::new(RECENT_ROWS);
+        recent.record_batch(2, Some(100), 5_000);
+        assert_eq!(recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(90)), WatermarkChange::None);
+        assert_eq!(recent.expire_old_batches(5_999), WatermarkChange::None);
+        recent.record_batch(1, Some(200), 5_999);
+        assert_eq!(recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(190)), WatermarkChange::None);
+        assert_eq!(recent.expire_old_batches(6_000), WatermarkChange::Advanced(190));
+        assert_eq!(recent.expire_old_batches(6_999), WatermarkChange::None);
     }
 
     #[test]
     fn idle_input_does_not_hold_back_the_watermark_until_it_has_rows() {
-        let mut recent = RecentRowsWatermark::new(ROWS);
-        recent.read(2, Some(100), 0);
-        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::None);
-        assert_eq!(recent.allow(WatermarkChange::Idle(None)), WatermarkChange::Idle(Some(90)));
-        recent.read(2, Some(50), 0);
-        assert_eq!(recent.allow(WatermarkChange::Advanced(90)), WatermarkChange::Advanced(90), "it counts again");
+        let mut recent = RecentRowsWatermark::new(RECENT_ROWS);
+        recent.record_batch(2, Some(100), 0);
+        assert_eq!(recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(90)), WatermarkChange::None);
+        assert_eq!(recent.limit_to_oldest_recent_row(WatermarkChange::Idle(None)), WatermarkChange::Idle(Some(90)));
+        recent.record_batch(2, Some(50), 0);
+        assert_eq!(
+            recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(90)),
+            WatermarkChange::Advanced(90),
+            "it counts again"
+        );
     }
 
     #[test]
@@ -209,7 +205,7 @@ mod tests {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let (mut recent, mut read, mut reached, mut sent) =
-                (RecentRowsWatermark::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
+                (RecentRowsWatermark::new(RECENT_ROWS), Vec::new(), i64::MIN, i64::MIN);
             for batch in 0..200 {
                 let rows = rng.random_range(1..3 * BATCH);
                 let disorder = if rng.random_bool(0.03) { 2000 } else { 20 };
@@ -220,12 +216,14 @@ mod tests {
                         newer = if *before > least { newer + rows } else { 0 };
                         most = newer.max(most);
                     }
-                    assert!(most >= ROWS, "seed {seed}, batch {batch}: late behind {most} rows");
+                    assert!(most >= RECENT_ROWS, "seed {seed}, batch {batch}: late behind {most} rows");
                 }
                 read.push((rows, least));
-                recent.read(rows, Some(least), 0);
+                recent.record_batch(rows, Some(least), 0);
                 reached = reached.max(least);
-                if let WatermarkChange::Advanced(watermark) = recent.allow(WatermarkChange::Advanced(reached)) {
+                if let WatermarkChange::Advanced(watermark) =
+                    recent.limit_to_oldest_recent_row(WatermarkChange::Advanced(reached))
+                {
                     assert!(watermark > sent);
                     sent = watermark;
                 }

@@ -15,14 +15,12 @@ use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
 /// Computes the event times of a source's rows from the table's `WATERMARK FOR … AS …` expression.
 pub struct RowTimeEvaluator {
-    #[deprecated(note = "RENAME program expression")]
-    program: CompiledExpr,
+    expression: CompiledExpr,
     unit: TimestampUnit,
     /// The watermark delay. It is subtracted from the maximum, so `ts - INTERVAL` needs no subtraction per row.
     delay_ticks: i64,
     /// Filters out far-future times. None: all times are accepted.
-    #[deprecated(note = "RENAME ahead future_filter")]
-    ahead: Option<FutureTimestampFilter>,
+    future_filter: Option<FutureTimestampFilter>,
 }
 
 impl RowTimeEvaluator {
@@ -47,21 +45,24 @@ impl RowTimeEvaluator {
         };
 
         let filter = watermark.max_ahead_ms.map(FutureTimestampFilter::new);
-        Ok(RowTimeEvaluator { program: CompiledExpr::compile(expr, input)?, unit, delay_ticks, ahead: filter })
+        Ok(RowTimeEvaluator {
+            expression: CompiledExpr::compile(expr, input)?,
+            unit,
+            delay_ticks,
+            future_filter: filter,
+        })
     }
 
     /// The time of every row, in the unit of the expression and without its delay.
-    #[deprecated(note = "RENAME evaluate evaluate_event_times")]
-    pub fn evaluate(&mut self, batch: &RecordBatch, context: &EvalContext) -> Result<ArrayRef> {
-        self.program.evaluate(batch, context)
+    pub fn evaluate_event_times(&mut self, batch: &RecordBatch, context: &EvalContext) -> Result<ArrayRef> {
+        self.expression.evaluate(batch, context)
     }
 
     /// The least and the greatest time of these rows in the timestamp column's own unit (ticks); None if all are NULL.
-    #[deprecated(note = "RENAME span find_min_and_max_ticks")]
-    pub fn span(&self, times: &ArrayRef) -> Option<(i64, i64)> {
+    pub fn find_min_and_max_ticks(&self, times: &ArrayRef) -> Option<(i64, i64)> {
         const EMPTY_RANGE: (i64, i64) = (i64::MAX, i64::MIN);
 
-        let ticks = self.ticks(times);
+        let ticks = self.timestamp_values(times);
         let widen_range = |(min, max): (i64, i64), time: i64| (min.min(time), max.max(time));
         let (min, max) = match times.nulls().filter(|nulls| nulls.null_count() > 0) {
             None => ticks.iter().copied().fold(EMPTY_RANGE, widen_range),
@@ -73,69 +74,73 @@ impl RowTimeEvaluator {
 
     /// The watermark, in milliseconds rounded down, of rows whose least and greatest times are `time_range`. None if
     /// all times are NULL or too far in the future.
-    #[deprecated(note = "RENAME max_ms compute_batch_watermark")]
-    pub fn max_ms(&mut self, times: &ArrayRef, time_range: Option<(i64, i64)>, now_ms: i64) -> Option<i64> {
+    pub fn compute_batch_watermark(
+        &mut self,
+        times: &ArrayRef,
+        time_range: Option<(i64, i64)>,
+        now_ms: i64,
+    ) -> Option<i64> {
         let delay_ticks = self.delay_ticks;
         let ticks_per_ms = self.unit.per_milli();
         let to_watermark_ms = |ticks: i64| ticks.saturating_sub(delay_ticks).div_euclid(ticks_per_ms);
 
         let (_, newest_ticks) = time_range?;
         let watermark = to_watermark_ms(newest_ticks);
-        let ticks = self.ticks(times);
-        let Some(filter) = &mut self.ahead else { return Some(watermark) };
+        let ticks = self.timestamp_values(times);
+        let Some(filter) = &mut self.future_filter else { return Some(watermark) };
 
-        if watermark > filter.reach(now_ms) {
+        if watermark > filter.max_plausible_time_ms(now_ms) {
             let row_watermarks: Vec<i64> =
                 (0..ticks.len()).filter(|row| times.is_valid(*row)).map(|row| to_watermark_ms(ticks[row])).collect();
-            return filter.judge(&row_watermarks, now_ms);
+            return filter.record_and_find_newest_plausible(&row_watermarks, now_ms);
         }
 
-        filter.believe(watermark, (times.len() - times.null_count()) as u64);
+        filter.record_plausible_rows(watermark, (times.len() - times.null_count()) as u64);
         Some(watermark)
     }
 
     /// Number of rows with a time too far ahead to move the watermark, and the first such time in milliseconds.
-    #[deprecated(note = "RENAME ahead_rows future_row_count_and_first_time")]
-    pub fn ahead_rows(&self) -> (u64, Option<i64>) {
-        self.ahead.as_ref().map_or((0, None), |filter| (filter.rows(), filter.first_ms()))
+    pub fn future_row_count_and_first_time(&self) -> (u64, Option<i64>) {
+        self.future_filter
+            .as_ref()
+            .map_or((0, None), |filter| (filter.rejected_row_count(), filter.first_rejected_time_ms()))
     }
 
     /// The time of each row in milliseconds.
-    #[deprecated(note = "RENAME all_ms convert_times_to_ms")]
-    pub fn all_ms(&self, times: &ArrayRef) -> Vec<Option<i64>> {
-        self.ticks(times)
+    pub fn convert_times_to_ms(&self, times: &ArrayRef) -> Vec<Option<i64>> {
+        self.timestamp_values(times)
             .iter()
             .enumerate()
-            .map(|(row, ticks)| times.is_valid(row).then(|| self.millis(*ticks)))
+            .map(|(row, ticks)| times.is_valid(row).then(|| self.ticks_to_ms(*ticks)))
             .collect()
     }
 
     /// The watermark delay: how far rows may be out of order.
-    #[deprecated(note = "RENAME delay_ms watermark_delay_ms")]
-    pub fn delay_ms(&self) -> i64 {
+    pub fn watermark_delay_ms(&self) -> i64 {
         self.delay_ticks.div_euclid(self.unit.per_milli())
     }
 
     /// Wraps a batch's event times for [`super::batch_cuts`], which finds where to split the batch to insert
     /// watermarks.
-    #[deprecated(note = "RENAME batch wrap_batch_times")]
-    pub fn batch<'a>(&self, times: &'a ArrayRef, now_ms: i64) -> BatchTimes<'a> {
-        let plausible_ticks_max = match &self.ahead {
-            Some(filter) => filter.reach(now_ms).saturating_mul(self.unit.per_milli()).saturating_add(self.delay_ticks),
+    pub fn wrap_batch_times<'a>(&self, times: &'a ArrayRef, now_ms: i64) -> BatchTimes<'a> {
+        let plausible_ticks_max = match &self.future_filter {
+            Some(filter) => filter
+                .max_plausible_time_ms(now_ms)
+                .saturating_mul(self.unit.per_milli())
+                .saturating_add(self.delay_ticks),
             None => i64::MAX,
         };
 
         BatchTimes {
-            ticks: self.ticks(times),
+            ticks: self.timestamp_values(times),
             nulls: times.nulls().filter(|nulls| nulls.null_count() > 0),
             delay_ticks: self.delay_ticks,
-            per_milli: self.unit.per_milli(),
-            believed_ticks: plausible_ticks_max,
+            ticks_per_ms: self.unit.per_milli(),
+            plausible_ticks_max,
         }
     }
 
-    #[deprecated(note = "RENAME ticks timestamp_values")]
-    fn ticks<'a>(&self, times: &'a ArrayRef) -> &'a [i64] {
+    fn timestamp_values<'a>(&self, times: &'a ArrayRef) -> &'a [i64] {
         match self.unit {
             TimestampUnit::Milli => times.as_primitive::<TimestampMillisecondType>().values(),
             TimestampUnit::Micro => times.as_primitive::<TimestampMicrosecondType>().values(),
@@ -143,8 +148,7 @@ impl RowTimeEvaluator {
         }
     }
 
-    #[deprecated(note = "RENAME millis ticks_to_ms")]
-    pub fn millis(&self, ticks: i64) -> i64 {
+    pub fn ticks_to_ms(&self, ticks: i64) -> i64 {
         ticks.div_euclid(self.unit.per_milli())
     }
 }
@@ -152,18 +156,17 @@ impl RowTimeEvaluator {
 /// Computes the event times of rows for a source that scans its input in advance, to find rows that are far out of
 /// order.
 pub struct PrescanTimeEvaluator<'a> {
-    #[deprecated(note = "RENAME time evaluator")]
-    pub time: &'a mut RowTimeEvaluator,
+    pub evaluator: &'a mut RowTimeEvaluator,
     pub now_ms: i64,
 }
 
 impl EventTimeExtractor for PrescanTimeEvaluator<'_> {
     fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>> {
-        let times = self.time.evaluate(batch, &EvalContext::at(self.now_ms))?;
-        Ok(self.time.all_ms(&times))
+        let times = self.evaluator.evaluate_event_times(batch, &EvalContext::at(self.now_ms))?;
+        Ok(self.evaluator.convert_times_to_ms(&times))
     }
 
     fn delay_ms(&self) -> i64 {
-        self.time.delay_ms()
+        self.evaluator.watermark_delay_ms()
     }
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext, source};
 use crate::error::Result;
-use crate::exchange::{GateSender, InputGate, gate};
+use crate::exchange::{GateSender, InputGate, create_input_gate};
 use crate::expr::CompiledCalc;
 use crate::frame::END_OF_TIME;
 use crate::metrics::OperatorMetrics;
@@ -65,7 +65,7 @@ impl StreamOperator for RecordingOperator {
                 .map(|row| (numbers.value(row), times.is_valid(row).then(|| times.value(row)), watermark)),
         );
         if let Some((_, sender)) = self.trigger.take_if(|(rows, _)| *rows <= seen.rows.len()) {
-            sender.control(TaskControlMessage::Trigger(Epoch(1), 0));
+            sender.send_control(TaskControlMessage::Trigger(Epoch(1), 0));
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl StreamOperator for RecordingOperator {
         Ok(())
     }
 
-    fn on_settled(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_input_caught_up(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
         self.seen.lock().expect("no panic").settled.push(watermark);
         Ok(())
     }
@@ -144,10 +144,10 @@ impl Job<'_> {
         };
         let (mut parked, mut restored) = (ParkedLateRows::default(), restored.to_vec());
         for blob in &mut restored {
-            parked.take(blob, &plan.physical.to_arrow()).expect("rows that have waited");
+            parked.restore_and_strip_from_blob(blob, &plan.physical.to_arrow()).expect("rows that have waited");
         }
         let source = source(&plan, &place, &restored, Box::new(|| 0)).expect("opens");
-        let gate = gate::<TaskControlMessage>(0, 1 << 20);
+        let gate = create_input_gate::<TaskControlMessage>(0, 1 << 20);
         let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark, settled: vec![] }));
         let kept = Arc::new(Mutex::new(None));
         let trigger = stop_at.map(|rows| (rows, gate.sender(0)));
@@ -156,7 +156,7 @@ impl Job<'_> {
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let control = gate.sender(0);
         let time = RowTimeEvaluator::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
-        let event_time = SourceEventTime { parked, ..SourceEventTime::with((self.pace)(), Some(time), true) };
+        let event_time = SourceEventTime { parked, ..SourceEventTime::with_pace((self.pace)(), Some(time), true) };
         let task = task(source, &plan, event_time, watches, gate, events);
         let running = std::thread::spawn(move || run_task(task));
         let mut position = None;
@@ -167,7 +167,7 @@ impl Job<'_> {
                     break;
                 }
                 TaskToAgentEvent::Ended { .. } if stop_at.is_none() => break,
-                TaskToAgentEvent::Ended { .. } => control.control(TaskControlMessage::Trigger(Epoch(1), 0)),
+                TaskToAgentEvent::Ended { .. } => control.send_control(TaskControlMessage::Trigger(Epoch(1), 0)),
                 other => panic!("{other:?}"),
             }
         }
@@ -193,7 +193,8 @@ fn task(
     events: TaskEventSender,
 ) -> SourceTask {
     let [subtask, lower] = [1, 2].map(|operator| SubtaskId { operator: OperatorId(operator), index: 0 });
-    let outputs = |operator, outs| OperatorOutputs { operator, outs, metrics: OperatorMetrics::new(), now_ms: 0 };
+    let outputs =
+        |operator, outs| OperatorOutputs { operator, edges: outs, metrics: OperatorMetrics::new(), now_ms: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
     let below = TaskNode::new(lower, "below".into(), below, store, outputs(lower.operator, vec![]), 1 << 20);
     let out = OutputEdge { is_muted: false, output: EdgeOutput::Main, target: OutputTarget::Node(Box::new(below)) };
@@ -203,15 +204,15 @@ fn task(
         subtask,
         name: "source".into(),
         source,
-        bug: None,
+        skip_replay_bug: None,
         project: CompiledCalc::compile(&calc, &plan.physical, &plan.physical).expect("columns"),
         event_time,
         outputs: outputs(subtask.operator, vec![out]),
         gate,
         clock: Arc::new(|| 0),
         events,
-        stop: None,
-        awaited_copies: Default::default(),
+        stop_at_start: None,
+        awaited_table_copies: Default::default(),
         outlasts_input: false,
         defers_checkpoints: false,
         table_load: None,
@@ -277,9 +278,9 @@ fn checkpoints_continue_while_a_sink_is_full() {
     let (room, rows) = (Arc::new(AtomicUsize::new(2)), Arc::new(AtomicUsize::new(0)));
     let sink = OperatorOrSink::Sink(Box::new(LimitedCapacitySink { room: room.clone(), rows: rows.clone() }));
     let (events, mut task_events) = tokio::sync::mpsc::channel(16);
-    let gate = gate::<TaskControlMessage>(0, 1 << 20);
+    let gate = create_input_gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
-    let event_time = SourceEventTime::with(WatermarkPace::AtEnd, None, true);
+    let event_time = SourceEventTime::with_pace(WatermarkPace::AtEnd, None, true);
     let mut task = task(Box::new(ScriptedPollSource(script.collect())), &plan, event_time, sink, gate, events);
     let time = AtomicI64::new(0);
     task.clock = Arc::new(move || time.fetch_add(10, Ordering::SeqCst));
@@ -287,7 +288,7 @@ fn checkpoints_continue_while_a_sink_is_full() {
     while rows.load(Ordering::SeqCst) < 2 {
         std::thread::yield_now();
     }
-    control.control(TaskControlMessage::Trigger(Epoch(1), 0));
+    control.send_control(TaskControlMessage::Trigger(Epoch(1), 0));
     assert!(matches!(task_events.blocking_recv(), Some(TaskToAgentEvent::Snapshot { epoch: Epoch(1), .. })));
     assert_eq!(rows.load(Ordering::SeqCst), 2, "no row is read while the sink is full");
     room.store(usize::MAX, Ordering::SeqCst);
@@ -308,9 +309,9 @@ fn seen(script: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput 
         kept: Arc::default(),
         trigger: None,
     }));
-    let gate = gate::<TaskControlMessage>(0, 1 << 20);
+    let gate = create_input_gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
-    let event_time = SourceEventTime::with(WatermarkPace::ByRow(Default::default()), None, false);
+    let event_time = SourceEventTime::with_pace(WatermarkPace::ByRow(Default::default()), None, false);
     let event_time = SourceEventTime { settling: SettledTimeTracker::new(true), ..event_time };
     let task = task(script, &plan, event_time, watches, gate, events);
     let running = std::thread::spawn(move || run_task(task));
@@ -514,7 +515,7 @@ fn lateness_is_decided_per_file_however_files_are_read() {
         }
         let pace: &dyn Fn() -> WatermarkPace = &|| {
             let window = WindowKind::Tumble { size_ms: MINUTE, offset_ms: 0 };
-            WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(window, TimeDomain::Event { column: 1 })]))
+            WatermarkPace::ByRow(DownstreamWindowEnds::from_windows(&[(window, TimeDomain::Event { column: 1 })]))
         };
         let job = Job { path: dir.path(), split_bytes: rng.random_range(1_000..2_000_000), parallelism: 1, pace };
         let (first, position) = job.run(0, &[], Some(rng.random_range(1..40_000)), i64::MIN);

@@ -24,11 +24,11 @@ fn event_time(pace: WatermarkPace, is_bounded: bool) -> SourceEventTime {
     };
     let schema = Schema::new(vec![Field::new("ts", TIME, false)]);
     let times = RowTimeEvaluator::compile(&watermark, &schema).expect("a time");
-    SourceEventTime { idle_timeout_ms: Some(1_000), ..SourceEventTime::with(pace, Some(times), is_bounded) }
+    SourceEventTime { idle_timeout_ms: Some(1_000), ..SourceEventTime::with_pace(pace, Some(times), is_bounded) }
 }
 
 fn windows_of_100() -> WatermarkPace {
-    WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(
+    WatermarkPace::ByRow(DownstreamWindowEnds::from_windows(&[(
         WindowKind::Tumble { size_ms: 100, offset_ms: 0 },
         TimeDomain::Event { column: 0 },
     )]))
@@ -69,7 +69,7 @@ fn poll(event_time: &mut SourceEventTime, polled: PollResult, source: Option<&dy
         PollResult::Batch(batch) => Some(batch.batch.clone()),
         _ => None,
     };
-    rows(event_time.next(&polled, columns, source, 0).expect("times"))
+    rows(event_time.on_poll_result(&polled, columns, source, 0).expect("times"))
 }
 
 fn read(event_time: &mut SourceEventTime, lane: usize, times: &[i64]) -> Vec<Seen> {
@@ -83,7 +83,7 @@ fn a_batch_is_cut_where_a_watermark_makes_its_next_row_late() {
     assert_eq!(poll(&mut time, PollResult::Opened(0), None), []);
     let steps = read(&mut time, 0, &[10, 20, 150, 30, 160]);
     assert_eq!(steps, [sent(&[10, 20, 150]), watermark(150), sent(&[30, 160]), watermark(160)]);
-    assert_eq!(rows(time.end()), [watermark(END_OF_TIME)]);
+    assert_eq!(rows(time.on_end_of_input()), [watermark(END_OF_TIME)]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn late_rows_of_a_leading_file_wait_until_all_files_catch_up() {
     assert_eq!(poll(&mut time, PollResult::Opened(0), None), [Seen::Other(SourceEmission::Announce)]);
     assert_eq!(poll(&mut time, PollResult::Opened(1), None), []);
     assert_eq!(read(&mut time, 0, &[10, 150, 30]), [sent(&[10, 150])], "30 is late in its file");
-    let position = time.position(b"{}".to_vec()).expect("encodes");
+    let position = time.encode_position_with_parked_rows(b"{}".to_vec()).expect("encodes");
     assert!(position.len() > 2 && position.ends_with(b"{}"), "the checkpoint has the row that waits");
     assert_eq!(read(&mut time, 1, &[20, 140]), [sent(&[20, 140]), watermark(140)]);
     let steps = read(&mut time, 1, &[170]);
@@ -105,13 +105,13 @@ fn partition_without_rows_becomes_idle_after_the_timeout() {
     poll(&mut time, PollResult::Opened(0), None);
     poll(&mut time, PollResult::Opened(1), None);
     assert_eq!(read(&mut time, 0, &[10]), [sent(&[10])]);
-    time.dry(900);
-    assert_eq!(rows(time.wait(0)), []);
+    time.add_time_without_input(900);
+    assert_eq!(rows(time.on_empty_poll(0)), []);
     assert_eq!(read(&mut time, 0, &[20]), [sent(&[20])]);
-    time.dry(100);
-    assert_eq!(rows(time.wait(0)), [watermark(20)]);
-    time.dry(900);
-    assert_eq!(rows(time.wait(0)), [Seen::Other(SourceEmission::Idle(Some(1_000)))]);
+    time.add_time_without_input(100);
+    assert_eq!(rows(time.on_empty_poll(0)), [watermark(20)]);
+    time.add_time_without_input(900);
+    assert_eq!(rows(time.on_empty_poll(0)), [Seen::Other(SourceEmission::Idle(Some(1_000)))]);
 }
 
 /// A test source whose partition 0 had watermark 70 at the checkpoint, and whose remaining rows start at time 40.
@@ -133,14 +133,14 @@ impl PartitionTimes for FixedPartitionTimes {
 fn restored_partition_judges_lateness_by_its_checkpointed_watermark() {
     let mut time = event_time(windows_of_100(), true);
     poll(&mut time, PollResult::Opened(0), Some(&FixedPartitionTimes));
-    assert_eq!(time.watermarks(), [70]);
+    assert_eq!(time.partition_watermarks(), [70]);
 }
 
 #[test]
 fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
     let mut time = event_time(WatermarkPace::LookAhead(RecentRowsWatermark::new(2)), true);
-    assert!(time.looks_ahead());
-    assert_eq!(rows(time.start()), [Seen::Other(SourceEmission::Announce)]);
+    assert!(time.needs_prescan());
+    assert_eq!(rows(time.on_start()), [Seen::Other(SourceEmission::Announce)]);
     poll(&mut time, PollResult::Opened(0), Some(&FixedPartitionTimes));
     let batch = SourceBatch {
         lane: 0,
@@ -167,14 +167,14 @@ fn closed_files_advance_to_their_greatest_watermark_also_after_a_restart() {
         PollResult::Watermark(1, 200),
         PollResult::Closed(0),
     ] {
-        before.next(&polled, None, None, 0).unwrap();
+        before.on_poll_result(&polled, None, None, 0).unwrap();
     }
-    assert_eq!(before.wait(0).next(), None, "the second file is still open");
+    assert_eq!(before.on_empty_poll(0).next(), None, "the second file is still open");
 
     let mut restarted = monitoring();
     restarted.restore_watermark(before.greatest_watermark());
-    before.next(&PollResult::Closed(1), None, None, 0).unwrap();
+    before.on_poll_result(&PollResult::Closed(1), None, None, 0).unwrap();
     for mut time in [before, restarted] {
-        assert_eq!(Vec::from_iter(time.wait(0)), [SourceEmission::Watermark(900)]);
+        assert_eq!(Vec::from_iter(time.on_empty_poll(0)), [SourceEmission::Watermark(900)]);
     }
 }

@@ -5,8 +5,7 @@ use ef_proto::function::Builtin;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{OperatorKind, Plan, TimeDomain, WindowGrid, WindowKind};
 
-#[deprecated(note = "RENAME QUARTER_MS QUARTER_HOUR_MS")]
-const QUARTER_MS: i64 = 900_000;
+const QUARTER_HOUR_MS: i64 = 900_000;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -17,36 +16,30 @@ pub struct DownstreamWindowEnds {
     /// One (step, phase) pair for each kind of downstream window, whose windows end at `phase + n * step`.
     grids: Vec<(i64, i64)>,
     /// Length of the longest window.
-    #[deprecated(note = "RENAME longest longest_window_ms")]
-    longest: i64,
+    longest_window_ms: i64,
     /// Whether downstream windows may end at any time, as sessions do.
-    #[deprecated(note = "RENAME anywhere may_end_anytime")]
-    anywhere: bool,
+    may_end_anytime: bool,
     /// Whether a downstream operator emits rows in time order, so that a row is late as soon as the watermark has
     /// passed it.
-    #[deprecated(note = "RENAME in_order emits_in_order")]
-    in_order: bool,
+    emits_in_order: bool,
     /// Whether results are computed from rows in time order. A plain ORDER BY only passes rows on.
     computes_in_order: bool,
     /// Whether a downstream expression calls CURRENT_WATERMARK, which needs the exact watermark for each row.
-    #[deprecated(note = "RENAME each needs_watermark_per_row")]
-    pub each: bool,
+    pub needs_watermark_per_row: bool,
     /// Whether a downstream operator generates rows to fill gaps in time, up to the time of the input's newest row.
-    #[deprecated(note = "RENAME fills fills_gaps")]
-    fills: bool,
+    fills_gaps: bool,
 }
 
 impl DownstreamWindowEnds {
     /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
     /// have their own times.
-    #[deprecated(note = "RENAME below from_plan")]
-    pub fn below(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
+    pub fn from_plan(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
         // An operator that fills gaps may also follow a window, or run in the parent tier.
         let may_fill_gaps = plan.downstream(operator).iter().any(|next| {
             matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
                 || next.kind.is_bridge()
         });
-        let mut ends = DownstreamWindowEnds { fills: may_fill_gaps, ..DownstreamWindowEnds::default() };
+        let mut ends = DownstreamWindowEnds { fills_gaps: may_fill_gaps, ..DownstreamWindowEnds::default() };
 
         let mut pending = vec![operator];
         while let Some(sender) = pending.pop() {
@@ -64,56 +57,55 @@ impl DownstreamWindowEnds {
     fn record_event_time_use(&mut self, operator: &OperatorKind) {
         match operator {
             OperatorKind::WindowAggregate(aggregate) => {
-                self.add(&aggregate.window, aggregate.time, aggregate.zone.is_some());
+                self.add_window(&aggregate.window, aggregate.time, aggregate.zone.is_some());
             }
-            OperatorKind::WindowAssign(assign) => self.add(&assign.window, assign.time, assign.zone.is_some()),
+            OperatorKind::WindowAssign(assign) => self.add_window(&assign.window, assign.time, assign.zone.is_some()),
 
             // A row buffered by an interval join can expire at any time, so the exact watermark always matters.
-            OperatorKind::Join(join) if join.interval.is_some() => self.anywhere = true,
+            OperatorKind::Join(join) if join.interval.is_some() => self.may_end_anytime = true,
             // Deduplication needs the exact watermark at all times, because an earlier row of a key may appear
             // anywhere in a file.
             OperatorKind::TopN(top) if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) => {
-                self.anywhere = true;
-                self.in_order = true;
+                self.may_end_anytime = true;
+                self.emits_in_order = true;
             }
             // These operators need the exact watermark at all times, because an earlier reading of a key may
             // come anywhere in a file.
             OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_) => {
-                self.anywhere = true;
-                self.in_order = true;
+                self.may_end_anytime = true;
+                self.emits_in_order = true;
             }
 
             OperatorKind::Over(over) if over.time != TimeDomain::Processing => {
-                self.in_order = true;
+                self.emits_in_order = true;
                 self.computes_in_order |= !over.sorts;
             }
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
-                self.in_order = true;
+                self.emits_in_order = true;
                 self.computes_in_order = true;
             }
             // These forget a key at the watermark.
             OperatorKind::Track(_) | OperatorKind::Crossings(_) => self.computes_in_order = true,
-            OperatorKind::Match(_) => self.computes_in_order |= self.in_order,
-            OperatorKind::Learn(learn) => self.computes_in_order |= self.in_order && learn.time.is_some(),
+            OperatorKind::Match(_) => self.computes_in_order |= self.emits_in_order,
+            OperatorKind::Learn(learn) => self.computes_in_order |= self.emits_in_order && learn.time.is_some(),
 
             OperatorKind::Calc(calc) => {
-                self.each |= calc.filter.iter().chain(&calc.project).any(calls_current_watermark)
+                self.needs_watermark_per_row |= calc.filter.iter().chain(&calc.project).any(calls_current_watermark)
             }
             _ => {}
         }
     }
 
     #[cfg(test)]
-    #[deprecated(note = "RENAME of from_windows")]
-    pub fn of(windows: &[(WindowKind, TimeDomain)]) -> DownstreamWindowEnds {
+    pub fn from_windows(windows: &[(WindowKind, TimeDomain)]) -> DownstreamWindowEnds {
         let mut ends = DownstreamWindowEnds::default();
-        windows.iter().for_each(|(window, time)| ends.add(window, *time, false));
+        windows.iter().for_each(|(window, time)| ends.add_window(window, *time, false));
         ends
     }
 
     /// Whether there are windows that can wait for all rows of a bounded input.
     pub fn has_windows(&self) -> bool {
-        !self.grids.is_empty() || self.anywhere
+        !self.grids.is_empty() || self.may_end_anytime
     }
 
     /// Whether results would be incomplete without the out-of-order rows of a bounded input.
@@ -122,27 +114,23 @@ impl DownstreamWindowEnds {
     }
 
     /// Whether an operator downstream holds rows until the watermark has reached them.
-    #[deprecated(note = "RENAME is_in_order has_time_ordered_operator")]
-    pub fn is_in_order(&self) -> bool {
-        self.in_order
+    pub fn has_time_ordered_operator(&self) -> bool {
+        self.emits_in_order
     }
 
     /// Whether an operator downstream needs the time of the newest row when the input ends.
-    #[deprecated(note = "RENAME fills has_gap_filling_operator")]
-    pub fn fills(&self) -> bool {
-        self.fills
+    pub fn has_gap_filling_operator(&self) -> bool {
+        self.fills_gaps
     }
 
     /// Whether no downstream operator uses event time, so that batches need not be split to insert watermarks.
-    #[deprecated(note = "RENAME is_none is_event_time_unused")]
-    pub fn is_none(&self) -> bool {
-        !self.has_windows() && !self.in_order && !self.each
+    pub fn is_event_time_unused(&self) -> bool {
+        !self.has_windows() && !self.emits_in_order && !self.needs_watermark_per_row
     }
 
     /// Records the times at which this kind of window can end. `is_local_time` is set if the windows follow the local
     /// time of a time zone.
-    #[deprecated(note = "RENAME add add_window")]
-    fn add(&mut self, window: &WindowKind, time: TimeDomain, is_local_time: bool) {
+    fn add_window(&mut self, window: &WindowKind, time: TimeDomain, is_local_time: bool) {
         if time == TimeDomain::Processing {
             return;
         }
@@ -150,7 +138,7 @@ impl DownstreamWindowEnds {
         let Some(WindowGrid { size_ms: mut length, step_ms, offset_ms, .. }) = window.grid() else {
             // An `Attached` window was assigned by an upstream operator, so its possible end times have already been
             // recorded.
-            self.anywhere |= !matches!(window, WindowKind::Attached { .. });
+            self.may_end_anytime |= !matches!(window, WindowKind::Attached { .. });
             return;
         };
 
@@ -158,10 +146,10 @@ impl DownstreamWindowEnds {
         let mut step = window.calendar().map_or(step_ms, |calendar| calendar.resolution_ms());
         // Offsets of time zones are multiples of 15 minutes, and a day has up to 25 hours.
         if is_local_time {
-            step = gcd(step, QUARTER_MS);
+            step = gcd(step, QUARTER_HOUR_MS);
             length = length.saturating_add(DAY_MS);
         }
-        self.longest = self.longest.max(length);
+        self.longest_window_ms = self.longest_window_ms.max(length);
 
         let grid = (step, phase.rem_euclid(step));
         if !self.grids.contains(&grid) {
@@ -170,8 +158,7 @@ impl DownstreamWindowEnds {
     }
 
     /// The first time at or after `earliest_ms` at which a window can end.
-    #[deprecated(note = "RENAME next find_next_window_end")]
-    fn next(&self, earliest_ms: i64) -> i64 {
+    fn find_next_window_end(&self, earliest_ms: i64) -> i64 {
         let mut next_end_ms = i64::MAX;
         for (step, phase) in &self.grids {
             let since_last_end = earliest_ms.saturating_sub(*phase).rem_euclid(*step);
@@ -205,11 +192,11 @@ impl WindowEndSearch<'_> {
         let earliest_ms = row_time.max(old_watermark).saturating_add(1);
         if earliest_ms < self.searched_from_ms || earliest_ms > self.found_end_ms {
             self.searched_from_ms = earliest_ms;
-            self.found_end_ms = self.ends.next(earliest_ms);
+            self.found_end_ms = self.ends.find_next_window_end(earliest_ms);
         }
 
-        let latest_ms = new_watermark.min(row_time.saturating_add(self.ends.longest));
-        self.found_end_ms <= latest_ms || self.ends.anywhere || self.ends.in_order
+        let latest_ms = new_watermark.min(row_time.saturating_add(self.ends.longest_window_ms));
+        self.found_end_ms <= latest_ms || self.ends.may_end_anytime || self.ends.emits_in_order
     }
 }
 

@@ -1,7 +1,7 @@
 //! A node's part in a checkpoint: it takes a snapshot at the barrier, and commits its rows once the checkpoint has
 //! completed.
 
-use super::{NodePhase, OperatorOrSink, TaskNode, count_dropped, count_written, failed};
+use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics, update_sink_metrics};
 use crate::connector::{CommitPermit, PublishProgress};
 use crate::error::Result;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
@@ -17,19 +17,19 @@ impl TaskNode {
         now_ms: i64,
         snapshots: &mut Vec<SubtaskSnapshot>,
     ) -> TaskResult {
-        self.confirm(barrier.completed);
-        self.call(now_ms, |operator, context| operator.before_barrier(context))?;
-        let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
+        self.confirm_snapshot(barrier.completed);
+        self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
+        let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.exit_for_sink_error(e))?;
         snapshots.push(snapshot);
 
         // The snapshot no longer covers the rows that a sink has rejected, so they must precede the barrier.
-        self.emit_rejected(now_ms)?;
+        self.emit_rejected_rows(now_ms)?;
         if let NodePhase::Draining(end) = &mut self.phase {
             end.on_barrier(barrier.epoch);
         }
 
-        self.call(now_ms, |operator, _| operator.on_generation(barrier.generation))?;
-        self.outputs.barrier(barrier, snapshots)
+        self.call_operator(now_ms, |operator, _| operator.on_model_generation(barrier.generation))?;
+        self.outputs.send_barrier(barrier, snapshots)
     }
 
     /// Takes a snapshot of this operator only.
@@ -37,22 +37,22 @@ impl TaskNode {
         let (mut blob, staged) = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let staged = sink.stage(epoch)?;
-                count_written(sink.as_ref(), &self.outputs.metrics);
+                update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
                 staged
             }
-            OperatorOrSink::Operator(_) if self.over => (Vec::new(), None),
+            OperatorOrSink::Operator(_) if self.is_input_complete => (Vec::new(), None),
             OperatorOrSink::Operator(operator) => {
                 let blob = operator.snapshot(self.store.as_mut())?;
-                count_dropped(operator.as_ref(), &self.outputs.metrics);
-                let staged = if self.keyed { Some(self.store.snapshot()?) } else { None };
+                update_operator_metrics(operator.as_ref(), &self.outputs.metrics);
+                let staged = if self.has_keyed_state { Some(self.store.snapshot()?) } else { None };
                 (blob, staged)
             }
         };
-        if let Some(publisher) = self.publisher() {
-            blob = publisher.stage(epoch);
+        if let Some(publisher) = self.checkpoint_publisher() {
+            blob = publisher.stage_for_checkpoint(epoch);
         }
         if let Some(staged) = &staged {
-            self.unconfirmed.push_back((epoch, staged.sequence));
+            self.unconfirmed_snapshots.push_back((epoch, staged.sequence));
         }
 
         let watermark = match &self.body {
@@ -60,22 +60,20 @@ impl TaskNode {
             OperatorOrSink::Sink(_) => None,
         };
         let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
-        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
+        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.summarize_state(), watermark })
     }
 
-    #[deprecated(note = "RENAME publisher checkpoint_publisher")]
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         match &mut self.body {
-            OperatorOrSink::Operator(operator) => operator.publisher(),
+            OperatorOrSink::Operator(operator) => operator.checkpoint_publisher(),
             OperatorOrSink::Sink(_) => None,
         }
     }
 
-    #[deprecated(note = "RENAME contents summarize_state")]
-    fn contents(&self) -> Option<StateSummary> {
+    fn summarize_state(&self) -> Option<StateSummary> {
         match &self.body {
-            OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
-            OperatorOrSink::Operator(operator) if self.keyed => operator.contents(),
+            OperatorOrSink::Operator(_) if self.is_input_complete => Some(StateSummary::default()),
+            OperatorOrSink::Operator(operator) if self.has_keyed_state => operator.state_summary(),
             OperatorOrSink::Operator(_) => None,
             // The only sink state that is shown to users is an edge site's backlog of rows that wait to be sent to its
             // parent site.
@@ -86,63 +84,62 @@ impl TaskNode {
     }
 
     /// Confirms the snapshot of the completed checkpoint `epoch`, so that later snapshots may reuse its files.
-    #[deprecated(note = "RENAME confirm confirm_snapshot")]
-    fn confirm(&mut self, epoch: Epoch) {
+    fn confirm_snapshot(&mut self, epoch: Epoch) {
         while let Some((snapshot_epoch, sequence)) =
-            self.unconfirmed.pop_front_if(|(snapshot_epoch, _)| *snapshot_epoch <= epoch)
+            self.unconfirmed_snapshots.pop_front_if(|(snapshot_epoch, _)| *snapshot_epoch <= epoch)
         {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
             if snapshot_epoch == epoch {
                 match &mut self.body {
                     OperatorOrSink::Sink(sink) => sink.confirm(sequence),
-                    OperatorOrSink::Operator(_) => self.store.confirm(sequence),
+                    OperatorOrSink::Operator(_) => self.store.confirm_snapshot(sequence),
                 }
             }
         }
     }
 
     /// Handles the completion of checkpoint `epoch`: a sink publishes everything up to it, now or in the background.
-    #[deprecated(note = "RENAME complete on_checkpoint_complete")]
-    pub fn complete(&mut self, epoch: Epoch) -> TaskResult {
-        self.confirm(epoch);
+    pub fn on_checkpoint_complete(&mut self, epoch: Epoch) -> TaskResult {
+        self.confirm_snapshot(epoch);
         if let NodePhase::Draining(end) = &mut self.phase {
-            end.on_complete(epoch);
+            end.on_checkpoint_complete(epoch);
         }
-        if let Some(publisher) = self.publisher() {
+        if let Some(publisher) = self.checkpoint_publisher() {
             publisher.commit(epoch);
-            self.to_publish = self.to_publish.max(Some(epoch));
+            self.epoch_to_publish = self.epoch_to_publish.max(Some(epoch));
         }
 
         let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
-        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| failed(self.subtask, &self.name, e))?;
-        self.to_publish = self.to_publish.max(Some(epoch));
-        count_written(sink.as_ref(), &self.outputs.metrics);
+        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
+        self.epoch_to_publish = self.epoch_to_publish.max(Some(epoch));
+        update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
         Ok(())
     }
 
     /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is
     /// returned once.
-    #[deprecated(note = "RENAME published take_committed_epoch")]
-    pub fn published(&mut self) -> TaskResult<Option<Epoch>> {
-        let Some(awaited_epoch) = self.to_publish else { return Ok(None) };
+    pub fn take_committed_epoch(&mut self) -> TaskResult<Option<Epoch>> {
+        let Some(awaited_epoch) = self.epoch_to_publish else { return Ok(None) };
         let progress = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let progress = sink.published();
                 // Update the sink's metrics here, because it may write its last rows long after its input has ended.
-                count_written(sink.as_ref(), &self.outputs.metrics);
+                update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
                 progress
             }
-            OperatorOrSink::Operator(operator) => match operator.publisher() {
-                Some(publisher) => publisher.published().inspect(|_| operator.count(&self.outputs.metrics)),
+            OperatorOrSink::Operator(operator) => match operator.checkpoint_publisher() {
+                Some(publisher) => {
+                    publisher.poll_publish_progress().inspect(|_| operator.report_metrics(&self.outputs.metrics))
+                }
                 None => return Ok(None),
             },
         };
 
-        match progress.map_err(|e| failed(self.subtask, &self.name, e))? {
+        match progress.map_err(|e| exit_with_failure(self.subtask, &self.name, e))? {
             PublishProgress::UpTo(epoch) if epoch < awaited_epoch => Ok(None),
             PublishProgress::UpTo(_) | PublishProgress::All => {
-                self.end_if_drained(awaited_epoch)?;
-                Ok(self.to_publish.take())
+                self.end_outputs_if_drained(awaited_epoch)?;
+                Ok(self.epoch_to_publish.take())
             }
         }
     }
@@ -157,17 +154,15 @@ impl TaskNode {
         }
     }
 
-    #[deprecated(note = "RENAME abort on_checkpoint_abort")]
-    pub fn abort(&mut self, epoch: Epoch) {
+    pub fn on_checkpoint_abort(&mut self, epoch: Epoch) {
         // Older checkpoints that are still unfinished will never complete.
-        self.unconfirmed.retain(|(snapshot_epoch, _)| *snapshot_epoch > epoch);
+        self.unconfirmed_snapshots.retain(|(snapshot_epoch, _)| *snapshot_epoch > epoch);
     }
 
-    #[deprecated(note = "RENAME uploaded record_uploaded_files")]
-    pub fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+    pub fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
         match &mut self.body {
             OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),
-            OperatorOrSink::Operator(_) => self.store.uploaded(sequence, files),
+            OperatorOrSink::Operator(_) => self.store.record_uploaded_files(sequence, files),
         }
     }
 }

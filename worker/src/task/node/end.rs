@@ -1,7 +1,7 @@
 //! A node at and after the end of its input. Most nodes end their outputs at once; a sink with an error table does so
 //! later (see [`DeferredEnd`]), and until then it is the origin of barriers for the operators downstream.
 
-use super::{NodePhase, OperatorOrSink, TaskNode, count_dropped, failed};
+use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics};
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::task::deferred_end::DeferredEnd;
 use crate::task::{SubtaskSnapshot, TaskResult};
@@ -9,24 +9,23 @@ use ef_proto::ids::Epoch;
 use std::sync::atomic::Ordering;
 
 impl TaskNode {
-    #[deprecated(note = "RENAME on_end on_all_inputs_ended")]
-    pub fn on_end(&mut self, now_ms: i64) -> TaskResult {
+    pub fn on_all_inputs_ended(&mut self, now_ms: i64) -> TaskResult {
         // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
-        self.call(now_ms, |operator, context| operator.before_barrier(context))?;
-        self.call(now_ms, |operator, context| operator.on_end(context))?;
+        self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
+        self.call_operator(now_ms, |operator, context| operator.on_end(context))?;
         if let OperatorOrSink::Operator(operator) = &self.body {
-            count_dropped(operator.as_ref(), &self.outputs.metrics);
-            operator.count(&self.outputs.metrics);
+            update_operator_metrics(operator.as_ref(), &self.outputs.metrics);
+            operator.report_metrics(&self.outputs.metrics);
         }
 
-        self.over = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
+        self.is_input_complete = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {
-            if self.over {
-                sink.ended().map_err(|e| failed(self.subtask, &self.name, e))?;
+            if self.is_input_complete {
+                sink.ended().map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
             } else {
                 sink.stopped();
             }
-            sink.on_clock(now_ms).map_err(|e| failed(self.subtask, &self.name, e))?;
+            sink.on_clock(now_ms).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
         }
 
         if self.has_error_table() {
@@ -35,22 +34,21 @@ impl TaskNode {
         }
 
         self.phase = NodePhase::Ended { reported: false };
-        self.outputs.end()
+        self.outputs.send_end()
     }
 
     /// Ends a sink's error output if `published_epoch` is a checkpoint that covers all of the sink's rows.
-    #[deprecated(note = "RENAME end_if_drained end_outputs_if_drained")]
-    pub(super) fn end_if_drained(&mut self, published_epoch: Epoch) -> TaskResult {
+    pub(super) fn end_outputs_if_drained(&mut self, published_epoch: Epoch) -> TaskResult {
         if !matches!(&self.phase, NodePhase::Draining(end) if end.covers_all_rows(published_epoch)) {
             return Ok(());
         }
 
-        self.emit_rejected(self.outputs.now_ms)?;
-        if self.over {
-            self.outputs.watermark(END_OF_TIME)?;
+        self.emit_rejected_rows(self.outputs.now_ms)?;
+        if self.is_input_complete {
+            self.outputs.send_watermark(END_OF_TIME)?;
         }
         self.phase = NodePhase::Ended { reported: false };
-        self.outputs.end()
+        self.outputs.send_end()
     }
 
     /// Takes the snapshots of this node and the fused ones downstream, in a task whose inputs have ended.
@@ -63,8 +61,8 @@ impl TaskNode {
         if !self.has_ended() {
             return self.on_barrier(barrier, now_ms, snapshots);
         }
-        snapshots.push(self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?);
-        self.outputs.fused(&mut |child| child.snapshot_after_input_end(barrier, now_ms, snapshots))
+        snapshots.push(self.snapshot(barrier.epoch).map_err(|e| self.exit_for_sink_error(e))?);
+        self.outputs.visit_child_nodes(&mut |child| child.snapshot_after_input_end(barrier, now_ms, snapshots))
     }
 
     /// Whether the node has ended its outputs.
@@ -73,8 +71,7 @@ impl TaskNode {
     }
 
     /// Returns true once, after the node has ended its outputs.
-    #[deprecated(note = "RENAME take_end_report take_unreported_end")]
-    pub fn take_end_report(&mut self) -> bool {
+    pub fn take_unreported_end(&mut self) -> bool {
         match &mut self.phase {
             NodePhase::Ended { reported } => !std::mem::replace(reported, true),
             NodePhase::Reading | NodePhase::Draining(_) => false,

@@ -2,7 +2,7 @@
 
 use super::super::outputs::{ExchangeOutput, OutputEdge, OutputTarget};
 use super::*;
-use crate::exchange::{GateInput, OutputChannel, gate};
+use crate::exchange::{GateInput, OutputChannel, create_input_gate};
 use crate::frame::CheckpointBarrier;
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
@@ -30,11 +30,11 @@ impl StreamOperator for BufferingOperator {
 #[test]
 fn buffered_rows_are_emitted_before_idle_mark_and_end() {
     for ends in [false, true] {
-        let gate = gate(1, 1 << 20);
+        let gate = create_input_gate(1, 1 << 20);
         let target = OutputTarget::Exchange(ExchangeOutput::One(OutputChannel::Local(gate.sender(0))));
         let metrics = crate::metrics::OperatorMetrics::new();
         let outs = vec![OutputEdge { is_muted: false, output: EdgeOutput::Main, target }];
-        let outputs = OperatorOutputs { operator: OperatorId(1), outs, metrics, now_ms: 0 };
+        let outputs = OperatorOutputs { operator: OperatorId(1), edges: outs, metrics, now_ms: 0 };
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
         let body = OperatorOrSink::Operator(Box::new(BufferingOperator(None)));
@@ -42,7 +42,7 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
         let one_row = RecordBatchOptions::new().with_row_count(Some(1));
         let batch = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &one_row).expect("one row");
         assert!(node.on_batch(0, batch, 1).is_ok());
-        assert!(if ends { node.on_end(2) } else { node.on_idle(None, 2) }.is_ok());
+        assert!(if ends { node.on_all_inputs_ended(2) } else { node.on_idle(None, 2) }.is_ok());
         let next = || match gate.receive(&|_| false, Duration::ZERO) {
             GateInput::Frame(_, frame) => frame,
             other => panic!("{other:?}"),
@@ -96,7 +96,7 @@ impl KeyedStateStore for RecordingStore {
         Ok(staged)
     }
 
-    fn confirm(&mut self, sequence: u64) {
+    fn confirm_snapshot(&mut self, sequence: u64) {
         self.record(format!("confirm {sequence}"));
     }
 }
@@ -114,20 +114,20 @@ impl StreamOperator for Keyed {
 #[test]
 fn barrier_confirms_previous_checkpoint_before_snapshot() {
     let metrics = crate::metrics::OperatorMetrics::new();
-    let outputs = OperatorOutputs { operator: OperatorId(1), outs: vec![], metrics, now_ms: 0 };
+    let outputs = OperatorOutputs { operator: OperatorId(1), edges: vec![], metrics, now_ms: 0 };
     let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
     let said = Arc::new(Mutex::new(Vec::new()));
     let store = Box::new(RecordingStore(MemoryStore::new(String::new(), 0..0), said.clone()));
     let mut node =
         TaskNode::new(subtask, "keyed".into(), OperatorOrSink::Operator(Box::new(Keyed)), store, outputs, 1 << 20);
-    node = node.keyed(true);
+    node = node.with_keyed_state(true);
     let mut into = Vec::new();
     for (epoch, completed) in [(1, 0), (2, 1), (3, 1)] {
         let barrier = CheckpointBarrier { epoch: Epoch(epoch), completed: Epoch(completed), generation: 0 };
         assert!(node.on_barrier(barrier, 0, &mut into).is_ok());
     }
-    assert!(node.complete(Epoch(1)).is_ok(), "late");
-    assert!(node.complete(Epoch(3)).is_ok());
+    assert!(node.on_checkpoint_complete(Epoch(1)).is_ok(), "late");
+    assert!(node.on_checkpoint_complete(Epoch(3)).is_ok());
     let said = said.lock().expect("no panic");
     assert_eq!(*said, ["snapshot 1", "confirm 1", "snapshot 2", "snapshot 3", "confirm 3"]);
 }
@@ -139,7 +139,7 @@ fn node(number: u64, operator: impl StreamOperator + 'static, target: Option<Out
     let operator_id = OperatorId(number);
     let subtask = SubtaskId { operator: operator_id, index: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
-    let outputs = OperatorOutputs { operator: operator_id, outs, metrics, now_ms: 0 };
+    let outputs = OperatorOutputs { operator: operator_id, edges: outs, metrics, now_ms: 0 };
     TaskNode::new(
         subtask,
         format!("node {number}"),
@@ -174,7 +174,7 @@ impl StreamOperator for FailingOperator {
 
 #[test]
 fn downstream_exit_reason_survives_upstream_error_wrapping() {
-    let gate = gate::<TaskControlMessage>(1, 1 << 20);
+    let gate = create_input_gate::<TaskControlMessage>(1, 1 << 20);
     let target = OutputTarget::Exchange(ExchangeOutput::One(OutputChannel::Local(gate.sender(0))));
     drop(gate);
     let mut above = node(1, ErrorWrappingOperator, Some(target));
@@ -202,11 +202,11 @@ impl StreamOperator for Endless {
 
 #[test]
 fn endless_call_ends_when_the_task_is_cancelled() {
-    let gate = gate::<TaskControlMessage>(0, 1);
+    let gate = create_input_gate::<TaskControlMessage>(0, 1);
     let mut below = node(2, BufferingOperator(None), None);
-    below.watch(&gate);
+    below.register_for_cancellation(&gate);
     let mut above = node(1, Endless, Some(OutputTarget::Node(Box::new(below))));
-    above.watch(&gate);
+    above.register_for_cancellation(&gate);
     let control = gate.sender(0);
     let working = std::thread::spawn(move || above.on_batch(0, one_row(), 1));
     control.cancel(TaskControlMessage::Cancel);

@@ -1,6 +1,6 @@
 //! Event time in a node: passes watermarks and the idle status through the operator, and then downstream.
 
-use super::{OperatorOrSink, TaskNode, count_dropped};
+use super::{OperatorOrSink, TaskNode, update_operator_metrics};
 use crate::frame::END_OF_TIME;
 use crate::task::TaskResult;
 use std::sync::atomic::Ordering;
@@ -9,58 +9,58 @@ impl TaskNode {
     /// Handles a watermark from the input.
     pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         if let OperatorOrSink::Operator(operator) = &mut self.body {
-            operator.approach(watermark);
+            operator.announce_next_watermark(watermark);
         }
 
         // An operator that fills gaps gets a large jump in steps, so that its rows need not be buffered downstream.
         let mut applied_watermark = i64::MIN;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
-            && let Some(intermediate_watermark) = operator.next_stop().map(|stop| stop.saturating_add(1))
+            && let Some(intermediate_watermark) = operator.next_watermark_step().map(|stop| stop.saturating_add(1))
             && (applied_watermark + 1..watermark).contains(&intermediate_watermark)
         {
             applied_watermark = intermediate_watermark;
-            self.reach(intermediate_watermark, now_ms)?;
+            self.apply_watermark(intermediate_watermark, now_ms)?;
         }
-        self.reach(watermark, now_ms)
+        self.apply_watermark(watermark, now_ms)
     }
 
-    #[deprecated(note = "RENAME reach apply_watermark")]
-    fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+    fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         if let Some(release) = &mut self.idle_release {
             release.end_pause();
         }
-        self.call(now_ms, |operator, context| operator.on_watermark(passed(watermark), context))?;
+        self.call_operator(now_ms, |operator, context| {
+            operator.on_watermark(to_operator_watermark(watermark), context)
+        })?;
 
         let previous_watermark = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
         if let OperatorOrSink::Operator(operator) = &self.body
             && watermark == END_OF_TIME
             && self.announces_newest_result
             && let Some(newest_ms) = operator.newest_result_ms(previous_watermark)
-            && newest_ms > self.below(previous_watermark)
+            && newest_ms > self.compute_output_watermark(previous_watermark)
         {
-            self.outputs.watermark(newest_ms)?;
+            self.outputs.send_watermark(newest_ms)?;
         }
 
         match &mut self.body {
-            OperatorOrSink::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
+            OperatorOrSink::Operator(operator) => update_operator_metrics(operator.as_ref(), &self.outputs.metrics),
             OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
         }
         // Rejected rows may follow, so the end of time waits for the end of the error output.
         if watermark == END_OF_TIME && self.has_error_table() {
             return Ok(());
         }
-        self.outputs.watermark(self.below(watermark))
+        self.outputs.send_watermark(self.compute_output_watermark(watermark))
     }
 
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
-    #[deprecated(note = "RENAME below compute_output_watermark")]
-    fn below(&self, input_watermark: i64) -> i64 {
+    fn compute_output_watermark(&self, input_watermark: i64) -> i64 {
         let input_watermark =
             self.idle_release.map_or(input_watermark, |release| release.raise_watermark(input_watermark));
         match &self.body {
             OperatorOrSink::Operator(operator) if input_watermark != END_OF_TIME => {
-                input_watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
+                input_watermark.saturating_sub_unsigned(operator.watermark_delay_ms()).min(operator.watermark_limit())
             }
             _ => input_watermark,
         }
@@ -69,26 +69,26 @@ impl TaskNode {
     /// Handles the notification that the sources have no more rows for now; see
     /// [`crate::frame::StreamElement::Settled`].
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
-        self.call(now_ms, |operator, context| operator.on_settled(watermark, context))?;
+        self.call_operator(now_ms, |operator, context| operator.on_input_caught_up(watermark, context))?;
         if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
             return Ok(());
         }
-        self.outputs.settled(self.below(watermark))
+        self.outputs.send_settled(self.compute_output_watermark(watermark))
     }
 
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
     /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        self.call(now_ms, |operator, context| {
+        self.call_operator(now_ms, |operator, context| {
             if !matches!(watermark, i64::MIN | END_OF_TIME) {
-                operator.on_settled(watermark, context)?;
+                operator.on_input_caught_up(watermark, context)?;
             }
-            operator.on_pause(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
+            operator.on_input_idle(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
 
             // After a long timeout, results are due at once. They must precede the report that starts the clocks
             // downstream.
-            if silent_ms.is_some() && operator.clocked() {
+            if silent_ms.is_some() && operator.needs_clock_ticks() {
                 operator.on_clock(context)?;
             }
             operator.before_barrier(context)
@@ -98,33 +98,35 @@ impl TaskNode {
             && let Some(silent_ms) = silent_ms
         {
             release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
-            return self.release_in_pause(now_ms);
+            return self.release_rows_while_idle(now_ms);
         }
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             sink.on_idle();
         }
-        self.outputs.idle(silent_ms)
+        self.outputs.send_idle(silent_ms)
     }
 
     /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
-    #[deprecated(note = "RENAME release_in_pause release_rows_while_idle")]
-    pub(super) fn release_in_pause(&mut self, now_ms: i64) -> TaskResult {
+    pub(super) fn release_rows_while_idle(&mut self, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        if let Some(time) = self.idle_release.and_then(|release| release.reached(watermark, now_ms)) {
-            self.call(now_ms, |operator, context| operator.on_settled(passed(time), context))?;
+        if let Some(time) = self.idle_release.and_then(|release| release.extrapolate_event_time(watermark, now_ms)) {
+            self.call_operator(now_ms, |operator, context| {
+                operator.on_input_caught_up(to_operator_watermark(time), context)
+            })?;
         }
 
         let Some(release) = &mut self.idle_release else { return Ok(()) };
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
-        let has_watermark_advanced =
-            operator.closed_until_ms().is_some_and(|until_ms| release.close_windows(watermark, until_ms));
-        let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
+        let has_watermark_advanced = operator
+            .windows_closed_until_ms()
+            .is_some_and(|until_ms| release.record_closed_windows(watermark, until_ms));
+        let silent_ms = release.take_idle_duration_to_report(watermark, operator.oldest_buffered_ms(), now_ms);
 
         if has_watermark_advanced {
-            self.outputs.watermark(self.below(watermark))?;
+            self.outputs.send_watermark(self.compute_output_watermark(watermark))?;
         }
         if silent_ms.is_some() {
-            self.outputs.idle(silent_ms)?;
+            self.outputs.send_idle(silent_ms)?;
         }
         Ok(())
     }
@@ -132,7 +134,6 @@ impl TaskNode {
 
 /// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that
 /// is late).
-#[deprecated(note = "RENAME passed to_operator_watermark")]
-fn passed(watermark: i64) -> i64 {
+fn to_operator_watermark(watermark: i64) -> i64 {
     if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
 }

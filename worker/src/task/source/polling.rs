@@ -1,10 +1,10 @@
 //! One poll of a source connector: computes the table's columns, counts the rows, and emits them with their watermarks.
 
-use super::{SourceLoopStep, SourceTask, since};
+use super::{SourceLoopStep, SourceTask, elapsed_ms};
 use crate::connector::sync::lock;
 use crate::connector::{PollResult, SourceBatch};
 use crate::expr::EvalContext;
-use crate::task::node::{failed, named};
+use crate::task::node::{add_operator_name, exit_with_failure};
 use crate::task::{OperatorOrSink, TaskResult};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -22,54 +22,55 @@ impl SourceTask {
             self.source.limit_rows(self.debloater.batch_rows(now_ms));
         }
 
-        let polled = self.source.poll(self.event_time.watermarks());
+        let polled = self.source.poll(self.event_time.partition_watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {
                 tracing::info!("{}: {}: {}", self.name, note.place, note.what);
             }
         }
 
-        let mut polled = polled.map_err(|e| self.fail(e))?;
+        let mut polled = polled.map_err(|e| self.exit_for_error(e))?;
         let rows = match &mut polled {
-            PollResult::Batch(batch) => self.rows(batch, now_ms)?,
+            PollResult::Batch(batch) => self.count_and_project_batch(batch, now_ms)?,
             _ => None,
         };
 
         let partition_times = self.source.partition_times().map(|times| &*times);
         let emissions = self
             .event_time
-            .next(&polled, rows, partition_times, now_ms)
-            .map_err(|e| failed(self.subtask, &self.name, e))?;
-        self.outputs.follow(emissions).map_err(|exit| named(self.subtask, &self.name, exit))?;
+            .on_poll_result(&polled, rows, partition_times, now_ms)
+            .map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
+        self.outputs
+            .send_source_emissions(emissions)
+            .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
 
-        if let (future_rows, Some(first_ms)) = self.event_time.ahead_rows() {
+        if let (future_rows, Some(first_ms)) = self.event_time.future_row_count_and_first_time() {
             self.outputs.metrics.set(Counter::AheadRows, future_rows);
             self.outputs.metrics.ahead_ms.store(first_ms, Ordering::Relaxed);
         }
-        if let Some((positions, job)) = &self.bug {
-            let position = self.source.position().map_err(|e| self.fail(e))?;
+        if let Some((positions, job)) = &self.skip_replay_bug {
+            let position = self.source.position().map_err(|e| self.exit_for_error(e))?;
             lock(positions).insert((job.clone(), self.subtask), position);
         }
 
         Ok(match polled {
             PollResult::Wait(wait_ms) => {
-                self.event_time.dry(since(now_ms, (self.clock)()));
+                self.event_time.add_time_without_input(elapsed_ms(now_ms, (self.clock)()));
                 SourceLoopStep::Wait(wait_ms)
             }
             PollResult::End => SourceLoopStep::Ended,
-            _ => SourceLoopStep::Go,
+            _ => SourceLoopStep::Continue,
         })
     }
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
-    #[deprecated(note = "RENAME rows count_and_project_batch")]
-    fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
+    fn count_and_project_batch(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
         if let Some(load) = &mut self.table_load {
             load.record_rows();
         }
         self.debloater.record(batch.batch.num_rows(), now_ms);
         if Feature::Site.is_built() && !self.position_readers.is_empty() {
-            self.announce_span()?;
+            self.send_read_position_to_sinks()?;
         }
 
         #[cfg(all(feature = "failpoints", feature = "program"))]
@@ -84,19 +85,20 @@ impl SourceTask {
 
         if let Some(errors) = batch.errors.take() {
             metrics.add(Counter::BadRows, errors.num_rows() as u64);
-            metrics.first_error.get_or_init(|| first_error(&errors));
-            self.outputs.send(EdgeOutput::Errors, errors).map_err(|exit| named(self.subtask, &self.name, exit))?;
+            metrics.first_error.get_or_init(|| describe_first_error(&errors));
+            self.outputs
+                .send_batch(EdgeOutput::Errors, errors)
+                .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
         }
-        self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
+        self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
     }
 
     /// Reports to the sinks that send positions where the next rows were read.
-    #[deprecated(note = "RENAME announce_span send_read_position_to_sinks")]
-    fn announce_span(&mut self) -> TaskResult {
+    fn send_read_position_to_sinks(&mut self) -> TaskResult {
         let span = self.source.last_span();
-        self.outputs.visit(&mut |node| match &mut node.body {
+        self.outputs.visit_downstream_nodes(&mut |node| match &mut node.body {
             OperatorOrSink::Sink(sink) if self.position_readers.contains(&node.subtask.operator) => {
-                sink.begin_span(span).map_err(|error| node.sink_failed(error))
+                sink.begin_span(span).map_err(|error| node.exit_for_sink_error(error))
             }
             _ => Ok(()),
         })
@@ -104,8 +106,7 @@ impl SourceTask {
 }
 
 /// Formats the location and error of the first undecodable row ([`ef_proto::plan::error_schema`]).
-#[deprecated(note = "RENAME first_error describe_first_error")]
-fn first_error(errors: &RecordBatch) -> String {
+fn describe_first_error(errors: &RecordBatch) -> String {
     const FILE_COLUMN: usize = 1;
     const LINE_COLUMN: usize = 2;
     const MESSAGE_COLUMN: usize = 4;

@@ -23,7 +23,7 @@ pub struct BuildPlans {
 }
 
 pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> Result<BuildPlans, String> {
-    let uses = planner::uses(sql).map_err(|error| error.to_string())?;
+    let uses = planner::find_variable_uses(sql).map_err(|error| error.to_string())?;
     let given: Values = given.clone().into_iter().filter(|(name, _)| uses.contains_key(name)).collect();
     let with = |free: &BTreeSet<&String>| -> Result<BuildPlans, String> {
         let (defaults, fixed): (Values, Values) = given.clone().into_iter().partition(|(name, _)| free.contains(name));

@@ -10,7 +10,7 @@ use crate::logical::nodes::{OperatorNode, TableOperator};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::statement::table_functions::MlFunction;
 use crate::text::diagnose::convert_datafusion_error;
-use crate::text::error::{PlannerError, SqlSpan, near};
+use crate::text::error::{PlannerError, SqlSpan, suggest_similar_name};
 use crate::text::types::from_arrow_type;
 use datafusion_common::Column;
 use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
@@ -58,7 +58,7 @@ pub fn plan_model_function_call(
             ArgumentValue::Model(name) => model = Some(find_model_version(models, name, arg.span)?),
             ArgumentValue::Descriptor(idents) => model_call.descriptors.push((idents, arg.span)),
             ArgumentValue::Text(text) => model_call.text = Some((text, arg.span)),
-            ArgumentValue::Words(pairs) => {
+            ArgumentValue::StringMap(pairs) => {
                 model_call.config = pairs;
                 model_call.config_span = arg.span;
             }
@@ -87,7 +87,7 @@ fn find_model_version(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, 
     let (base_name, version) = name.rsplit_once('$').unwrap_or((name, ""));
     let Some(mut model) = models.get(base_name).map(|model| model.as_ref().clone()) else {
         let error = PlannerError::new(format!("model `{name}` does not exist"), span);
-        return Err(error.hint(near(name, models.keys().map(String::as_str))));
+        return Err(error.hint(suggest_similar_name(name, models.keys().map(String::as_str))));
     };
 
     let (Some(scoring), Ok(version @ 1..)) = (&mut model.scoring, version.parse()) else {
@@ -110,7 +110,7 @@ fn are_numeric_with_same_shape(one: &DataType, other: &DataType) -> bool {
 
 impl ModelFunctionCall<'_> {
     fn error_at(&self, message: String, span: SqlSpan) -> PlannerError {
-        PlannerError::new(message, span).or_at(self.call.span)
+        PlannerError::new(message, span).with_fallback_span(self.call.span)
     }
 
     fn find_column_and_type(&self, ident: &Ident) -> Result<(Column, DataType)> {
@@ -173,8 +173,7 @@ impl ModelFunctionCall<'_> {
     }
 
     /// The columns of PARTITION BY.
-    #[deprecated(note = "RENAME keys partition_columns")]
-    fn keys(&self) -> Result<Vec<ColumnArgument>> {
+    fn partition_columns(&self) -> Result<Vec<ColumnArgument>> {
         self.call.partition_by.iter().map(|ident| Ok((find_column(&self.input, ident)?, None))).collect()
     }
 
@@ -218,8 +217,8 @@ impl ModelFunctionCall<'_> {
         let mut arguments = self.bind_model_inputs(&declared.model)?;
         let [split_keys] = self.read_config_values(["split-key"])?;
         for key in split_keys.into_iter().flat_map(|split_keys| split_keys.split(',')) {
-            let column =
-                find_column(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config_span))?;
+            let column = find_column(&self.input, &Ident::new(key.trim()))
+                .map_err(|error| error.with_fallback_span(self.config_span))?;
             if declared.scoring.is_some() {
                 arguments.push((column, None));
             }
@@ -298,7 +297,7 @@ impl ModelFunctionCall<'_> {
 
         let change = Change { detector, value: 0, keys: vec![], ttl_ms: None, delta, threshold };
         let operator = ChangeTableFunction { change, added: Field::new("changed", DataType::Boolean, true) };
-        self.build_operator_node(Arc::new(operator), [vec![(column, None)], self.keys()?].concat())
+        self.build_operator_node(Arc::new(operator), [vec![(column, None)], self.partition_columns()?].concat())
     }
 
     /// Builds the logical plan node of an `ML_` function. A projection before it casts the argument columns, and one

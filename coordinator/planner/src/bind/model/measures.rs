@@ -2,7 +2,7 @@
 
 use crate::functions::{LIBRARY, call_builtin};
 use crate::logical::nodes::{TimeAttribute, WINDOW_COLUMNS, WindowTvf};
-use crate::logical::time::{TimeAttributeKind, attribute};
+use crate::logical::time::{TimeAttributeKind, column_time_attribute};
 use crate::text::diagnose::convert_datafusion_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use arrow_schema::DataType as Arrow;
@@ -131,7 +131,7 @@ pub fn plan_drift_metrics(
 
 fn find_time_column(plan: &LogicalPlan, kind: TimeAttributeKind) -> Option<Column> {
     let columns = plan.schema().columns();
-    let index = (0..columns.len()).find(|index| attribute(plan, *index) == Ok(kind))?;
+    let index = (0..columns.len()).find(|index| column_time_attribute(plan, *index) == Ok(kind))?;
     Some(columns[index].clone())
 }
 

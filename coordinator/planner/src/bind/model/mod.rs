@@ -79,7 +79,7 @@ pub fn bind_create_model(
 
 /// The position of an option, or of the model's name if the option is missing.
 fn option_span(statement: &CreateModel, key: &str) -> SqlSpan {
-    *statement.options.places.get(key).unwrap_or(&statement.name.span)
+    *statement.options.key_spans.get(key).unwrap_or(&statement.name.span)
 }
 
 fn convert_option_error(error: OptionError, statement: &CreateModel) -> PlannerError {
@@ -106,7 +106,7 @@ fn bind_file_model(inspector: &dyn ModelInspector, statement: &CreateModel) -> R
         read_file_model_options(inspector, statement).map_err(|error| convert_option_error(error, statement))?;
     let options_and_steps = options.values.clone().into_iter().chain(steps.clone()).collect();
     let inspected = inspector
-        .inspect(path, inputs, &non_metadata_outputs(statement), &options_and_steps)
+        .inspect_model(path, inputs, &non_metadata_outputs(statement), &options_and_steps)
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
 
     let model = ModelSpec { name: name.text.clone(), null_is_missing, steps, ..inspected };

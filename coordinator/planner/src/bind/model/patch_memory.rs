@@ -35,7 +35,7 @@ pub fn bind_patch_memory_model(
     steps.extend(model.steps.clone());
     let path = PatchMemorySettings::parse(&model.name, &steps)?.backbone;
     let backbone = inspector
-        .inspect(&path, &model.inputs, &Schema::default(), &steps)
+        .inspect_model(&path, &model.inputs, &Schema::default(), &steps)
         .map_err(|message| options.error("backbone", message))?;
     let bindings = names[..outputs.len()].iter().map(|name| name.to_string()).collect();
     Ok(ModelSpec { steps, digest: backbone.digest, bindings, ..model.clone() })

@@ -22,15 +22,15 @@ struct RecommendTableFunction {
 }
 
 impl TableOperator for RecommendTableFunction {
-    fn function(&self) -> &'static str {
+    fn function_name(&self) -> &'static str {
         "ML_RECOMMEND"
     }
 
-    fn added(&self) -> &[Field] {
+    fn added_columns(&self) -> &[Field] {
         std::slice::from_ref(&self.items)
     }
 
-    fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
+    fn build_operator(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         OperatorKind::Recommend(Recommend { item: args[0], keys: args[1..].into(), ttl_ms, settings: self.settings })
     }
 }

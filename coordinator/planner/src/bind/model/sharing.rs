@@ -26,8 +26,7 @@ pub struct ModelCallSharing {
 
 impl ModelCallSharing {
     /// Notes the calls in the analysed plan of the INSERT at `insert_index`.
-    #[deprecated(note = "RENAME add record_model_calls")]
-    pub fn add(&mut self, insert_index: usize, plan: &LogicalPlan) -> Result<()> {
+    pub fn record_model_calls(&mut self, insert_index: usize, plan: &LogicalPlan) -> Result<()> {
         let calls = find_model_calls(plan)?;
         if !calls.is_empty() {
             self.queries.push((insert_index, plan.clone()));
@@ -43,10 +42,13 @@ impl ModelCallSharing {
     }
 
     /// Replaces the plans of the queries that repeat a call.
-    #[deprecated(note = "RENAME finish reoptimize_with_shared_calls")]
-    pub fn finish(mut self, inserts: &mut [BoundInsert], has_session_time_zone: bool) -> Result<(), PlannerError> {
+    pub fn reoptimize_with_shared_calls(
+        mut self,
+        inserts: &mut [BoundInsert],
+        has_session_time_zone: bool,
+    ) -> Result<(), PlannerError> {
         self.calls.retain(|(_, copies)| *copies > 1);
-        if self.calls.is_empty() || !edition::since(PlannerEdition::Third) {
+        if self.calls.is_empty() || !edition::is_edition_at_least(PlannerEdition::Third) {
             return Ok(());
         }
 
@@ -98,7 +100,7 @@ fn as_model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let call = extension.node.as_any().downcast_ref::<OperatorNode>()?;
     matches!(
-        call.kind(),
+        call.operator_for_comparison(),
         OperatorKind::Predict(_)
             | OperatorKind::Score(_)
             | OperatorKind::Learn(_)
@@ -119,5 +121,7 @@ fn find_model_calls(plan: &LogicalPlan) -> Result<Vec<OperatorNode>> {
 
 /// Whether two calls compute the same rows, wherever they are in the SQL.
 fn is_same_call(one: &OperatorNode, other: &OperatorNode) -> bool {
-    one.args == other.args && one.kind() == other.kind() && one.input == other.input
+    one.args == other.args
+        && one.operator_for_comparison() == other.operator_for_comparison()
+        && one.input == other.input
 }

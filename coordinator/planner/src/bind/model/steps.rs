@@ -18,7 +18,7 @@ pub fn read_file_model_steps(
     let mut steps = ModelSteps::take(options, &[GRAPH_OPTIONS, JOB_OPTIONS].concat())?;
     if let Some(path) = LABELS_FILE.take(options) {
         let labels = inspector
-            .module(&path)
+            .read_module(&path)
             .and_then(|file| read_labels(&file))
             .map_err(|message| LABELS_FILE.error(options, format!("file `{path}` of 'labels': {message}")))?;
         steps.insert(LABELS.name.into(), labels);

@@ -3,13 +3,11 @@
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::schema::{DataType, RowKind, Schema};
 
-#[deprecated(note = "RENAME identity select_all_columns")]
-pub fn identity(schema: &Schema) -> Vec<Expr> {
+pub fn select_all_columns(schema: &Schema) -> Vec<Expr> {
     schema.fields.iter().enumerate().map(|(i, field)| Expr::column(i, field.ty.clone())).collect()
 }
 
-#[deprecated(note = "RENAME column_of as_column_index")]
-pub fn column_of(expr: &Expr) -> Option<usize> {
+pub fn as_column_index(expr: &Expr) -> Option<usize> {
     match expr.kind {
         ExprKind::Column(index) => Some(index),
         _ => None,
@@ -17,21 +15,18 @@ pub fn column_of(expr: &Expr) -> Option<usize> {
 }
 
 /// Whether all column indices in the expression are less than `limit`.
-#[deprecated(note = "RENAME below reads_only_columns_before")]
-pub fn below(expr: &Expr, limit: usize) -> bool {
+pub fn reads_only_columns_before(expr: &Expr, limit: usize) -> bool {
     expr.columns().iter().all(|column| *column < limit)
 }
 
 /// A predicate that keeps the non-deleted rows of a source whose last column is the row kind.
-#[deprecated(note = "RENAME is_there build_not_deleted_filter")]
-pub fn is_there(schema: &Schema) -> Expr {
+pub fn build_not_deleted_filter(schema: &Schema) -> Expr {
     let row_kind = Expr::column(schema.len() - 1, DataType::Int8);
     build_equality(row_kind, row_kind_literal(RowKind::Insert))
 }
 
 /// The constant for the row kind INSERT in a changelog.
-#[deprecated(note = "RENAME insertion insert_kind_literal")]
-pub fn insertion() -> Expr {
+pub fn insert_kind_literal() -> Expr {
     Expr { kind: ExprKind::Literal(LiteralValue::Int(0)), ty: DataType::Int8 }
 }
 
@@ -51,7 +46,6 @@ pub fn as_string_literal(expr: &Expr) -> Option<&str> {
 }
 
 /// A constant of type STRING.
-#[deprecated(note = "RENAME text string_literal")]
-pub fn text(value: &str) -> Expr {
+pub fn string_literal(value: &str) -> Expr {
     Expr::literal(LiteralValue::String(value.into()), DataType::String)
 }

@@ -18,11 +18,16 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
         meanings.entry(deferred.operator).and_modify(|meaning| meaning.location.clear());
     }
 
-    let disposable =
-        plan.operators.iter().filter(|operator| is_disposable(plan, operator)).map(|operator| operator.id).collect();
+    let disposable = plan
+        .operators
+        .iter()
+        .filter(|operator| has_disposable_state(plan, operator))
+        .map(|operator| operator.id)
+        .collect();
     let disposable_after =
-        plan.operators.iter().filter_map(|join| Some((join.id, list_joined_tables(plan, join)?))).collect();
-    let published = plan.operators.iter().filter_map(|sink| Some((sink.id, describe_published(plan, sink)?))).collect();
+        plan.operators.iter().filter_map(|join| Some((join.id, list_bounded_sources_of_join(plan, join)?))).collect();
+    let published =
+        plan.operators.iter().filter_map(|sink| Some((sink.id, describe_published_table(plan, sink)?))).collect();
 
     let description = StateDescription { meanings, disposable, disposable_after, published };
     let json = serde_json::to_string(&description).expect("plain data");
@@ -34,28 +39,30 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
 }
 
 /// None unless the operator publishes the rows of a table that cannot be read again.
-#[deprecated(note = "RENAME describe_published describe_published_table")]
-fn describe_published(plan: &Plan, operator: &PlanOperator) -> Option<PublishedMeaning> {
+fn describe_published_table(plan: &Plan, operator: &PlanOperator) -> Option<PublishedMeaning> {
     let OperatorKind::Sink(sink) = &operator.kind else { return None };
     let SinkConnector::Described(spec) = &sink.connector else { return None };
     let options = BroadcastOptions::of_spec(&spec.connector)?;
 
     let mut selection = BTreeSet::new();
-    let mut names = trace_input(plan, operator.id, &mut selection)?;
+    let mut names = trace_input_column_names(plan, operator.id, &mut selection)?;
     let row_kind = names.pop();
     let key: Vec<&String> = sink.keys.iter().map(|column| &names[*column]).collect();
     let site = options.site_column.map(|column| &names[column]);
 
     Some(PublishedMeaning {
-        rows: wording::brief(format!("{selection:?} as {row_kind:?} by {key:?} for {site:?}")),
+        rows: wording::hash_if_too_long(format!("{selection:?} as {row_kind:?} by {key:?} for {site:?}")),
         columns: names.into_iter().zip(operator.schema.fields.iter().map(|field| field.ty.clone())).collect(),
     })
 }
 
 /// Names the input columns of an operator, and adds their source and conditions to `selection`. None if the source can
 /// be read again, or if anything but projections and filters lies between the two.
-#[deprecated(note = "RENAME trace_input trace_input_column_names")]
-fn trace_input(plan: &Plan, operator: OperatorId, selection: &mut BTreeSet<String>) -> Option<Vec<String>> {
+fn trace_input_column_names(
+    plan: &Plan,
+    operator: OperatorId,
+    selection: &mut BTreeSet<String>,
+) -> Option<Vec<String>> {
     let [edge] = plan.inputs_of(operator).collect::<Vec<_>>()[..] else { return None };
     if edge.output != EdgeOutput::Main {
         return None;
@@ -68,19 +75,18 @@ fn trace_input(plan: &Plan, operator: OperatorId, selection: &mut BTreeSet<Strin
             Some(wording::name_source_columns(source, &input.schema))
         }
         OperatorKind::Calc(calc) => {
-            let names = trace_input(plan, input.id, selection)?;
+            let names = trace_input_column_names(plan, input.id, selection)?;
             for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
-                selection.insert(wording::expression(condition, &names, true));
+                selection.insert(wording::describe_expr(condition, &names, true));
             }
-            Some(calc.project.iter().map(|expr| wording::expression(expr, &names, true)).collect())
+            Some(calc.project.iter().map(|expr| wording::describe_expr(expr, &names, true)).collect())
         }
         _ => None,
     }
 }
 
 /// Whether the state is only a copy of rows that the SQL, a source table or a sink table has.
-#[deprecated(note = "RENAME is_disposable has_disposable_state")]
-fn is_disposable(plan: &Plan, operator: &PlanOperator) -> bool {
+fn has_disposable_state(plan: &Plan, operator: &PlanOperator) -> bool {
     match &operator.kind {
         OperatorKind::Source(source) => source.table == VALUES_TABLE || operator.kind.copied_table().is_some(),
         OperatorKind::TopN(top) => top.materializes || top.normalizes && !plan.feeds_state(operator.id),
@@ -90,8 +96,7 @@ fn is_disposable(plan: &Plan, operator: &PlanOperator) -> bool {
 
 /// The sources of the bounded tables with which a regular join enriches an insert-only stream. None for other
 /// operators, and for joins that emit a table's row by whether the stream has matched it.
-#[deprecated(note = "RENAME list_joined_tables list_bounded_sources_of_join")]
-fn list_joined_tables(plan: &Plan, operator: &PlanOperator) -> Option<Vec<OperatorId>> {
+fn list_bounded_sources_of_join(plan: &Plan, operator: &PlanOperator) -> Option<Vec<OperatorId>> {
     let OperatorKind::Join(join) = &operator.kind else { return None };
     if join.interval.is_some() || join.left_retracting || join.right_retracting {
         return None;

@@ -7,19 +7,20 @@ use super::{GraphNode, OperatorGraph};
 use ef_proto::plan::OperatorKind;
 
 /// For each operator, whether it is a join that holds rows until their horizon has passed, or is downstream of one.
-#[deprecated(note = "RENAME awaits_horizon mark_nodes_after_horizon_joins")]
-pub fn awaits_horizon(graph: &OperatorGraph) -> Vec<bool> {
-    downstream(graph, |node| matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()))
+pub fn mark_nodes_after_horizon_joins(graph: &OperatorGraph) -> Vec<bool> {
+    mark_matching_and_downstream_nodes(
+        graph,
+        |node| matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()),
+    )
 }
 
 /// A notice for each guard whose labels come from a join without time bounds, which has no horizon to wait for.
-#[deprecated(note = "RENAME notices list_unbounded_label_join_notices")]
-pub fn notices(graph: &OperatorGraph) -> Vec<String> {
-    let is_scored = downstream(graph, |node| matches!(node.kind, OperatorKind::Score(_)));
-    let has_no_horizon = downstream(graph, |node| {
+pub fn list_unbounded_label_join_notices(graph: &OperatorGraph) -> Vec<String> {
+    let is_scored = mark_matching_and_downstream_nodes(graph, |node| matches!(node.kind, OperatorKind::Score(_)));
+    let has_no_horizon = mark_matching_and_downstream_nodes(graph, |node| {
         matches!(&node.kind, OperatorKind::Join(join) if join.interval.is_none())
             && node.inputs.iter().flatten().any(|port| is_scored[port.node.0])
-            && !node.inputs.iter().any(|ports| graph.ends(ports))
+            && !node.inputs.iter().any(|ports| graph.has_only_bounded_sources(ports))
     });
 
     let mut notices = Vec::new();
@@ -39,8 +40,7 @@ pub fn notices(graph: &OperatorGraph) -> Vec<String> {
 }
 
 /// For each operator, whether it or an operator upstream meets the condition.
-#[deprecated(note = "RENAME downstream mark_matching_and_downstream_nodes")]
-fn downstream(graph: &OperatorGraph, condition: impl Fn(&GraphNode) -> bool) -> Vec<bool> {
+fn mark_matching_and_downstream_nodes(graph: &OperatorGraph, condition: impl Fn(&GraphNode) -> bool) -> Vec<bool> {
     let mut marks: Vec<bool> = Vec::with_capacity(graph.nodes.len());
     for node in &graph.nodes {
         marks.push(node.inputs.iter().flatten().any(|port| marks[port.node.0]) || condition(node));

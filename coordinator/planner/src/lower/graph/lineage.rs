@@ -1,7 +1,7 @@
 //! Follows rows from their tables through a job's operators, and names each column by how it was computed.
 //! [`super::meaning`] describes state with these names. Checkpoints store them, so their wording must not change.
 
-use super::wording::{self, brief, expression};
+use super::wording::{self, describe_expr, hash_if_too_long};
 use super::{GraphNode, OperatorGraph, OutputPort};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
@@ -55,18 +55,18 @@ impl RowLineage {
         let with_modules = is_changelog;
 
         for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
-            self.add_filter(expression(condition, &self.columns, with_modules));
+            self.add_filter(describe_expr(condition, &self.columns, with_modules));
         }
-        self.columns = calc.project.iter().map(|expr| expression(expr, &self.columns, with_modules)).collect();
+        self.columns = calc.project.iter().map(|expr| describe_expr(expr, &self.columns, with_modules)).collect();
     }
 
     fn apply_unnest(&mut self, unnest: &Unnest, output: &Schema) {
         let array = self.column_name(unnest.column);
-        self.origin = brief(format!("items of {array} outer {} of {}", unnest.outer, self.origin));
+        self.origin = hash_if_too_long(format!("items of {array} outer {} of {}", unnest.outer, self.origin));
 
         self.columns.truncate(unnest.column);
         for (index, field) in output.fields.iter().skip(unnest.column).enumerate() {
-            self.columns.push(brief(format!("item {index} {} of {array}", field.name)));
+            self.columns.push(hash_if_too_long(format!("item {index} {} of {array}", field.name)));
         }
     }
 
@@ -75,7 +75,7 @@ impl RowLineage {
         let description = format!("{} of {consumed:?}", node.kind.about().identity());
 
         for index in 0..node.schema.len() - aggregate.passed {
-            self.columns.push(brief(format!("{index} {description}")));
+            self.columns.push(hash_if_too_long(format!("{index} {description}")));
         }
     }
 
@@ -87,25 +87,25 @@ impl RowLineage {
 
         let keys: BTreeSet<_> =
             join.keys.iter().map(|(left, right)| (&self.columns[*left], &table_columns[*right])).collect();
-        let lookup = brief(format!("{table_origins:?} on {keys:?}"));
-        self.columns.extend(table_columns.iter().map(|column| brief(format!("{column} of {lookup}"))));
+        let lookup = hash_if_too_long(format!("{table_origins:?} on {keys:?}"));
+        self.columns.extend(table_columns.iter().map(|column| hash_if_too_long(format!("{column} of {lookup}"))));
         self.columns.truncate(output.len());
 
-        let condition = join.filter.as_ref().map(|filter| expression(filter, &self.columns, false));
-        self.add_filter(brief(format!("outer {} {lookup} {table_filters:?} {condition:?}", join.outer)));
+        let condition = join.filter.as_ref().map(|filter| describe_expr(filter, &self.columns, false));
+        self.add_filter(hash_if_too_long(format!("outer {} {lookup} {table_filters:?} {condition:?}", join.outer)));
     }
 
     /// Such an operator, for example a learner, stores no rows. Its results depend on what it has learned, and not on
     /// the other columns.
     fn apply_column_appender(&mut self, node: &GraphNode, description: &str) {
         match node.kind {
-            OperatorKind::Track(_) => self.origin = brief(format!("{description} of {}", self.origin)),
+            OperatorKind::Track(_) => self.origin = hash_if_too_long(format!("{description} of {}", self.origin)),
             OperatorKind::Figures(_) => self.columns.push(wording::IS_INPUT_ROW.into()),
             _ => {}
         }
 
         for field in node.schema.fields.iter().skip(self.columns.len()) {
-            self.columns.push(brief(format!("{} of {description}", field.name)));
+            self.columns.push(hash_if_too_long(format!("{} of {description}", field.name)));
         }
     }
 
@@ -114,18 +114,20 @@ impl RowLineage {
 
         match &node.kind {
             // The windows decide how often a row is repeated, also if no later operator reads their bounds.
-            OperatorKind::WindowAssign(_) => self.origin = brief(format!("{description} of {}", self.origin)),
+            OperatorKind::WindowAssign(_) => {
+                self.origin = hash_if_too_long(format!("{description} of {}", self.origin))
+            }
             OperatorKind::LookupJoin(join) => {
                 let inner = if join.kind == JoinKind::Inner { "inner" } else { "" };
                 let filter = join.filter.as_ref().map(Expr::to_string).unwrap_or_default();
-                self.add_filter(brief(format!("{inner} {description} {filter}")));
+                self.add_filter(hash_if_too_long(format!("{inner} {description} {filter}")));
             }
             _ => {}
         }
 
         for field in node.schema.fields.iter().skip(self.columns.len()) {
-            let subscript = wording::select_output(&node.kind, field);
-            self.columns.push(brief(format!("{description} {}{subscript}", field.name)));
+            let subscript = wording::model_output_subscript(&node.kind, field);
+            self.columns.push(hash_if_too_long(format!("{description} {}{subscript}", field.name)));
         }
     }
 
@@ -139,13 +141,17 @@ impl RowLineage {
         let (keys, calls) = node.kind.grouped().unwrap_or_default();
         let mut columns = if forwards_input { self.columns.clone() } else { Vec::new() };
         columns.extend(keys.iter().map(|key| self.column_name(*key)));
-        columns.extend(calls.iter().map(|call| brief(format_aggregate_call(call, &self.columns))));
+        columns.extend(calls.iter().map(|call| hash_if_too_long(format_aggregate_call(call, &self.columns))));
         self.columns = columns;
         self.append_result_columns(node, &meaning.what);
 
         let input = meaning.inputs.get(&self.origin).cloned().unwrap_or_default();
-        self.origin =
-            brief(format!("{} by {} of {}", meaning.what, format_fixed_columns(meaning, &input), self.origin));
+        self.origin = hash_if_too_long(format!(
+            "{} by {} of {}",
+            meaning.what,
+            format_fixed_columns(meaning, &input),
+            self.origin
+        ));
         self.recent_filters.clear();
         self.last_stateful = Some(id);
     }
@@ -153,7 +159,8 @@ impl RowLineage {
     /// Names the operator's output columns that have no name yet.
     fn append_result_columns(&mut self, node: &GraphNode, description: &str) {
         let unnamed_count = node.schema.len().saturating_sub(self.columns.len());
-        self.columns.extend((0..unnamed_count).map(|index| brief(format!("result {index} of {description}"))));
+        self.columns
+            .extend((0..unnamed_count).map(|index| hash_if_too_long(format!("result {index} of {description}"))));
     }
 }
 
@@ -279,7 +286,7 @@ impl<'a> LineageTracer<'a> {
     /// does not change the descriptions of the other pairs.
     fn derive_join_lineages(&self, node: &GraphNode, id: OperatorId, meaning: &StateMeaning) -> Vec<RowLineage> {
         let conditions = match &node.kind {
-            OperatorKind::Join(join) if wording::only_filters_output(join) => {
+            OperatorKind::Join(join) if wording::is_state_independent_of_condition(join) => {
                 wording::describe_condition(join, &self.name_input_columns(node))
             }
             _ => BTreeSet::new(),
@@ -294,8 +301,8 @@ impl<'a> LineageTracer<'a> {
                     format_fixed_columns(meaning, left),
                     format_fixed_columns(meaning, right)
                 );
-                let mut lineage = RowLineage::with_positional_columns(brief(origin), node, id);
-                lineage.filters.insert(brief(format!("{:?} and {:?}", left.filters, right.filters)));
+                let mut lineage = RowLineage::with_positional_columns(hash_if_too_long(origin), node, id);
+                lineage.filters.insert(hash_if_too_long(format!("{:?} and {:?}", left.filters, right.filters)));
                 lineage.filters.extend(conditions.iter().cloned());
 
                 let stored_names = name_stored_join_columns(meaning, [left_origin, right_origin]);
@@ -316,7 +323,7 @@ impl<'a> LineageTracer<'a> {
 
 fn name_stored_join_columns(meaning: &StateMeaning, side_origins: [&String; 2]) -> impl Iterator<Item = String> {
     meaning.stored.iter().zip(side_origins).enumerate().flat_map(|(side, (columns, origin))| {
-        columns.iter().map(move |column| brief(format!("{side} {:?}", column.of[origin])))
+        columns.iter().map(move |column| hash_if_too_long(format!("{side} {:?}", column.of[origin])))
     })
 }
 
@@ -354,7 +361,7 @@ pub fn merge_column_names(lineages: &[RowLineage]) -> Vec<String> {
     for column in 0..column_count {
         let names: BTreeSet<&str> =
             lineages.iter().filter_map(|lineage| Some(lineage.columns.get(column)?.as_str())).collect();
-        merged.push(brief(Vec::from_iter(names).join(" or ")));
+        merged.push(hash_if_too_long(Vec::from_iter(names).join(" or ")));
     }
     merged
 }

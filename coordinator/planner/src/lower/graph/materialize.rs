@@ -4,7 +4,7 @@
 //! If the sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an
 //! old row may follow the new row of the same key, and would delete it.
 
-use super::columns::column_of;
+use super::columns::as_column_index;
 use super::{GraphNode, OperatorGraph, OutputPort, upsert};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
@@ -60,8 +60,7 @@ impl ChangeAnalysis {
     }
 
     /// The inputs of a sink that must be materialized, and the columns that are not compared. None if there are none.
-    #[deprecated(note = "RENAME select_inputs select_inputs_to_materialize")]
-    pub fn select_inputs(
+    pub fn select_inputs_to_materialize(
         &self,
         graph: &OperatorGraph,
         ports: &[OutputPort],
@@ -69,13 +68,13 @@ impl ChangeAnalysis {
         mode: UpsertMaterialize,
     ) -> Option<(Vec<OutputPort>, Vec<usize>)> {
         let updated_ports: Vec<OutputPort> =
-            ports.iter().copied().filter(|port| self.merge(&[*port]).is_updated).collect();
-        let changes = self.merge(&updated_ports);
+            ports.iter().copied().filter(|port| self.merge_changes(&[*port]).is_updated).collect();
+        let changes = self.merge_changes(&updated_ports);
 
         let is_needed = match mode {
             UpsertMaterialize::None => false,
             UpsertMaterialize::Auto => {
-                !contains_key(primary_key, &changes)
+                !contains_upsert_key(primary_key, &changes)
                     && !primary_key_covers_update_keys(graph, &updated_ports, primary_key)
             }
             UpsertMaterialize::Force => true,
@@ -88,14 +87,12 @@ impl ChangeAnalysis {
     }
 
     /// For how long a row of these outputs may still be retracted. `u64::MAX`: forever.
-    #[deprecated(note = "RENAME find_lifetime_ms row_lifetime_ms")]
-    pub fn find_lifetime_ms(&self, ports: &[OutputPort]) -> u64 {
-        self.merge(ports).lifetime_ms
+    pub fn row_lifetime_ms(&self, ports: &[OutputPort]) -> u64 {
+        self.merge_changes(ports).lifetime_ms
     }
 
     /// The changes of a union.
-    #[deprecated(note = "RENAME merge merge_changes")]
-    fn merge(&self, ports: &[OutputPort]) -> StreamChanges {
+    fn merge_changes(&self, ports: &[OutputPort]) -> StreamChanges {
         let mut merged = StreamChanges::default();
         for changes in
             ports.iter().filter(|port| port.output == EdgeOutput::Main).map(|port| &self.by_node[port.node.0])
@@ -110,7 +107,7 @@ impl ChangeAnalysis {
     }
 
     fn derive_changes(&self, graph: &OperatorGraph, node: &GraphNode) -> StreamChanges {
-        let inputs: Vec<StreamChanges> = node.inputs.iter().map(|ports| self.merge(ports)).collect();
+        let inputs: Vec<StreamChanges> = node.inputs.iter().map(|ports| self.merge_changes(ports)).collect();
         let has_retractions = emits_retractions(&node.kind, &inputs);
         let is_updated = has_retractions && (node.kind.has_state() || inputs.iter().any(|input| input.is_updated));
 
@@ -119,23 +116,23 @@ impl ChangeAnalysis {
             has_retractions,
             upsert_key: derive_upsert_key(node, &inputs),
             volatile: derive_volatile_columns(graph, node, &inputs),
-            lifetime_ms: if is_updated { derive_lifetime_ms(&node.kind, &inputs) } else { 0 },
+            lifetime_ms: if is_updated { derive_row_lifetime_ms(&node.kind, &inputs) } else { 0 },
         }
     }
 }
 
 /// Whether a retraction from these outputs may differ from the row that it retracts.
 pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool {
-    !ChangeAnalysis::new(graph).merge(ports).volatile.is_empty()
+    !ChangeAnalysis::new(graph).merge_changes(ports).volatile.is_empty()
 }
 
 /// The check of the PRIMARY KEY also accepts expressions of a GROUP BY's keys, and trusts that they tell groups apart.
 fn primary_key_covers_update_keys(graph: &OperatorGraph, ports: &[OutputPort], primary_key: &[usize]) -> bool {
     let [port] = ports else { return false };
-    let origins = upsert::origins(graph, *port).unwrap_or_default();
+    let origins = upsert::find_partitioning_origins(graph, *port).unwrap_or_default();
     let [origin] = origins.as_slice() else { return false };
 
-    origin.lost(primary_key).is_empty()
+    origin.list_uncovered_keys(primary_key).is_empty()
 }
 
 fn emits_retractions(kind: &OperatorKind, inputs: &[StreamChanges]) -> bool {
@@ -154,9 +151,9 @@ fn emits_retractions(kind: &OperatorKind, inputs: &[StreamChanges]) -> bool {
 
 fn derive_volatile_columns(graph: &OperatorGraph, node: &GraphNode, inputs: &[StreamChanges]) -> BTreeSet<usize> {
     let mut volatile = BTreeSet::new();
-    for (index, column) in graph.columns(node).unwrap_or_default().into_iter().enumerate() {
+    for (index, column) in graph.describe_output_columns(node).unwrap_or_default().into_iter().enumerate() {
         let is_volatile = match (&node.kind, column.origin) {
-            (OperatorKind::Calc(calc), _) => varies(&calc.project[index], &inputs[0].volatile),
+            (OperatorKind::Calc(calc), _) => is_volatile_expr(&calc.project[index], &inputs[0].volatile),
             (_, ColumnOrigin::Input(input, input_column) | ColumnOrigin::Outer(input, input_column)) => {
                 inputs[input].volatile.contains(&input_column)
             }
@@ -170,8 +167,7 @@ fn derive_volatile_columns(graph: &OperatorGraph, node: &GraphNode, inputs: &[St
 }
 
 /// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may prolong.
-#[deprecated(note = "RENAME derive_lifetime_ms derive_row_lifetime_ms")]
-fn derive_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
+fn derive_row_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
     let left_ms = kind.ttl_ms(0).unwrap_or(u64::MAX);
     let right_ms = kind.ttl_ms(1).unwrap_or(u64::MAX);
 
@@ -201,7 +197,7 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
         OperatorKind::Join(join) if !matches!(join.kind, JoinKind::Right | JoinKind::Full) => {
             let (left, right): (Vec<usize>, Vec<usize>) = join.keys.iter().copied().unzip();
             let has_one_partner =
-                matches!(join.kind, JoinKind::Semi | JoinKind::Anti) || contains_key(&right, &inputs[1]);
+                matches!(join.kind, JoinKind::Semi | JoinKind::Anti) || contains_upsert_key(&right, &inputs[1]);
             if !has_one_partner {
                 return None;
             }
@@ -216,26 +212,24 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
 fn find_key_column(calc: &Calc, key: usize) -> Option<usize> {
     calc.project.iter().position(|expr| match &expr.kind {
         ExprKind::Cast { input, .. } => {
-            column_of(input) == Some(key)
+            as_column_index(input) == Some(key)
                 && matches!((&input.ty, &expr.ty), (DataType::Int32, DataType::Int64) | (_, DataType::String))
         }
-        _ => column_of(expr) == Some(key),
+        _ => as_column_index(expr) == Some(key),
     })
 }
 
-#[deprecated(note = "RENAME contains_key contains_upsert_key")]
-fn contains_key(columns: &[usize], changes: &StreamChanges) -> bool {
+fn contains_upsert_key(columns: &[usize], changes: &StreamChanges) -> bool {
     changes.upsert_key.as_ref().is_some_and(|key| key.iter().all(|column| columns.contains(column)))
 }
 
-#[deprecated(note = "RENAME varies is_volatile_expr")]
-fn varies(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
+fn is_volatile_expr(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
     match &expr.kind {
         ExprKind::Column(column) => volatile_inputs.contains(column),
         ExprKind::Call { function, .. } if Builtin::by_name(function).is_some_and(|builtin| builtin.is(VOLATILE)) => {
             true
         }
         ExprKind::Call { function, .. } if matches!(function.as_str(), "random" | "uuid") => true,
-        _ => expr.children().into_iter().any(|child| varies(child, volatile_inputs)),
+        _ => expr.children().into_iter().any(|child| is_volatile_expr(child, volatile_inputs)),
     }
 }

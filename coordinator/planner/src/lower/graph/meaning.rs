@@ -5,9 +5,9 @@
 //! not by its position, and conditions are recorded separately. So a change that does not affect what an operator
 //! counts does not change its meaning.
 
-use super::columns::insertion;
+use super::columns::insert_kind_literal;
 use super::lineage::{LineageTracer, RowLineage, format_aggregate_call, merge_column_names};
-use super::wording::{self, brief, expression};
+use super::wording::{self, describe_expr, hash_if_too_long};
 use super::{GraphNode, OperatorGraph, OutputPort, sink_targets};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -20,11 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Describes what the state of each stateful operator contains. `ids` holds the ids of all operators, in the graph's
 /// order.
-#[deprecated(note = "RENAME meanings describe_operator_states")]
-pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
+pub fn describe_operator_states(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
     let tracer = LineageTracer::new(graph, ids);
     let mut builder = MeaningBuilder { graph, ids, tracer, meanings: Vec::new(), bounded: Vec::new() };
-    let sink_tables = sink_targets::tables(graph);
+    let sink_tables = sink_targets::list_sink_tables_per_node(graph);
     let settings_hashes = wording::hash_settings(graph);
 
     for index in 0..graph.nodes.len() {
@@ -61,7 +60,7 @@ impl MeaningBuilder<'_> {
             meaning.version = MEANING_VERSION;
             meaning.settings = settings_hash;
             if matches!(node.kind, OperatorKind::TemporalJoin(_)) {
-                meaning.table_sources = self.list_sources(&node.inputs[1]);
+                meaning.table_sources = self.list_upstream_sources(&node.inputs[1]);
             }
 
             let may_change_columns = !meaning.stored.is_empty()
@@ -94,7 +93,7 @@ impl MeaningBuilder<'_> {
 
         let first_input = node.inputs.first().map(|ports| self.main_output_schema(ports)).unwrap_or_default();
         let input_names = self.tracer.name_input_columns(node);
-        let row_store = wording::describe_row_store(&node.kind, &input_names);
+        let row_store = wording::describe_row_storing_operator(&node.kind, &input_names);
         let stores_rows = row_store.is_some();
 
         let (keys, calls) = node.kind.grouped().unwrap_or_default();
@@ -150,7 +149,8 @@ impl MeaningBuilder<'_> {
             };
             record_column_origins(meaning, &node.kind, &origin, &lineage);
 
-            let is_insert_only = !is_changelog || lineage.columns.last() == Some(&expression(&insertion(), &[], true));
+            let is_insert_only =
+                !is_changelog || lineage.columns.last() == Some(&describe_expr(&insert_kind_literal(), &[], true));
             if is_insert_only {
                 meaning.retracted_by.entry(origin.clone()).or_default();
             } else if let Some(upstream) = lineage.last_stateful
@@ -203,8 +203,7 @@ impl MeaningBuilder<'_> {
     }
 
     /// The sources whose rows reach these outputs.
-    #[deprecated(note = "RENAME list_sources list_upstream_sources")]
-    fn list_sources(&self, ports: &[OutputPort]) -> BTreeSet<OperatorId> {
+    fn list_upstream_sources(&self, ports: &[OutputPort]) -> BTreeSet<OperatorId> {
         let mut sources = BTreeSet::new();
         let mut unvisited: BTreeSet<usize> = ports.iter().map(|port| port.node.0).collect();
         while let Some(index) = unvisited.pop_last() {
@@ -251,7 +250,7 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
         OperatorKind::TemporalJoin(join) if let Some(key) = &join.shared => {
             format!("table by {key:?} copied {}", join.copied)
         }
-        _ if wording::appends_columns(kind) => wording::describe_appender(kind, &input_names[0], first_input),
+        _ if wording::appends_columns(kind) => wording::describe_column_appender(kind, &input_names[0], first_input),
         _ => kind.about().identity(),
     }
 }
@@ -282,7 +281,7 @@ fn describe_read_columns(kind: &OperatorKind, lineage: &RowLineage, input: &Sche
 
     let typed_names: Vec<String> =
         lineage.columns.iter().zip(&input.fields).map(|(name, field)| format!("{name}: {}", field.ty)).collect();
-    brief(format!("{typed_names:?}"))
+    hash_if_too_long(format!("{typed_names:?}"))
 }
 
 /// Records what each aggregate, stored column and key is computed from, in the rows of this origin.

@@ -18,9 +18,9 @@ pub mod time_zone;
 pub mod upsert;
 mod wording;
 
-use crate::contract::edition::{PlannerEdition, since};
-use crate::text::error::{PlannerError, internal};
-use columns::{identity, insertion};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::text::error::{PlannerError, internal_error};
+use columns::{insert_kind_literal, select_all_columns};
 use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema};
@@ -61,8 +61,7 @@ pub struct GraphNode {
 
 impl GraphNode {
     /// The outputs whose rows flow into the operator: all of its inputs but the copy of a broadcast table.
-    #[deprecated(note = "RENAME streams stream_inputs")]
-    pub fn streams(&self) -> impl Iterator<Item = &OutputPort> + Clone {
+    pub fn stream_inputs(&self) -> impl Iterator<Item = &OutputPort> + Clone {
         let stream_count = if self.kind.joins_copy() { 1 } else { self.inputs.len() };
         self.inputs.iter().take(stream_count).flatten()
     }
@@ -79,28 +78,26 @@ pub struct OperatorGraph {
     pub nodes: Vec<GraphNode>,
     /// Raw table options, by node, that workers must parse again after filling in site labels or secrets; see
     /// [`DeferredOptions`].
-    #[deprecated(note = "RENAME given deferred_options")]
-    pub given: BTreeMap<NodeId, DeferredOptions>,
+    pub deferred_options: BTreeMap<NodeId, DeferredOptions>,
     by_content: HashMap<String, NodeId>,
 }
 
 impl OperatorGraph {
     /// Adds a node, or returns an existing equal one. `schema` excludes the row kind column `_op`.
-    #[deprecated(note = "RENAME add get_or_add_node")]
-    pub fn add(
+    pub fn get_or_add_node(
         &mut self,
         kind: OperatorKind,
         inputs: Vec<Vec<OutputPort>>,
         schema: Schema,
         changelog: bool,
     ) -> OutputPort {
-        let inputs: Vec<Vec<OutputPort>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
+        let inputs: Vec<Vec<OutputPort>> = inputs.into_iter().map(|ports| self.make_ports_distinct(ports)).collect();
         let content = format!("{kind:?} {inputs:?}");
         if let Some(existing) = self.by_content.get(&content) {
             return OutputPort::main(existing.0);
         }
 
-        let node = self.push(kind, inputs, schema, changelog);
+        let node = self.push_node(kind, inputs, schema, changelog);
         self.by_content.insert(content, node);
         OutputPort { node, output: EdgeOutput::Main }
     }
@@ -109,7 +106,7 @@ impl OperatorGraph {
     pub fn list_downstream(&self, first: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let mut reached: BTreeSet<NodeId> = first.into_iter().collect();
         for (index, node) in self.nodes.iter().enumerate() {
-            if node.streams().any(|port| reached.contains(&port.node)) {
+            if node.stream_inputs().any(|port| reached.contains(&port.node)) {
                 reached.insert(NodeId(index));
             }
         }
@@ -121,7 +118,7 @@ impl OperatorGraph {
         let mut upstream = BTreeSet::from([last]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
             if upstream.contains(&NodeId(index)) {
-                upstream.extend(node.streams().map(|port| port.node));
+                upstream.extend(node.stream_inputs().map(|port| port.node));
             }
         }
         upstream
@@ -141,8 +138,7 @@ impl OperatorGraph {
     }
 
     /// Whether a source of images or a `TRACK` is upstream of the node, or an image model if the node still has BYTES.
-    #[deprecated(note = "RENAME follows_images_or_tracks is_downstream_of_images_or_tracks")]
-    pub fn follows_images_or_tracks(&self, node: NodeId) -> bool {
+    pub fn is_downstream_of_images_or_tracks(&self, node: NodeId) -> bool {
         let mut follows_image_model = false;
         for ancestor in self.list_ancestors([node]) {
             let kind = &self.nodes[ancestor.0].kind;
@@ -153,20 +149,24 @@ impl OperatorGraph {
         }
 
         let has_bytes = self.nodes[node.0].schema.fields.iter().any(|field| field.ty == DataType::Bytes);
-        has_bytes && follows_image_model && since(PlannerEdition::Fourth)
+        has_bytes && follows_image_model && is_edition_at_least(PlannerEdition::Fourth)
     }
 
     /// Records a connector's raw table options, if workers must parse them again after filling in site labels or
     /// secrets.
-    #[deprecated(note = "RENAME give record_deferred_options")]
-    pub fn give(&mut self, port: OutputPort, options: DeferredOptions) {
+    pub fn record_deferred_options(&mut self, port: OutputPort, options: DeferredOptions) {
         if options.is_needed() {
-            self.given.insert(port.node, options);
+            self.deferred_options.insert(port.node, options);
         }
     }
 
-    #[deprecated(note = "RENAME push push_node")]
-    fn push(&mut self, kind: OperatorKind, inputs: Vec<Vec<OutputPort>>, schema: Schema, changelog: bool) -> NodeId {
+    fn push_node(
+        &mut self,
+        kind: OperatorKind,
+        inputs: Vec<Vec<OutputPort>>,
+        schema: Schema,
+        changelog: bool,
+    ) -> NodeId {
         let schema = if changelog && !matches!(kind, OperatorKind::Sink(_)) { schema.with_op() } else { schema };
         self.nodes.push(GraphNode { kind, inputs, schema, changelog });
         NodeId(self.nodes.len() - 1)
@@ -174,8 +174,7 @@ impl OperatorGraph {
 
     /// Inserts a pass-through operator for each repeated output in `ports`, so that all edges are distinct. Needed for
     /// `SELECT … FROM t UNION ALL SELECT … FROM t`.
-    #[deprecated(note = "RENAME distinct make_ports_distinct")]
-    fn distinct(&mut self, ports: Vec<OutputPort>) -> Vec<OutputPort> {
+    fn make_ports_distinct(&mut self, ports: Vec<OutputPort>) -> Vec<OutputPort> {
         let mut seen = HashSet::new();
         let mut distinct_ports = Vec::with_capacity(ports.len());
         for port in ports {
@@ -184,8 +183,8 @@ impl OperatorGraph {
                 continue;
             }
             let GraphNode { schema, changelog, .. } = self.nodes[port.node.0].clone();
-            let kind = OperatorKind::Calc(Calc { filter: None, project: identity(&schema) });
-            let id = self.push(kind, vec![vec![port]], Schema::default(), changelog);
+            let kind = OperatorKind::Calc(Calc { filter: None, project: select_all_columns(&schema) });
+            let id = self.push_node(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
             distinct_ports.push(OutputPort { node: id, output: EdgeOutput::Main });
         }
@@ -203,27 +202,24 @@ impl OperatorGraph {
     }
 
     /// The origin of each output column of an operator.
-    #[deprecated(note = "RENAME columns describe_output_columns")]
-    pub fn columns(&self, node: &GraphNode) -> Result<Vec<OutputColumn>, PlannerError> {
+    pub fn describe_output_columns(&self, node: &GraphNode) -> Result<Vec<OutputColumn>, PlannerError> {
         let inputs: Vec<Schema> = node.inputs.iter().map(|ports| self.schema(ports[0])).collect();
-        node.kind.about().output(&inputs).map_err(internal)
+        node.kind.about().output(&inputs).map_err(internal_error)
     }
 
     /// Whether all sources upstream of these node outputs are bounded.
-    #[deprecated(note = "RENAME ends has_only_bounded_sources")]
-    pub fn ends(&self, ports: &[OutputPort]) -> bool {
+    pub fn has_only_bounded_sources(&self, ports: &[OutputPort]) -> bool {
         ports.iter().all(|port| {
             let node = &self.nodes[port.node.0];
             match &node.kind {
                 OperatorKind::Source(source) => source.connector.is_bounded(),
-                _ => node.inputs.iter().all(|ports| self.ends(ports)),
+                _ => node.inputs.iter().all(|ports| self.has_only_bounded_sources(ports)),
             }
         })
     }
 
     /// The unbounded sources whose watermarks reach this output.
-    #[deprecated(note = "RENAME list_time_sources list_watermark_sources")]
-    pub fn list_time_sources(&self, port: OutputPort) -> BTreeSet<NodeId> {
+    pub fn list_watermark_sources(&self, port: OutputPort) -> BTreeSet<NodeId> {
         let mut reached = BTreeSet::from([port.node]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
             if reached.contains(&NodeId(index)) {
@@ -248,28 +244,25 @@ impl OperatorGraph {
 
     /// Turns insert-only rows into a changelog by adding the row kind column, for a downstream operator that also gets
     /// updates.
-    #[deprecated(note = "RENAME with_op add_insert_row_kind")]
-    pub fn with_op(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
-        self.changelog(ports, schema, insertion())
+    pub fn add_insert_row_kind(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
+        self.append_row_kind_column(ports, schema, insert_kind_literal())
     }
 
     /// Converts these node outputs to a changelog unless they already are one. A source among them may have the row
     /// kind in its last column, after the columns of `schema`.
-    #[deprecated(note = "RENAME as_changelog ensure_changelog")]
-    pub fn as_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
+    pub fn ensure_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         if ports.iter().all(|port| self.nodes[port.node.0].changelog) {
             ports
         } else {
-            self.changelog(ports, schema, Expr::column(schema.len(), DataType::Int8))
+            self.append_row_kind_column(ports, schema, Expr::column(schema.len(), DataType::Int8))
         }
     }
 
-    #[deprecated(note = "RENAME changelog append_row_kind_column")]
-    fn changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema, row_kind: Expr) -> Vec<OutputPort> {
-        let mut project = identity(schema);
+    fn append_row_kind_column(&mut self, ports: Vec<OutputPort>, schema: &Schema, row_kind: Expr) -> Vec<OutputPort> {
+        let mut project = select_all_columns(schema);
         project.push(row_kind);
         let kind = OperatorKind::Calc(Calc { filter: None, project });
-        vec![self.add(kind, vec![ports], schema.clone(), true)]
+        vec![self.get_or_add_node(kind, vec![ports], schema.clone(), true)]
     }
 }
 

@@ -17,18 +17,16 @@ enum FieldUsage {
 }
 
 impl FieldUsage {
-    #[deprecated(note = "RENAME nothing unused")]
-    fn nothing() -> FieldUsage {
+    fn unused() -> FieldUsage {
         FieldUsage::Fields(BTreeMap::new())
     }
 
-    #[deprecated(note = "RENAME mark mark_path_used")]
-    fn mark(&mut self, path: &[usize]) {
+    fn mark_path_used(&mut self, path: &[usize]) {
         match (path, &mut *self) {
             (_, FieldUsage::Whole) => {}
             ([], used) => *used = FieldUsage::Whole,
             ([first, rest @ ..], FieldUsage::Fields(fields)) => {
-                fields.entry(*first).or_insert_with(FieldUsage::nothing).mark(rest);
+                fields.entry(*first).or_insert_with(FieldUsage::unused).mark_path_used(rest);
             }
         }
     }
@@ -37,7 +35,7 @@ impl FieldUsage {
         match (&mut *self, other) {
             (FieldUsage::Fields(usage), FieldUsage::Fields(other_fields)) => {
                 for (field, used) in other_fields {
-                    usage.entry(*field).or_insert_with(FieldUsage::nothing).merge(used);
+                    usage.entry(*field).or_insert_with(FieldUsage::unused).merge(used);
                 }
             }
             (usage, _) => *usage = FieldUsage::Whole,
@@ -45,13 +43,12 @@ impl FieldUsage {
     }
 
     /// The ROW type that remains of `ty` after removing the fields that the job does not read.
-    #[deprecated(note = "RENAME of prune_type")]
-    fn of(&self, ty: &DataType) -> DataType {
+    fn prune_type(&self, ty: &DataType) -> DataType {
         match (self, ty) {
             (FieldUsage::Fields(used), DataType::Row(fields)) if !used.is_empty() => {
                 let remaining = used.iter().map(|(index, used)| {
                     let field = &fields[*index];
-                    Field { ty: used.of(&field.ty), ..field.clone() }
+                    Field { ty: used.prune_type(&field.ty), ..field.clone() }
                 });
                 DataType::Row(remaining.collect())
             }
@@ -60,8 +57,7 @@ impl FieldUsage {
     }
 }
 
-#[deprecated(note = "RENAME narrow prune_unread_row_fields")]
-pub fn narrow(graph: &mut OperatorGraph) {
+pub fn prune_unread_row_fields(graph: &mut OperatorGraph) {
     for index in 0..graph.nodes.len() {
         prune_row_fields_of_source(graph, index);
     }
@@ -83,7 +79,7 @@ fn prune_row_fields_of_source(graph: &mut OperatorGraph, index: usize) {
     for reader in graph.nodes.iter_mut().filter(|node| reads_port(node, port)) {
         if let OperatorKind::Calc(calc) = &mut reader.kind {
             for expr in calc.filter.iter_mut().chain(&mut calc.project) {
-                rewrite(expr, &remaining_fields);
+                rewrite_for_pruned_fields(expr, &remaining_fields);
             }
         }
     }
@@ -91,12 +87,12 @@ fn prune_row_fields_of_source(graph: &mut OperatorGraph, index: usize) {
 
 /// For each column of an output, the fields that any operator reads.
 fn find_read_fields(graph: &OperatorGraph, port: OutputPort) -> Vec<FieldUsage> {
-    let mut usages = vec![FieldUsage::nothing(); graph.nodes[port.node.0].schema.len()];
+    let mut usages = vec![FieldUsage::unused(); graph.nodes[port.node.0].schema.len()];
 
     for reader in graph.nodes.iter().filter(|node| reads_port(node, port)) {
         match &reader.kind {
             OperatorKind::Calc(calc) => {
-                calc.filter.iter().chain(&calc.project).for_each(|expr| collect(expr, &mut usages))
+                calc.filter.iter().chain(&calc.project).for_each(|expr| mark_read_fields(expr, &mut usages))
             }
             _ => usages.fill(FieldUsage::Whole),
         }
@@ -107,21 +103,21 @@ fn find_read_fields(graph: &OperatorGraph, port: OutputPort) -> Vec<FieldUsage> 
 /// Keeps the fields that the source's readers, computed columns and watermark need. Returns the fields that remain in
 /// each output column.
 fn prune_physical_columns(source: &mut Source, output_usages: &[FieldUsage]) -> Vec<FieldUsage> {
-    let mut physical_usages = vec![FieldUsage::nothing(); source.physical.len()];
+    let mut physical_usages = vec![FieldUsage::unused(); source.physical.len()];
     for (expr, usage) in source.project.iter().zip(output_usages) {
         match expr.kind {
             ExprKind::Column(column) => physical_usages[column].merge(usage),
-            _ => collect(expr, &mut physical_usages),
+            _ => mark_read_fields(expr, &mut physical_usages),
         }
     }
     if let Some(watermark) = &source.watermark {
-        collect(&watermark.expr, &mut physical_usages);
+        mark_read_fields(&watermark.expr, &mut physical_usages);
     }
 
     prune_schema(&mut source.physical, &physical_usages);
     let watermark = source.watermark.as_mut().map(|watermark| &mut watermark.expr);
     for expr in source.project.iter_mut().chain(watermark) {
-        rewrite(expr, &physical_usages);
+        rewrite_for_pruned_fields(expr, &physical_usages);
     }
 
     source
@@ -136,7 +132,7 @@ fn prune_physical_columns(source: &mut Source, output_usages: &[FieldUsage]) -> 
 
 fn prune_schema(schema: &mut Schema, usages: &[FieldUsage]) {
     for (field, usage) in schema.fields.iter_mut().zip(usages) {
-        field.ty = usage.of(&field.ty);
+        field.ty = usage.prune_type(&field.ty);
     }
 }
 
@@ -168,8 +164,7 @@ fn reads_port(node: &GraphNode, port: OutputPort) -> bool {
     node.inputs.iter().any(|ports| ports.contains(&port))
 }
 
-#[deprecated(note = "RENAME collect mark_read_fields")]
-fn collect(expr: &Expr, usages: &mut [FieldUsage]) {
+fn mark_read_fields(expr: &Expr, usages: &mut [FieldUsage]) {
     let mut path = Vec::new();
     let mut root = expr;
     while let ExprKind::Field { input, index } = &root.kind {
@@ -180,32 +175,31 @@ fn collect(expr: &Expr, usages: &mut [FieldUsage]) {
     match root.kind {
         ExprKind::Column(column) => {
             path.reverse();
-            usages[column].mark(&path);
+            usages[column].mark_path_used(&path);
         }
-        _ => root.children().into_iter().for_each(|child| collect(child, usages)),
+        _ => root.children().into_iter().for_each(|child| mark_read_fields(child, usages)),
     }
 }
 
 /// Updates the types and field positions in an expression after unread fields were removed from ROW columns. Returns
 /// which fields of the expression's value are read.
-#[deprecated(note = "RENAME rewrite rewrite_for_pruned_fields")]
-fn rewrite<'a>(expr: &mut Expr, usages: &'a [FieldUsage]) -> Option<&'a FieldUsage> {
+fn rewrite_for_pruned_fields<'a>(expr: &mut Expr, usages: &'a [FieldUsage]) -> Option<&'a FieldUsage> {
     let usage = match &mut expr.kind {
         ExprKind::Column(column) => &usages[*column],
         ExprKind::Field { input, index } => {
-            let Some(FieldUsage::Fields(fields)) = rewrite(input, usages) else { return None };
+            let Some(FieldUsage::Fields(fields)) = rewrite_for_pruned_fields(input, usages) else { return None };
             let old_index = *index;
             *index = fields.range(..old_index).count();
             &fields[&old_index]
         }
         _ => {
             for child in expr.children_mut() {
-                rewrite(child, usages);
+                rewrite_for_pruned_fields(child, usages);
             }
             return None;
         }
     };
 
-    expr.ty = usage.of(&expr.ty);
+    expr.ty = usage.prune_type(&expr.ty);
     Some(usage)
 }

@@ -1,6 +1,6 @@
 //! Normalizers: the operators that turn a table's changes by PRIMARY KEY into a changelog that retracts whole rows.
 
-use super::upsert::last_of_each;
+use super::upsert::keep_last_row_per_key;
 use super::{NodeId, OperatorGraph, OutputPort};
 use ef_proto::plan::{Calc, OperatorKind, TopN};
 use ef_proto::schema::Schema;
@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 
 /// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice. `version_time` is
 /// the time column, if the reader is a temporal join.
-#[deprecated(note = "RENAME add_normalizer add_changelog_normalizer")]
-pub fn add_normalizer(
+pub fn add_changelog_normalizer(
     graph: &mut OperatorGraph,
     source: OutputPort,
     columns: &[usize],
@@ -25,18 +24,23 @@ pub fn add_normalizer(
     let mut input = source;
     if columns.len() < row_kind {
         let project = columns.iter().chain([&row_kind]).map(|column| source_schema.column(*column)).collect();
-        input = graph.add(OperatorKind::Calc(Calc { filter: None, project }), vec![vec![source]], schema.clone(), true);
+        input = graph.get_or_add_node(
+            OperatorKind::Calc(Calc { filter: None, project }),
+            vec![vec![source]],
+            schema.clone(),
+            true,
+        );
     }
 
     let keys: Vec<usize> = primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
     let volatile = version_time.and_then(|name| schema.index_of(name)).into_iter().collect();
-    let normalizer = TopN { normalizes: true, replaces: has_duplicates, volatile, ..last_of_each(&keys, ttl_ms) };
-    graph.add(OperatorKind::TopN(normalizer), vec![vec![input]], schema, true)
+    let normalizer =
+        TopN { normalizes: true, replaces: has_duplicates, volatile, ..keep_last_row_per_key(&keys, ttl_ms) };
+    graph.get_or_add_node(OperatorKind::TopN(normalizer), vec![vec![input]], schema, true)
 }
 
 /// Makes each normalizer keep its rows for as long as any operator downstream does, because only it can retract them.
-#[deprecated(note = "RENAME extend_ttls extend_normalizer_ttls")]
-pub fn extend_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
+pub fn extend_normalizer_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
     const FOREVER: u64 = u64::MAX;
 
     let mut needed_ms = vec![0; graph.nodes.len()];

@@ -7,8 +7,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 /// Whether a window aggregate can run in two phases. Not on processing time: the second phase would close a window
 /// before the first has sent its partial result. Nor with an output for late rows, because partial results no longer
 /// contain individual rows.
-#[deprecated(note = "RENAME splits can_run_in_two_phases")]
-pub fn splits(aggregate: &WindowAggregate) -> bool {
+pub fn can_run_in_two_phases(aggregate: &WindowAggregate) -> bool {
     aggregate.phase == AggregationPhase::Single
         && !aggregate.late_output
         && aggregate.time != TimeDomain::Processing
@@ -24,8 +23,11 @@ pub struct SplitAggregate {
     pub global: OperatorKind,
 }
 
-#[deprecated(note = "RENAME split split_into_phases")]
-pub fn split(aggregate: &WindowAggregate, output: &Schema, first_phase: AggregationPhase) -> SplitAggregate {
+pub fn split_into_phases(
+    aggregate: &WindowAggregate,
+    output: &Schema,
+    first_phase: AggregationPhase,
+) -> SplitAggregate {
     let key_count = aggregate.keys.len();
     let mut partial_fields = output.fields[..key_count].to_vec();
     for (call, result) in aggregate.aggregates.iter().zip(&output.fields[key_count..]) {
@@ -58,8 +60,7 @@ pub fn split(aggregate: &WindowAggregate, output: &Schema, first_phase: Aggregat
 }
 
 /// The phase between the two, which merges partial results into fewer ones.
-#[deprecated(note = "RENAME merging derive_merge_phase")]
-pub fn merging(global: &OperatorKind) -> OperatorKind {
+pub fn derive_merge_phase(global: &OperatorKind) -> OperatorKind {
     let mut merging = global.clone();
     if let OperatorKind::WindowAggregate(aggregate) = &mut merging {
         aggregate.phase = AggregationPhase::Merge;

@@ -1,6 +1,6 @@
 //! The targets of rows: the tables that they reach, and the table columns that each of their columns becomes.
 
-use super::columns::column_of;
+use super::columns::as_column_index;
 use super::{GraphNode, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::connector::SinkConnector;
@@ -9,8 +9,7 @@ use ef_proto::plan::{AggregateFunction, ColumnOrigin, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each operator, the sink tables that its rows reach.
-#[deprecated(note = "RENAME tables list_sink_tables_per_node")]
-pub fn tables(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
+pub fn list_sink_tables_per_node(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
     let mut tables_by_node = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         if let OperatorKind::Sink(sink) = &node.kind {
@@ -30,33 +29,31 @@ pub struct ColumnTargets {
     /// because its stored values may be written elsewhere by a later revision of the job.
     pub columns: BTreeSet<String>,
     /// Whether a NULL in this column would fail the job.
-    #[deprecated(note = "RENAME fails fails_on_null")]
-    pub fails: bool,
+    pub fails_on_null: bool,
 }
 
 /// For each output column of each operator, the sink columns that it reaches.
-#[deprecated(note = "RENAME columns trace_columns_to_sinks")]
-pub fn columns(
+pub fn trace_columns_to_sinks(
     graph: &OperatorGraph,
     drops_nulls: bool,
 ) -> Result<BTreeMap<(OutputPort, usize), ColumnTargets>, PlannerError> {
     let mut targets_by_column: BTreeMap<(OutputPort, usize), ColumnTargets> = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         for (input, ports) in node.inputs.iter().enumerate() {
-            for ForwardedColumn { from, to, keeps_null } in passed(graph, node, input)? {
+            for ForwardedColumn { from, to, keeps_null } in list_forwarded_columns(graph, node, input)? {
                 let mut targets = match &node.kind {
                     OperatorKind::Sink(sink) => {
                         let field = &node.schema.fields[to];
                         let fails_on_null = !field.nullable && !drops_nulls && sink.connector != SinkConnector::Stdout;
                         ColumnTargets {
                             columns: BTreeSet::from([format!("{}.{}", sink.table, field.name)]),
-                            fails: fails_on_null,
+                            fails_on_null,
                         }
                     }
                     _ => targets_by_column.get(&(OutputPort::main(index), to)).cloned().unwrap_or_default(),
                 };
 
-                targets.fails &= keeps_null;
+                targets.fails_on_null &= keeps_null;
                 if node.kind.has_state() {
                     targets.columns.clear();
                 }
@@ -64,7 +61,7 @@ pub fn columns(
                 for port in ports {
                     let input_targets = targets_by_column.entry((*port, from)).or_default();
                     input_targets.columns.extend(targets.columns.iter().cloned());
-                    input_targets.fails |= targets.fails;
+                    input_targets.fails_on_null |= targets.fails_on_null;
                 }
             }
         }
@@ -80,27 +77,29 @@ struct ForwardedColumn {
 }
 
 /// If the expression is just a column, possibly cast, returns that column's index.
-#[deprecated(note = "RENAME value_of column_index_ignoring_casts")]
-fn value_of(expr: &Expr) -> Option<usize> {
+fn column_index_ignoring_casts(expr: &Expr) -> Option<usize> {
     match &expr.kind {
-        ExprKind::Cast { input, .. } => value_of(input),
-        _ => column_of(expr),
+        ExprKind::Cast { input, .. } => column_index_ignoring_casts(input),
+        _ => as_column_index(expr),
     }
 }
 
-#[deprecated(note = "RENAME passed list_forwarded_columns")]
-fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<ForwardedColumn>, PlannerError> {
+fn list_forwarded_columns(
+    graph: &OperatorGraph,
+    node: &GraphNode,
+    input: usize,
+) -> Result<Vec<ForwardedColumn>, PlannerError> {
     let mut forwarded = Vec::new();
     if let OperatorKind::Calc(calc) = &node.kind {
         for (to, expr) in calc.project.iter().enumerate() {
-            if let Some(from) = value_of(expr) {
+            if let Some(from) = column_index_ignoring_casts(expr) {
                 forwarded.push(ForwardedColumn { from, to, keeps_null: true });
             }
         }
         return Ok(forwarded);
     }
 
-    for (to, column) in graph.columns(node)?.into_iter().take(node.schema.len()).enumerate() {
+    for (to, column) in graph.describe_output_columns(node)?.into_iter().take(node.schema.len()).enumerate() {
         if let ColumnOrigin::Input(side, from) | ColumnOrigin::Outer(side, from) = column.origin
             && side == input
         {

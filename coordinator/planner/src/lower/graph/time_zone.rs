@@ -4,29 +4,27 @@
 //! Operations between instants need no zone: comparisons, intervals of at most days, TIMESTAMPDIFF, formats.
 
 use super::OperatorGraph;
-use super::columns::{as_string_literal, text};
-use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::date_patterns::needs_zoned_plan;
+use super::columns::{as_string_literal, string_literal};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::functions::date_patterns::needs_time_zone_handling;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, TimestampUnit};
 
 /// Applies the session time zone to all expressions of the job.
-#[deprecated(note = "RENAME localize apply_session_time_zone")]
-pub fn localize(graph: &mut OperatorGraph, zone: &str) -> Result<(), PlannerError> {
+pub fn apply_session_time_zone(graph: &mut OperatorGraph, zone: &str) -> Result<(), PlannerError> {
     for node in &mut graph.nodes {
         for expr in node.kind.about_mut().expressions() {
-            in_zone(expr, zone).map_err(|message| PlannerError::new(message, SqlSpan::UNKNOWN))?;
+            apply_zone_to_expr(expr, zone).map_err(|message| PlannerError::new(message, SqlSpan::UNKNOWN))?;
         }
     }
     Ok(())
 }
 
-#[deprecated(note = "RENAME in_zone apply_zone_to_expr")]
-fn in_zone(expr: &mut Expr, zone: &str) -> Result<(), String> {
+fn apply_zone_to_expr(expr: &mut Expr, zone: &str) -> Result<(), String> {
     for child in expr.children_mut() {
-        in_zone(child, zone)?;
+        apply_zone_to_expr(child, zone)?;
     }
 
     match &mut expr.kind {
@@ -44,17 +42,17 @@ fn apply_zone_to_cast(cast: &mut Expr, zone: &str) -> Result<(), String> {
 
     match (&from, &to) {
         (DataType::TimestampLtz(_), DataType::TimestampLtz(_)) | (DataType::Null, _) => {}
-        (DataType::TimestampLtz(_), _) => *cast = cast_if_needed(to_local_time(taken(input), zone), to, *safe),
+        (DataType::TimestampLtz(_), _) => *cast = cast_if_needed(to_local_time(take_expr(input), zone), to, *safe),
         (DataType::Timestamp(_) | DataType::Date, DataType::TimestampLtz(unit)) => {
-            let local_time = cast_if_needed(taken(input), DataType::Timestamp(*unit), *safe);
-            *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, text(zone)], to);
+            let local_time = cast_if_needed(take_expr(input), DataType::Timestamp(*unit), *safe);
+            *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone)], to);
         }
         (DataType::String, DataType::TimestampLtz(unit)) => {
-            let string = taken(input);
+            let string = take_expr(input);
             let local_time = cast_if_needed(string.clone(), DataType::Timestamp(*unit), *safe);
-            *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, text(zone), string], to);
+            *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone), string], to);
         }
-        _ if holds_instants(&from) != holds_instants(&to) => {
+        _ if contains_timestamp_ltz(&from) != contains_timestamp_ltz(&to) => {
             return Err(format!("CAST of {from} to {to} is not supported with time zone {zone}"));
         }
         _ => {}
@@ -68,42 +66,44 @@ fn apply_zone_to_call(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
     match (builtin, args.first().map(|arg| &arg.ty)) {
         // As in Flink, DATE_FORMAT reads and writes a string in UTC.
         (Builtin::DateFormat, Some(DataType::String)) => {}
-        (Builtin::DateFormat, _) if needs_zoned_plan(as_string_literal(&args[1]), |letter| letter == 'X') => {
-            args.push(text(zone))
+        (Builtin::DateFormat, _) if needs_time_zone_handling(as_string_literal(&args[1]), |letter| letter == 'X') => {
+            args.push(string_literal(zone))
         }
-        (Builtin::DateFormat, _) => args[0] = to_local_time(taken(&mut args[0]), zone),
+        (Builtin::DateFormat, _) => args[0] = to_local_time(take_expr(&mut args[0]), zone),
 
         // Seconds since the Unix epoch do not depend on the time zone.
-        (Builtin::Extract, _) if !is_epoch_unit(&args[0]) => args[1] = to_local_time(taken(&mut args[1]), zone),
+        (Builtin::Extract, _) if !is_epoch_unit(&args[0]) => args[1] = to_local_time(take_expr(&mut args[1]), zone),
         (Builtin::FloorTime | Builtin::CeilTime, _) if matches!(args[1].ty, DataType::TimestampLtz(_)) => {
-            args.push(text(zone))
+            args.push(string_literal(zone))
         }
 
         // FROM_UNIXTIME becomes DATE_FORMAT, unless the two functions read the pattern differently.
-        (Builtin::FromUnixtime, _) if args.get(1).is_some_and(differs_from_date_format) => args.push(text(zone)),
+        (Builtin::FromUnixtime, _) if args.get(1).is_some_and(is_read_differently_by_date_format) => {
+            args.push(string_literal(zone))
+        }
         (Builtin::FromUnixtime, _) => {
-            let seconds = taken(&mut args[0]);
+            let seconds = take_expr(&mut args[0]);
             let precision = Expr::literal(LiteralValue::Int(0), DataType::Int32);
             let instant_type = DataType::TimestampLtz(TimestampUnit::Milli);
             let instant = Expr::call(Builtin::ToTimestampLtz.name(), vec![seconds, precision], instant_type);
 
             args[0] = to_local_time(instant, zone);
             if args.len() == 1 {
-                args.push(text("yyyy-MM-dd HH:mm:ss"));
+                args.push(string_literal("yyyy-MM-dd HH:mm:ss"));
             }
             *function = Builtin::DateFormat.name().into();
         }
 
         (Builtin::UnixTimestamp, Some(DataType::String)) => {
             if args.len() == 1 {
-                args.push(text(""));
+                args.push(string_literal(""));
             }
-            args.push(text(zone));
+            args.push(string_literal(zone));
         }
         (Builtin::UnixTimestamp, Some(DataType::Timestamp(unit))) => {
             let instant_type = DataType::TimestampLtz(*unit);
-            let local_time = taken(&mut args[0]);
-            args[0] = Expr::call(Builtin::ToInstant.name(), vec![local_time, text(zone)], instant_type);
+            let local_time = take_expr(&mut args[0]);
+            args[0] = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone)], instant_type);
         }
         _ => {}
     }
@@ -112,7 +112,7 @@ fn apply_zone_to_call(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
 /// Converts a TIMESTAMP_LTZ, and returns any other value unchanged.
 fn to_local_time(instant: Expr, zone: &str) -> Expr {
     let DataType::TimestampLtz(unit) = instant.ty else { return instant };
-    Expr::call(Builtin::ToWall.name(), vec![instant, text(zone)], DataType::Timestamp(unit))
+    Expr::call(Builtin::ToWall.name(), vec![instant, string_literal(zone)], DataType::Timestamp(unit))
 }
 
 fn cast_if_needed(input: Expr, ty: DataType, safe: bool) -> Expr {
@@ -120,8 +120,7 @@ fn cast_if_needed(input: Expr, ty: DataType, safe: bool) -> Expr {
 }
 
 /// Moves the expression out, leaving a NULL literal that the caller replaces.
-#[deprecated(note = "RENAME taken take_expr")]
-fn taken(expr: &mut Expr) -> Expr {
+fn take_expr(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::literal(LiteralValue::Null, DataType::Null))
 }
 
@@ -130,19 +129,18 @@ fn is_epoch_unit(unit: &Expr) -> bool {
 }
 
 /// Whether FROM_UNIXTIME's pattern has a time zone, the weekday `u` or square brackets, which are plain text there.
-#[deprecated(note = "RENAME differs_from_date_format is_read_differently_by_date_format")]
-fn differs_from_date_format(pattern: &Expr) -> bool {
-    needs_zoned_plan(as_string_literal(pattern), |letter| matches!(letter, 'X' | 'u'))
-        || (as_string_literal(pattern).is_some_and(|pattern| pattern.contains('[')) && since(PlannerEdition::Third))
+fn is_read_differently_by_date_format(pattern: &Expr) -> bool {
+    needs_time_zone_handling(as_string_literal(pattern), |letter| matches!(letter, 'X' | 'u'))
+        || (as_string_literal(pattern).is_some_and(|pattern| pattern.contains('['))
+            && is_edition_at_least(PlannerEdition::Third))
 }
 
-#[deprecated(note = "RENAME holds_instants contains_timestamp_ltz")]
-fn holds_instants(ty: &DataType) -> bool {
+fn contains_timestamp_ltz(ty: &DataType) -> bool {
     match ty {
         DataType::TimestampLtz(_) => true,
-        DataType::Array(item) => holds_instants(item),
-        DataType::Map(key, value) => holds_instants(key) || holds_instants(value),
-        DataType::Row(fields) => fields.iter().any(|field| holds_instants(&field.ty)),
+        DataType::Array(item) => contains_timestamp_ltz(item),
+        DataType::Map(key, value) => contains_timestamp_ltz(key) || contains_timestamp_ltz(value),
+        DataType::Row(fields) => fields.iter().any(|field| contains_timestamp_ltz(&field.ty)),
         _ => false,
     }
 }

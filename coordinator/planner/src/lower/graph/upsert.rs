@@ -6,7 +6,7 @@
 //! delete each other in an undefined order. The same holds for a changelog that is read, and the PRIMARY KEY of its
 //! table.
 
-use super::columns::column_of;
+use super::columns::as_column_index;
 use super::{NodeId, OperatorGraph, OutputPort};
 use ef_proto::expr::ExprKind;
 use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, SortColumn, Source, TimeDomain, TopN};
@@ -19,8 +19,7 @@ pub struct KeyedOrigin {
     /// The partitioning operator and the operators downstream of it.
     pub path: Vec<NodeId>,
     /// Names of the partitioning keys.
-    #[deprecated(note = "RENAME names key_names")]
-    names: Vec<String>,
+    key_names: Vec<String>,
     /// Whether the last of the keys by which rows are updated is the row number of a Top-N.
     has_row_number: bool,
     columns: Vec<KeyDependency>,
@@ -30,71 +29,63 @@ pub struct KeyedOrigin {
 #[derive(Clone, Debug, Default)]
 struct KeyDependency {
     /// The index of the partitioning key that this column equals, if any.
-    #[deprecated(note = "RENAME is equal_key")]
-    is: Option<usize>,
+    equal_key: Option<usize>,
     /// The indices of the partitioning keys that this column is computed from.
-    #[deprecated(note = "RENAME of used_keys")]
-    of: BTreeSet<usize>,
+    used_keys: BTreeSet<usize>,
 }
 
 impl KeyedOrigin {
     /// The names of the keys by which the query updates rows (such as GROUP BY keys) that the sink's `primary_key` does
     /// not cover.
-    #[deprecated(note = "RENAME lost list_uncovered_keys")]
-    pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
-        (0..self.names.len())
-            .filter(|key| !self.distinguishes(primary_key, *key))
-            .map(|key| self.names[key].as_str())
+    pub fn list_uncovered_keys(&self, primary_key: &[usize]) -> Vec<&str> {
+        (0..self.key_names.len())
+            .filter(|key| !self.is_key_covered(primary_key, *key))
+            .map(|key| self.key_names[key].as_str())
             .collect()
     }
 
     /// Whether the sink's `primary_key` covers all keys by which the query updates rows, except the row number of a
     /// Top-N.
-    #[deprecated(note = "RENAME loses_only_row_number is_only_row_number_uncovered")]
-    pub fn loses_only_row_number(&self, primary_key: &[usize]) -> bool {
+    pub fn is_only_row_number_uncovered(&self, primary_key: &[usize]) -> bool {
         self.has_row_number
-            && self.lost(primary_key).len() == 1
-            && !self.distinguishes(primary_key, self.names.len() - 1)
+            && self.list_uncovered_keys(primary_key).len() == 1
+            && !self.is_key_covered(primary_key, self.key_names.len() - 1)
     }
 
-    #[deprecated(note = "RENAME distinguishes is_key_covered")]
-    fn distinguishes(&self, primary_key: &[usize], key: usize) -> bool {
-        primary_key.iter().any(|column| self.columns[*column].of.contains(&key))
+    fn is_key_covered(&self, primary_key: &[usize], key: usize) -> bool {
+        primary_key.iter().any(|column| self.columns[*column].used_keys.contains(&key))
     }
 
     /// Whether the sink's `primary_key` contains all upstream partitioning keys, so that rows with equal primary keys
     /// are already in the same subtask.
     pub fn is_partitioned_by(&self, primary_key: &[usize]) -> bool {
         let contained_keys: BTreeSet<usize> =
-            primary_key.iter().filter_map(|column| self.columns[*column].is).collect();
-        contained_keys.len() == self.names.len() && !self.names.is_empty()
+            primary_key.iter().filter_map(|column| self.columns[*column].equal_key).collect();
+        contained_keys.len() == self.key_names.len() && !self.key_names.is_empty()
     }
 }
 
 /// The operators that partition the rows of a node output by key; several after a UNION. None: an operator in between
 /// may move rows to other subtasks.
-#[deprecated(note = "RENAME origins find_partitioning_origins")]
-pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
-    trace(graph, port, &|_, _| None)
+pub fn find_partitioning_origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
+    trace_keyed_origins(graph, port, &|_, _| None)
 }
 
 /// The keys by which the rows of a node output are updated, such as those of a GROUP BY. `primary_key` returns a
 /// table's primary key.
-#[deprecated(note = "RENAME updated_by find_update_keys")]
-pub fn updated_by(
+pub fn find_update_keys(
     graph: &OperatorGraph,
     port: OutputPort,
     primary_key: &dyn Fn(&str) -> Vec<String>,
 ) -> Vec<KeyedOrigin> {
-    let origins = trace(graph, port, &|node, source| {
+    let origins = trace_keyed_origins(graph, port, &|node, source| {
         let names = primary_key(&source.table);
-        (source.is_changelog() && !names.is_empty()).then(|| of_table(node, source, names))
+        (source.is_changelog() && !names.is_empty()).then(|| origin_keyed_by_primary_key(node, source, names))
     });
     origins.unwrap_or_default()
 }
 
-#[deprecated(note = "RENAME trace trace_keyed_origins")]
-fn trace(
+fn trace_keyed_origins(
     graph: &OperatorGraph,
     port: OutputPort,
     describe_source: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>,
@@ -105,21 +96,26 @@ fn trace(
     }
 
     match &node.kind {
-        OperatorKind::GroupAggregate(group) => Some(vec![keyed_by_prefix(graph, port.node, group.keys.len())]),
+        OperatorKind::GroupAggregate(group) => Some(vec![origin_keyed_by_prefix(graph, port.node, group.keys.len())]),
         OperatorKind::WindowAggregate(window) if !window.phase.is_partial() => {
-            Some(vec![keyed_by_prefix(graph, port.node, window.keys.len())])
+            Some(vec![origin_keyed_by_prefix(graph, port.node, window.keys.len())])
         }
         OperatorKind::TopN(top) if top.numbered || top.limit == 1 => {
             let fields = &graph.nodes[port.node.0].schema.fields;
             let row_number = top.numbered.then(|| fields.len() - 2);
             let keys: Vec<usize> = top.keys.iter().copied().chain(row_number).collect();
-            Some(vec![KeyedOrigin { has_row_number: top.numbered, ..keyed(port.node, fields, &keys) }])
+            Some(vec![KeyedOrigin {
+                has_row_number: top.numbered,
+                ..origin_keyed_by_columns(port.node, fields, &keys)
+            }])
         }
         OperatorKind::Calc(calc) => {
             let mut origins = Vec::new();
             for input in &node.inputs[0] {
                 origins.extend(
-                    trace(graph, *input, describe_source)?.into_iter().map(|origin| through(origin, port.node, calc)),
+                    trace_keyed_origins(graph, *input, describe_source)?
+                        .into_iter()
+                        .map(|origin| propagate_through_calc(origin, port.node, calc)),
                 );
             }
             Some(origins)
@@ -131,8 +127,7 @@ fn trace(
 
 /// A deduplication that keeps the latest non-retracted row of each primary key. Needed because a row whose rank changes
 /// in a Top-N may be inserted at its new rank before or after it is deleted at the old one.
-#[deprecated(note = "RENAME last_of_each keep_last_row_per_key")]
-pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
+pub fn keep_last_row_per_key(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     TopN {
         keys: primary_key.to_vec(),
         // The sort column is equal for all rows of a key, so arrival order decides.
@@ -146,29 +141,26 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
 }
 
 /// Describes an output that is partitioned by its first `key_count` columns, as that of an aggregate is.
-#[deprecated(note = "RENAME keyed_by_prefix origin_keyed_by_prefix")]
-fn keyed_by_prefix(graph: &OperatorGraph, node: NodeId, key_count: usize) -> KeyedOrigin {
-    keyed(node, &graph.nodes[node.0].schema.fields, &(0..key_count).collect::<Vec<_>>())
+fn origin_keyed_by_prefix(graph: &OperatorGraph, node: NodeId, key_count: usize) -> KeyedOrigin {
+    origin_keyed_by_columns(node, &graph.nodes[node.0].schema.fields, &(0..key_count).collect::<Vec<_>>())
 }
 
 /// Describes an output that is partitioned by the columns `keys`.
-#[deprecated(note = "RENAME keyed origin_keyed_by_columns")]
-fn keyed(node: NodeId, fields: &[Field], keys: &[usize]) -> KeyedOrigin {
+fn origin_keyed_by_columns(node: NodeId, fields: &[Field], keys: &[usize]) -> KeyedOrigin {
     let columns = (0..fields.len())
         .map(|column| match keys.iter().position(|key| *key == column) {
-            Some(key) => KeyDependency { is: Some(key), of: BTreeSet::from([key]) },
+            Some(key) => KeyDependency { equal_key: Some(key), used_keys: BTreeSet::from([key]) },
             None => KeyDependency::default(),
         })
         .collect();
 
     let key_names = keys.iter().map(|key| fields[*key].name.clone()).collect();
-    KeyedOrigin { path: vec![node], names: key_names, has_row_number: false, columns }
+    KeyedOrigin { path: vec![node], key_names, has_row_number: false, columns }
 }
 
 /// Describes how a source's rows are keyed by its table's primary key. Key columns that the query does not read have no
 /// output column.
-#[deprecated(note = "RENAME of_table origin_keyed_by_primary_key")]
-fn of_table(node: NodeId, source: &Source, primary_key: Vec<String>) -> KeyedOrigin {
+fn origin_keyed_by_primary_key(node: NodeId, source: &Source, primary_key: Vec<String>) -> KeyedOrigin {
     // For each physical column, its position in the primary key.
     let key_positions: Vec<Option<usize>> =
         source.physical.fields.iter().map(|field| primary_key.iter().position(|name| *name == field.name)).collect();
@@ -177,21 +169,20 @@ fn of_table(node: NodeId, source: &Source, primary_key: Vec<String>) -> KeyedOri
         .project
         .iter()
         .map(|expr| KeyDependency {
-            is: column_of(expr).and_then(|column| key_positions[column]),
-            of: expr.columns().into_iter().filter_map(|column| key_positions[column]).collect(),
+            equal_key: as_column_index(expr).and_then(|column| key_positions[column]),
+            used_keys: expr.columns().into_iter().filter_map(|column| key_positions[column]).collect(),
         })
         .collect();
-    KeyedOrigin { path: vec![node], names: primary_key, has_row_number: false, columns }
+    KeyedOrigin { path: vec![node], key_names: primary_key, has_row_number: false, columns }
 }
 
-#[deprecated(note = "RENAME through propagate_through_calc")]
-fn through(mut origin: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {
+fn propagate_through_calc(mut origin: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {
     let columns = calc.project.iter().map(|expr| match expr.kind {
         ExprKind::Column(column) => origin.columns[column].clone(),
         _ => {
             let mut keys = BTreeSet::new();
-            expr.visit_columns(&mut |column| keys.extend(&origin.columns[column].of));
-            KeyDependency { is: None, of: keys }
+            expr.visit_columns(&mut |column| keys.extend(&origin.columns[column].used_keys));
+            KeyDependency { equal_key: None, used_keys: keys }
         }
     });
     origin.columns = columns.collect();

@@ -1,9 +1,9 @@
 //! The words in which [`super::meaning`] describes tables, expressions and operators. Checkpoints store them, so other
 //! words for the same SQL need a new [`ef_proto::state_transfer::MEANING_VERSION`].
 
-use super::columns::column_of;
+use super::columns::as_column_index;
 use super::{OperatorGraph, id};
-use crate::text::name::written_name;
+use crate::text::name::strip_options_hint;
 use ef_proto::connector::{KafkaTopics, SourceConnector};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::module;
@@ -20,8 +20,7 @@ const NAME_BYTES_MAX: usize = 80;
 /// Names the column that distinguishes input rows from the partial results of time-series aggregates.
 pub const IS_INPUT_ROW: &str = "is input row";
 
-#[deprecated(note = "RENAME brief hash_if_too_long")]
-pub fn brief(description: String) -> String {
+pub fn hash_if_too_long(description: String) -> String {
     if description.len() <= NAME_BYTES_MAX {
         description
     } else {
@@ -30,20 +29,19 @@ pub fn brief(description: String) -> String {
 }
 
 /// Describes an expression over named columns. `with_modules` distinguishes the versions of a user-defined function.
-#[deprecated(note = "RENAME expression describe_expr")]
-pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String {
+pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> String {
     // A wider integer has the same value. The planner adds such casts, as for AVG, only while a column is narrow.
     if let ExprKind::Cast { input, .. } = &expr.kind
         && matches!((&input.ty, &expr.ty), (DataType::Int8 | DataType::Int16 | DataType::Int32, DataType::Int64))
     {
-        return expression(input, columns, with_modules);
+        return describe_expr(input, columns, with_modules);
     }
     if let ExprKind::Binary { op: BinaryOp::And, left, right } = &expr.kind
-        && column_of(left).and_then(|column| columns.get(column)).is_some_and(|name| name == IS_INPUT_ROW)
+        && as_column_index(left).and_then(|column| columns.get(column)).is_some_and(|name| name == IS_INPUT_ROW)
     {
-        return expression(right, columns, with_modules);
+        return describe_expr(right, columns, with_modules);
     }
-    if let Some(column) = column_of(expr) {
+    if let Some(column) = as_column_index(expr) {
         return columns.get(column).cloned().unwrap_or_default();
     }
 
@@ -54,7 +52,7 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
     for child in expr.children_mut().into_iter().filter(|child| !matches!(child.kind, ExprKind::Literal(_))) {
         // A function's result may depend on the width of an integer, as with HEX.
         let ty = if is_call { format!(" as {}", child.ty) } else { String::new() };
-        operands.push(expression(child, columns, with_modules) + &ty);
+        operands.push(describe_expr(child, columns, with_modules) + &ty);
         *child = Expr::column(operands.len() - 1, child.ty.clone());
     }
 
@@ -65,9 +63,11 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
         expr.ty = DataType::Int64;
     }
 
-    escape(&mut expr, with_modules);
-    let text = escape_field_names(&id::expression(&expr));
-    brief(id::named(&text, |operand| operands.get(operand).map(|name| format!("`{name}`"))))
+    escape_literals_and_name_modules(&mut expr, with_modules);
+    let text = escape_field_names(&id::format_expr_with_type(&expr));
+    hash_if_too_long(id::replace_positions_with_names(&text, |operand| {
+        operands.get(operand).map(|name| format!("`{name}`"))
+    }))
 }
 
 /// Keeps the end of a field's name, as in `ROW<EXPR$1 INT>`, from being read as a column.
@@ -83,8 +83,7 @@ fn escape_field_names(text: &str) -> String {
 }
 
 /// Keeps `$1` in a string from being read as a column, and makes the digests of modules visible.
-#[deprecated(note = "RENAME escape escape_literals_and_name_modules")]
-fn escape(expr: &mut Expr, with_modules: bool) {
+fn escape_literals_and_name_modules(expr: &mut Expr, with_modules: bool) {
     match &mut expr.kind {
         ExprKind::Literal(LiteralValue::String(text)) => *text = text.replace('$', "$ "),
         ExprKind::Call { function, .. } if with_modules => {
@@ -94,7 +93,7 @@ fn escape(expr: &mut Expr, with_modules: bool) {
         }
         _ => {}
     }
-    expr.children_mut().into_iter().for_each(|child| escape(child, with_modules));
+    expr.children_mut().into_iter().for_each(|child| escape_literals_and_name_modules(child, with_modules));
 }
 
 pub fn split_conjunction(condition: &Expr) -> Vec<&Expr> {
@@ -109,7 +108,8 @@ pub fn split_conjunction(condition: &Expr) -> Vec<&Expr> {
 /// Names a source's table. Lists of VALUES, and tables with a hint, are named by their data and not by their position.
 pub fn name_table(source: &Source) -> String {
     let table = &source.table;
-    let unnumbered = written_name(table).map(|_| table.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' '));
+    let unnumbered =
+        strip_options_hint(table).map(|_| table.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' '));
 
     match (&source.connector, unnumbered) {
         (SourceConnector::Datagen(rows), None) if table == super::VALUES_TABLE => {
@@ -159,15 +159,14 @@ pub fn name_source_columns(source: &Source, output: &Schema) -> Vec<String> {
         .map(|(expr, field)| match expr.kind {
             // The name of the site.
             ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
-            _ => expression(expr, &physical, source.is_changelog()),
+            _ => describe_expr(expr, &physical, source.is_changelog()),
         })
         .collect()
 }
 
 /// The element that a column takes from a model's output, such as `[1]`. The output's name may change with the model's
 /// file.
-#[deprecated(note = "RENAME select_output model_output_subscript")]
-pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
+pub fn model_output_subscript<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
     let model = match kind {
         OperatorKind::Predict(predict) => &predict.model,
         OperatorKind::Score(score) => &score.model,
@@ -179,8 +178,7 @@ pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
 
 /// Describes an operator whose stored rows can be migrated, by the `names` of its inputs' columns instead of their
 /// positions. The patterns list all fields, so that a new one needs a decision.
-#[deprecated(note = "RENAME describe_row_store describe_row_storing_operator")]
-pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<String> {
+pub fn describe_row_storing_operator(kind: &OperatorKind, names: &[Vec<String>]) -> Option<String> {
     match kind {
         OperatorKind::Join(
             join @ Join {
@@ -196,7 +194,8 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
             },
         ) => {
             let keys: Vec<_> = keys.iter().map(|(left, right)| (&names[0][*left], &names[1][*right])).collect();
-            let terms = if only_filters_output(join) { BTreeSet::new() } else { describe_condition(join, names) };
+            let terms =
+                if is_state_independent_of_condition(join) { BTreeSet::new() } else { describe_condition(join, names) };
             Some(format!("join {kind:?} on {keys:?} nulls {matches_nulls} where {terms:?}"))
         }
         OperatorKind::TopN(TopN {
@@ -231,8 +230,7 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
 }
 
 /// Whether the join's state is independent of its condition, apart from the keys. The planner moves a WHERE there.
-#[deprecated(note = "RENAME only_filters_output is_state_independent_of_condition")]
-pub fn only_filters_output(join: &Join) -> bool {
+pub fn is_state_independent_of_condition(join: &Join) -> bool {
     join.kind == JoinKind::Inner && join.interval.is_none() && !join.updates()
 }
 
@@ -241,7 +239,7 @@ pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String
     let mut joined_names = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
     joined_names.extend(names[1].iter().map(|name| format!("right {name}")));
 
-    join.filter.iter().flat_map(split_conjunction).map(|term| expression(term, &joined_names, true)).collect()
+    join.filter.iter().flat_map(split_conjunction).map(|term| describe_expr(term, &joined_names, true)).collect()
 }
 
 /// Whether the operator stores no rows, but passes each on at once with further columns: the results of a model that it
@@ -257,8 +255,7 @@ pub fn appends_columns(kind: &OperatorKind) -> bool {
 }
 
 /// Describes such an operator by the `names` and types of the columns that it reads, instead of their positions.
-#[deprecated(note = "RENAME describe_appender describe_column_appender")]
-pub fn describe_appender(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
+pub fn describe_column_appender(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
     let mut kind = kind.clone();
     let columns: Vec<&mut usize> = match &mut kind {
         OperatorKind::Figures(series) => return describe_time_series(series, names, input),

@@ -5,7 +5,7 @@
 //! in between. A computed column is identified by the table columns that it becomes
 //! ([`sent_as`](ef_proto::connector::sent_as)).
 
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::sink_targets::{self, ColumnTargets};
 use crate::lower::graph::{GraphNode, OperatorGraph, OutputPort, id};
 use crate::replace::meaning::ColumnNames;
@@ -29,8 +29,7 @@ pub struct BridgeIdentity {
 }
 
 /// `crossings` maps each output that crosses tiers to the sink tables that its rows reach.
-#[deprecated(note = "RENAME ids identify_bridges")]
-pub fn ids(
+pub fn identify_bridges(
     namer: &BridgeColumnNamer,
     crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
 ) -> BTreeMap<TierCrossing, BridgeIdentity> {
@@ -70,10 +69,10 @@ fn trace_row_origins(namer: &BridgeColumnNamer, looks_through_unnest: bool) -> V
             node.inputs.iter().flatten().flat_map(|port| list_port_origins(*port, &origins_by_node, namer.ids));
         let origins = match &node.kind {
             OperatorKind::Unnest(unnest) if looks_through_unnest => {
-                let array = &namer.input(node).fields[unnest.column].name;
+                let array = &namer.first_input_schema(node).fields[unnest.column].name;
                 input_origins.map(|origin| format!("items of {array} of {origin}")).collect()
             }
-            _ if passes_rows(node) => input_origins.collect(),
+            _ if forwards_rows_without_state(node) => input_origins.collect(),
             _ => BTreeSet::from([format_port(OutputPort::main(index), namer.ids)]),
         };
         origins_by_node.push(origins);
@@ -93,8 +92,7 @@ fn format_port(port: OutputPort, ids: &[OperatorId]) -> String {
 }
 
 /// Whether an operator is stateless and forwards its input rows one by one, changing only their columns.
-#[deprecated(note = "RENAME passes_rows forwards_rows_without_state")]
-fn passes_rows(node: &GraphNode) -> bool {
+fn forwards_rows_without_state(node: &GraphNode) -> bool {
     use OperatorKind::{Sink, Source, Unnest};
     !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
 }
@@ -106,11 +104,9 @@ pub struct BridgeColumnNamer<'a> {
     ids: &'a [OperatorId],
     /// Column names inherited from the job's previous revision; see
     /// [`JobPartSpec::columns`](crate::JobPartSpec::columns).
-    #[deprecated(note = "RENAME given inherited_names")]
-    given: &'a ColumnNames,
+    inherited_names: &'a ColumnNames,
     /// The sink columns that each output column reaches.
-    #[deprecated(note = "RENAME ends targets")]
-    ends: BTreeMap<(OutputPort, usize), ColumnTargets>,
+    targets: BTreeMap<(OutputPort, usize), ColumnTargets>,
     /// The schema of each operator's main output.
     schemas: Vec<Schema>,
 }
@@ -122,16 +118,11 @@ impl<'a> BridgeColumnNamer<'a> {
         inherited_names: &'a ColumnNames,
         drops_nulls: bool,
     ) -> Result<BridgeColumnNamer<'a>, PlannerError> {
-        let targets = sink_targets::columns(graph, drops_nulls)?;
-        let mut namer = BridgeColumnNamer {
-            graph,
-            ids,
-            given: inherited_names,
-            ends: targets,
-            schemas: Vec::with_capacity(graph.nodes.len()),
-        };
+        let targets = sink_targets::trace_columns_to_sinks(graph, drops_nulls)?;
+        let mut namer =
+            BridgeColumnNamer { graph, ids, inherited_names, targets, schemas: Vec::with_capacity(graph.nodes.len()) };
         for node in &graph.nodes {
-            let schema = namer.name(node);
+            let schema = namer.name_output_columns(node);
             namer.schemas.push(schema);
         }
         Ok(namer)
@@ -139,98 +130,97 @@ impl<'a> BridgeColumnNamer<'a> {
 
     /// The schema in which this output is sent to another tier. Columns are nullable, because rows buffered by an
     /// earlier revision of the job may lack them, unless a NULL would fail the job.
-    #[deprecated(note = "RENAME crossing bridge_schema")]
-    pub fn crossing(&self, port: OutputPort) -> Schema {
-        let mut schema = self.of(port);
+    pub fn bridge_schema(&self, port: OutputPort) -> Schema {
+        let mut schema = self.port_schema(port);
         for (index, field) in schema.fields.iter_mut().enumerate() {
-            let targets = self.ends.get(&(port, index)).cloned().unwrap_or_default();
+            let targets = self.targets.get(&(port, index)).cloned().unwrap_or_default();
             field.name = crossing_name(&field.name, &targets.columns);
-            field.nullable = !targets.fails;
+            field.nullable = !targets.fails_on_null;
         }
         schema
     }
 
-    #[deprecated(note = "RENAME of port_schema")]
-    fn of(&self, port: OutputPort) -> Schema {
+    fn port_schema(&self, port: OutputPort) -> Schema {
         match port.output {
             EdgeOutput::Main => self.schemas[port.node.0].clone(),
-            EdgeOutput::Late => by_position(&self.of(self.graph.nodes[port.node.0].inputs[0][0])),
+            EdgeOutput::Late => name_fields_by_position(&self.port_schema(self.graph.nodes[port.node.0].inputs[0][0])),
             EdgeOutput::Errors => error_schema(),
         }
     }
 
-    #[deprecated(note = "RENAME name name_output_columns")]
-    fn name(&self, node: &GraphNode) -> Schema {
+    fn name_output_columns(&self, node: &GraphNode) -> Schema {
         match &node.kind {
             // A source's columns keep their table's names, which are stable because the operator id already identifies
             // the table.
             OperatorKind::Source(_) => node.schema.clone(),
             OperatorKind::Calc(calc) => {
-                let input = self.input(node);
-                rename_fields(&node.schema, &|index, _| match column_of(&calc.project[index]) {
+                let input = self.first_input_schema(node);
+                rename_fields(&node.schema, &|index, _| match as_column_index(&calc.project[index]) {
                     Some(column) => input.fields[column].name.clone(),
-                    None => short(&id::in_names(&id::expression(&calc.project[index]), &input)),
+                    None => hash_to_name(&id::replace_positions_with_field_names(
+                        &id::format_expr_with_type(&calc.project[index]),
+                        &input,
+                    )),
                 })
             }
             OperatorKind::Unnest(unnest) => {
-                let input = self.input(node);
+                let input = self.first_input_schema(node);
                 let array = &input.fields[unnest.column].name;
                 rename_fields(&node.schema, &|index, field| {
                     if index < unnest.column {
                         input.fields[index].name.clone()
                     } else {
-                        short(&format!("item {} of {array}", field.name))
+                        hash_to_name(&format!("item {} of {array}", field.name))
                     }
                 })
             }
             OperatorKind::ArrayAggregate(aggregate) => {
-                let names: Vec<String> = self.input(node).fields.into_iter().map(|field| field.name).collect();
+                let names: Vec<String> =
+                    self.first_input_schema(node).fields.into_iter().map(|field| field.name).collect();
                 let (passed, consumed) = names.split_at(aggregate.passed);
                 let description = format!("{} of {consumed:?}", node.kind.about().identity());
                 rename_fields(&node.schema, &|index, _| {
                     passed
                         .get(index)
                         .cloned()
-                        .unwrap_or_else(|| short(&format!("{} {description}", index - passed.len())))
+                        .unwrap_or_else(|| hash_to_name(&format!("{} {description}", index - passed.len())))
                 })
             }
-            _ if passes_rows(node) => {
-                let input = self.input(node);
+            _ if forwards_rows_without_state(node) => {
+                let input = self.first_input_schema(node);
                 let added = node.kind.about().added(&input);
                 rename_fields(&node.schema, &|index, field| match input.fields.get(index) {
                     Some(passed) => passed.name.clone(),
-                    None => short(&format!("{added} {}: {}", field.name, field.ty)),
+                    None => hash_to_name(&format!("{added} {}: {}", field.name, field.ty)),
                 })
             }
             // Name other operators' columns by position, which is stable as long as the operator id is. An operator
             // that inherits state from an earlier revision of the job keeps that revision's column names instead.
-            _ => match self.given.get(&self.ids[self.schemas.len()]) {
+            _ => match self.inherited_names.get(&self.ids[self.schemas.len()]) {
                 Some(names) if names.len() == node.schema.len() => {
                     rename_fields(&node.schema, &|index, _| names[index].clone())
                 }
-                _ => by_position(&node.schema),
+                _ => name_fields_by_position(&node.schema),
             },
         }
     }
 
     /// The schema of an operator's first input, with the names under which its columns are sent between tiers. In a
     /// UNION, a column's name is derived from its names in all branches.
-    #[deprecated(note = "RENAME input first_input_schema")]
-    fn input(&self, node: &GraphNode) -> Schema {
-        let branches: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
+    fn first_input_schema(&self, node: &GraphNode) -> Schema {
+        let branches: Vec<Schema> = node.inputs[0].iter().map(|port| self.port_schema(*port)).collect();
         let mut schema = branches[0].clone();
         for (index, field) in schema.fields.iter_mut().enumerate() {
             let names: BTreeSet<&str> = branches.iter().map(|branch| branch.fields[index].name.as_str()).collect();
             if names.len() > 1 {
-                field.name = short(&format!("{names:?}"));
+                field.name = hash_to_name(&format!("{names:?}"));
             }
         }
         schema
     }
 }
 
-#[deprecated(note = "RENAME by_position name_fields_by_position")]
-fn by_position(schema: &Schema) -> Schema {
+fn name_fields_by_position(schema: &Schema) -> Schema {
     rename_fields(schema, &|index, _| format!("c{index}"))
 }
 
@@ -240,7 +230,6 @@ fn rename_fields(schema: &Schema, new_name: &dyn Fn(usize, &Field) -> String) ->
     Schema::new(fields.collect())
 }
 
-#[deprecated(note = "RENAME short hash_to_name")]
-fn short(description: &str) -> String {
+fn hash_to_name(description: &str) -> String {
     format!("{:016x}", hash_bytes(description.as_bytes()))
 }

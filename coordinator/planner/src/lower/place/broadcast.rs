@@ -4,8 +4,8 @@
 //! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel
 //! to the table.
 
-use super::solver::unchecked_places;
-use super::{OperatorPlacement, PlacementRules, feeds, find_common_placement, origins};
+use super::solver::place_operators_unchecked;
+use super::{OperatorPlacement, PlacementRules, find_common_placement, list_feeding_ports, skip_changelog_adapters};
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, id};
 use crate::text::error::PlannerError;
@@ -20,22 +20,25 @@ use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks the broadcast joins whose rows go to a table in a lower tier than the joined one.
-#[deprecated(note = "RENAME choose_copies mark_joins_that_copy_their_table")]
-pub fn choose_copies(graph: &mut OperatorGraph, rules: &PlacementRules, tiers: &[Tier]) -> Result<(), PlannerError> {
-    let placements = unchecked_places(graph, rules, tiers)?;
+pub fn mark_joins_that_copy_their_table(
+    graph: &mut OperatorGraph,
+    rules: &PlacementRules,
+    tiers: &[Tier],
+) -> Result<(), PlannerError> {
+    let placements = place_operators_unchecked(graph, rules, tiers)?;
     // For each operator, the lowest level of the tables that its rows reach.
     let mut lowest_sink_levels = vec![usize::MAX; graph.nodes.len()];
     for index in (0..graph.nodes.len()).rev() {
         if matches!(graph.nodes[index].kind, OperatorKind::Sink(_)) {
             lowest_sink_levels[index] = placements[index].level;
         }
-        let is_below_table =
-            table_place(graph, &placements, index).is_some_and(|table| lowest_sink_levels[index] < table.level);
+        let is_below_table = find_broadcast_table_placement(graph, &placements, index)
+            .is_some_and(|table| lowest_sink_levels[index] < table.level);
         let node = &mut graph.nodes[index];
         if let OperatorKind::TemporalJoin(join) = &mut node.kind {
             join.copied = is_below_table;
         }
-        for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
+        for port in node.stream_inputs().filter(|port| port.output == EdgeOutput::Main) {
             lowest_sink_levels[port.node.0] = lowest_sink_levels[port.node.0].min(lowest_sink_levels[index]);
         }
     }
@@ -43,12 +46,11 @@ pub fn choose_copies(graph: &mut OperatorGraph, rules: &PlacementRules, tiers: &
 }
 
 /// Unmarks the joins that do not run below their table after all. Returns whether there were any.
-#[deprecated(note = "RENAME drop_needless_copies unmark_needless_table_copies")]
-pub fn drop_needless_copies(graph: &mut OperatorGraph, placements: &[OperatorPlacement]) -> bool {
+pub fn unmark_needless_table_copies(graph: &mut OperatorGraph, placements: &[OperatorPlacement]) -> bool {
     let mut has_dropped = false;
     for index in 0..graph.nodes.len() {
-        let is_below_table =
-            table_place(graph, placements, index).is_some_and(|table| placements[index].level < table.level);
+        let is_below_table = find_broadcast_table_placement(graph, placements, index)
+            .is_some_and(|table| placements[index].level < table.level);
         if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind {
             has_dropped |= join.copied && !is_below_table;
             join.copied &= is_below_table;
@@ -58,14 +60,13 @@ pub fn drop_needless_copies(graph: &mut OperatorGraph, placements: &[OperatorPla
 }
 
 /// Where the table of a broadcast join is. None: the operator is no broadcast join, or its table is in several places.
-#[deprecated(note = "RENAME table_place find_broadcast_table_placement")]
-fn table_place<'a>(
+fn find_broadcast_table_placement<'a>(
     graph: &OperatorGraph,
     placements: &'a [OperatorPlacement],
     join: usize,
 ) -> Option<&'a OperatorPlacement> {
     let node = &graph.nodes[join];
-    let ports = node.inputs[node.kind.shared_input()?].iter().flat_map(|port| origins(graph, *port));
+    let ports = node.inputs[node.kind.shared_input()?].iter().flat_map(|port| skip_changelog_adapters(graph, *port));
     find_common_placement(ports.map(|port| &placements[port.node.0]))
 }
 
@@ -85,8 +86,7 @@ pub struct BroadcastTable {
 }
 
 /// The table of each join that uses a copy.
-#[deprecated(note = "RENAME tables list_copied_tables")]
-pub fn tables(
+pub fn list_copied_tables(
     graph: &OperatorGraph,
     ids: &[OperatorId],
     placements: &[OperatorPlacement],
@@ -95,11 +95,11 @@ pub fn tables(
     let mut tables = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate() {
         let OperatorKind::TemporalJoin(join @ TemporalJoin { copied: true, .. }) = &node.kind else { continue };
-        let Some(placement) = table_place(graph, placements, index).cloned() else { continue };
+        let Some(placement) = find_broadcast_table_placement(graph, placements, index).cloned() else { continue };
 
         let mut site_column = None;
         for (left, right) in &join.keys {
-            if is_site_name(graph, catalog, &node.inputs[0], *left)? {
+            if is_site_name_column(graph, catalog, &node.inputs[0], *left)? {
                 site_column = Some(*right);
             }
         }
@@ -111,16 +111,19 @@ pub fn tables(
         schema.fields[..row_kind].iter_mut().for_each(|field| field.nullable = true);
 
         let columns: Vec<String> = schema.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
-        let id = id::derived(ids[ports[0].node.0], &format!("broadcast {columns:?} by {key:?} for {site_column:?}"));
+        let id = id::derive_id(ids[ports[0].node.0], &format!("broadcast {columns:?} by {key:?} for {site_column:?}"));
 
-        let producers = upstream(graph, &ports);
+        let producers = list_upstream_nodes(graph, &ports);
         let source_tables: Vec<&str> =
             producers.iter().filter_map(|producer| source_table_name(&graph.nodes[*producer])).collect();
         let completion = if producers.iter().any(|producer| placements[*producer] != placement) {
             TableCompletion::AtOnce
-        } else if graph.ends(&ports) {
+        } else if graph.has_only_bounded_sources(&ports) {
             TableCompletion::End
-        } else if source_tables.iter().all(|name| catalog.tables.get(*name).is_some_and(|table| table.is_snapshot())) {
+        } else if source_tables
+            .iter()
+            .all(|name| catalog.tables.get(*name).is_some_and(|table| table.has_snapshot_scan_mode()))
+        {
             TableCompletion::Watermark
         } else {
             TableCompletion::Silence
@@ -142,21 +145,19 @@ fn source_table_name(node: &GraphNode) -> Option<&str> {
 }
 
 /// The operators whose rows flow into these ports.
-#[deprecated(note = "RENAME upstream list_upstream_nodes")]
-fn upstream(graph: &OperatorGraph, ports: &[OutputPort]) -> BTreeSet<usize> {
+fn list_upstream_nodes(graph: &OperatorGraph, ports: &[OutputPort]) -> BTreeSet<usize> {
     let mut nodes = BTreeSet::new();
-    let mut unvisited: Vec<OutputPort> = ports.iter().flat_map(|port| origins(graph, *port)).collect();
+    let mut unvisited: Vec<OutputPort> = ports.iter().flat_map(|port| skip_changelog_adapters(graph, *port)).collect();
     while let Some(port) = unvisited.pop() {
         if nodes.insert(port.node.0) {
-            unvisited.extend(feeds(graph, &graph.nodes[port.node.0]));
+            unvisited.extend(list_feeding_ports(graph, &graph.nodes[port.node.0]));
         }
     }
     nodes
 }
 
 /// Whether a column is the unchanged METADATA column `site` in all of these ports.
-#[deprecated(note = "RENAME is_site_name is_site_name_column")]
-fn is_site_name(
+fn is_site_name_column(
     graph: &OperatorGraph,
     catalog: &SqlCatalog,
     ports: &[OutputPort],
@@ -170,10 +171,12 @@ fn is_site_name(
         let node = &graph.nodes[port.node.0];
         let is_name = match source_table_name(node) {
             Some(name) => catalog.tables.get(name).is_some_and(|table| {
-                table.column(&node.schema.fields[column].name).is_some_and(|column| table.names_site(column))
+                table
+                    .find_column(&node.schema.fields[column].name)
+                    .is_some_and(|column| table.is_local_site_name_column(column))
             }),
-            None => match graph.columns(node)?[column].origin {
-                ColumnOrigin::Input(input, from) => is_site_name(graph, catalog, &node.inputs[input], from)?,
+            None => match graph.describe_output_columns(node)?[column].origin {
+                ColumnOrigin::Input(input, from) => is_site_name_column(graph, catalog, &node.inputs[input], from)?,
                 _ => false,
             },
         };
@@ -187,8 +190,7 @@ fn is_site_name(
 
 impl BroadcastTable {
     /// The sink that publishes the table. `inputs` are its `ports` in the part of the job that has the table.
-    #[deprecated(note = "RENAME sink build_sink_node")]
-    pub fn sink(&self, stream: String, inputs: Vec<OutputPort>) -> GraphNode {
+    pub fn build_sink_node(&self, stream: String, inputs: Vec<OutputPort>) -> GraphNode {
         let changelog = SinkChangelogMode::Upsert;
         let guarantee = SinkGuarantee::ExactlyOnce;
         let connector =
@@ -199,8 +201,7 @@ impl BroadcastTable {
     }
 
     /// The source that keeps the copy of a site.
-    #[deprecated(note = "RENAME source build_source_node")]
-    pub fn source(&self, stream: String, site: String) -> GraphNode {
+    pub fn build_source_node(&self, stream: String, site: String) -> GraphNode {
         let connector = BroadcastOptions { site, ..self.options.clone() }.to_spec(stream);
         let source = Source {
             table: self.name.clone(),
@@ -208,7 +209,7 @@ impl BroadcastTable {
             format: None,
             physical: self.schema.clone(),
             metadata: vec![],
-            project: columns::identity(&self.schema),
+            project: columns::select_all_columns(&self.schema),
             watermark: None,
         };
         GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema: self.schema.clone(), changelog: true }

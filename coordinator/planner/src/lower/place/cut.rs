@@ -8,9 +8,10 @@ use super::bridge::{self, BridgeColumnNamer, BridgeIdentity, TierCrossing};
 use super::intermediate::TieredCopies;
 use super::part_builder::{JobPartBuilder, LocalOperators};
 use super::placed::PlacedGraph;
-use super::solver::{places, unchecked_places};
+use super::solver::{place_operators, place_operators_unchecked};
 use super::{
-    LevelLimit, OperatorPlacement, PlacementRules, broadcast, feeds, images, is_changelog_adapter, residency, tiers,
+    LevelLimit, OperatorPlacement, PlacementRules, broadcast, images, is_changelog_adapter, list_feeding_ports,
+    residency, tiers,
 };
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{OperatorGraph, OutputPort, meaning, sink_targets};
@@ -38,75 +39,72 @@ pub struct JobPartGraph {
 }
 
 /// Extracts the operators that run in the tier and site that `spec` selects, or the whole job if `spec` is None.
-#[deprecated(note = "RENAME part extract_job_part")]
-pub fn part(
+pub fn extract_job_part(
     mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
     rules: &PlacementRules,
     spec: Option<&JobPartSpec>,
 ) -> Result<JobPartGraph, PlannerError> {
     let Some(spec) = spec.filter(|spec| !spec.tiers.is_empty()) else {
-        residency::check(&graph, rules, None)?;
-        images::check::check_job(&graph, rules, None)?;
-        return Ok(whole(graph, ids, rules));
+        residency::check_column_residency(&graph, rules, None)?;
+        images::check::check_image_residency(&graph, rules, None)?;
+        return Ok(keep_job_undivided(graph, ids, rules));
     };
 
-    broadcast::choose_copies(&mut graph, rules, &spec.tiers)?;
-    let default_placements = unchecked_places(&graph, rules, &spec.tiers)?;
+    broadcast::mark_joins_that_copy_their_table(&mut graph, rules, &spec.tiers)?;
+    let default_placements = place_operators_unchecked(&graph, rules, &spec.tiers)?;
     let Some(copies) = TieredCopies::new(&graph, &default_placements, rules) else {
-        return divided(graph, ids, rules, spec, &[]);
+        return place_and_extract_part(graph, ids, rules, spec, &[]);
     };
 
     let rules = PlacementRules {
-        tables: &copies.map(rules.tables),
-        site_keys: &copies.map(rules.site_keys),
-        residency: &copies.map(rules.residency),
-        max_holds_ms: &copies.map(rules.max_holds_ms),
-        max_behinds_ms: &copies.map(rules.max_behinds_ms),
-        statements: &copies.list(rules.statements),
+        tables: &copies.expand_map_to_copies(rules.tables),
+        site_keys: &copies.expand_map_to_copies(rules.site_keys),
+        residency: &copies.expand_map_to_copies(rules.residency),
+        max_holds_ms: &copies.expand_map_to_copies(rules.max_holds_ms),
+        max_behinds_ms: &copies.expand_map_to_copies(rules.max_behinds_ms),
+        statement_spans: &copies.expand_list_to_copies(rules.statement_spans),
         ..*rules
     };
 
-    let ids = copies.list(&ids);
-    divided(copies.graph, ids, &rules, spec, &copies.limits)
+    let ids = copies.expand_list_to_copies(&ids);
+    place_and_extract_part(copies.graph, ids, &rules, spec, &copies.limits)
 }
 
-#[deprecated(note = "RENAME whole keep_job_undivided")]
-fn whole(graph: OperatorGraph, ids: Vec<OperatorId>, rules: &PlacementRules) -> JobPartGraph {
-    let constraints = tiers::constraints(&graph, rules.tables, rules.job);
-    let meanings = meaning::meanings(&graph, &ids);
+fn keep_job_undivided(graph: OperatorGraph, ids: Vec<OperatorId>, rules: &PlacementRules) -> JobPartGraph {
+    let constraints = tiers::derive_placement_constraints(&graph, rules.tables, rules.job_tier);
+    let meanings = meaning::describe_operator_states(&graph, &ids);
     JobPartGraph { graph, ids, constraints, tiers: vec![], bridges: PlannedBridges::new(), meanings }
 }
 
-#[deprecated(note = "RENAME divided place_and_extract_part")]
-fn divided(
+fn place_and_extract_part(
     mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
     rules: &PlacementRules,
     spec: &JobPartSpec,
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
-    let mut placements = places(&graph, rules, &spec.tiers, limits)?;
-    if broadcast::drop_needless_copies(&mut graph, &placements) {
-        placements = places(&graph, rules, &spec.tiers, limits)?;
+    let mut placements = place_operators(&graph, rules, &spec.tiers, limits)?;
+    if broadcast::unmark_needless_table_copies(&mut graph, &placements) {
+        placements = place_operators(&graph, rules, &spec.tiers, limits)?;
     }
 
-    residency::check(&graph, rules, Some((&placements, spec)))?;
-    let counted_images = images::check::check_job(&graph, rules, Some((&placements, spec)))?;
+    residency::check_column_residency(&graph, rules, Some((&placements, spec)))?;
+    let counted_images = images::check::check_image_residency(&graph, rules, Some((&placements, spec)))?;
 
     let top_level = spec.tiers.len() - 1;
     let is_divided = placements.iter().any(|placement| placement.level < top_level);
-    if !is_divided && spec.is_top() {
-        return Ok(whole(graph, ids, rules));
+    if !is_divided && spec.is_top_tier() {
+        return Ok(keep_job_undivided(graph, ids, rules));
     }
 
     let merge_level = spec.tiers.iter().position(|tier| Some(*tier) == rules.merge_tier);
     let placed = PlacedGraph::new(graph, ids, placements, spec.slices, merge_level, &counted_images);
-    let meanings = meaning::meanings(&placed.graph, &placed.ids);
+    let meanings = meaning::describe_operator_states(&placed.graph, &placed.ids);
 
     let crossings = list_tier_crossings(&placed, spec);
     let namer = BridgeColumnNamer::new(&placed.graph, &placed.ids, &spec.columns, rules.drops_nulls)?;
-    let identities = bridge::ids(&namer, &crossings);
+    let identities = bridge::identify_bridges(&namer, &crossings);
     let bridge_ids = reuse_old_bridge_ids(&identities, spec);
 
     let mut bridges = PlannedBridges::new();
@@ -114,7 +112,7 @@ fn divided(
         let (port, target_tier) = crossing;
         let sender = &placed.placements[port.node.0];
         let bridge = PlannedBridge {
-            columns: namer.crossing(port),
+            columns: namer.bridge_schema(port),
             from: identity.origins,
             tables: crossings[&crossing].iter().map(|table| table.to_string()).collect(),
             place: PlacementConstraint { tier: Some(spec.tiers[sender.level]), selector: sender.sites.clone() },
@@ -132,7 +130,7 @@ fn divided(
 /// Each output that is read in another tier, with the sink tables that its rows reach.
 fn list_tier_crossings<'a>(placed: &'a PlacedGraph, spec: &JobPartSpec) -> BTreeMap<TierCrossing, BTreeSet<&'a str>> {
     let PlacedGraph { graph, placements, .. } = placed;
-    let sink_tables = sink_targets::tables(graph);
+    let sink_tables = sink_targets::list_sink_tables_per_node(graph);
 
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
     for (index, placement) in placements.iter().enumerate() {
@@ -140,7 +138,7 @@ fn list_tier_crossings<'a>(placed: &'a PlacedGraph, spec: &JobPartSpec) -> BTree
             continue;
         }
 
-        for port in feeds(graph, &graph.nodes[index]) {
+        for port in list_feeding_ports(graph, &graph.nodes[index]) {
             if placements[port.node.0] != *placement {
                 crossings.entry((port, spec.tiers[placement.level])).or_default().extend(&sink_tables[index]);
             }
@@ -176,20 +174,20 @@ fn derive_worker_constraints(
     spec: &JobPartSpec,
 ) -> Vec<PlacementConstraint> {
     // Within a site, operators need no placement constraints, because any of the site's workers may run them.
-    if !spec.is_top() {
+    if !spec.is_top_tier() {
         return vec![PlacementConstraint::default(); local.graph.nodes.len()];
     }
 
     let mut table_constraints = BTreeMap::new();
     for (node, constraint) in rules.tables {
-        if let Some(local_node) = local.node_ids.get(&placed.moved[node.0]) {
+        if let Some(local_node) = local.node_ids.get(&placed.new_node_ids[node.0]) {
             table_constraints.insert(*local_node, constraint.clone());
         }
     }
 
     let site_tiers = &spec.tiers[..spec.tiers.len() - 1];
-    let job_tier = rules.job.filter(|tier| !site_tiers.contains(tier));
-    tiers::constraints(&local.graph, &table_constraints, job_tier)
+    let job_tier = rules.job_tier.filter(|tier| !site_tiers.contains(tier));
+    tiers::derive_placement_constraints(&local.graph, &table_constraints, job_tier)
 }
 
 /// The tiers that run an operator, and the top tier.

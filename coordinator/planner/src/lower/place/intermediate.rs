@@ -6,7 +6,7 @@
 //! If tables in several tiers need it, each tier gets a copy. The copies keep the operator's id, since no plan has two
 //! of them.
 
-use super::{LevelLimit, OperatorPlacement, PlacementRules, feeds};
+use super::{LevelLimit, OperatorPlacement, PlacementRules, list_feeding_ports};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{EdgeOutput, OperatorKind};
@@ -52,13 +52,11 @@ impl TieredCopies {
     }
 
     /// Converts a list with an entry for each original operator to one with an entry for each copy.
-    #[deprecated(note = "RENAME list expand_list_to_copies")]
-    pub fn list<T: Clone>(&self, by_original: &[T]) -> Vec<T> {
+    pub fn expand_list_to_copies<T: Clone>(&self, by_original: &[T]) -> Vec<T> {
         self.originals.iter().map(|original| by_original[original.0].clone()).collect()
     }
 
-    #[deprecated(note = "RENAME map expand_map_to_copies")]
-    pub fn map<T: Clone>(&self, by_original: &BTreeMap<NodeId, T>) -> BTreeMap<NodeId, T> {
+    pub fn expand_map_to_copies<T: Clone>(&self, by_original: &BTreeMap<NodeId, T>) -> BTreeMap<NodeId, T> {
         self.originals
             .iter()
             .enumerate()
@@ -80,7 +78,7 @@ fn redirect_ports_to_copies(
         let copies = &copies_by_original[port.node.0];
         if port.output == EdgeOutput::Main {
             // A broadcast table stays in its tier.
-            let input_limit = if reader.streams().any(|stream| stream == port) { limit } else { None };
+            let input_limit = if reader.stream_inputs().any(|stream| stream == port) { limit } else { None };
             let copy = copies.get(&input_limit).unwrap_or_else(|| &copies[&None]);
             redirected.push(OutputPort { node: *copy, ..*port });
         } else {
@@ -116,8 +114,8 @@ fn find_lowest_levels(
         };
 
         let level = placements[index].level;
-        let source = node.streams().map(|port| lowest[port.node.0].source).min().unwrap_or(level);
-        let mut allowed = node.streams().map(|port| lowest[port.node.0].allowed).max().unwrap_or(0);
+        let source = node.stream_inputs().map(|port| lowest[port.node.0].source).min().unwrap_or(level);
+        let mut allowed = node.stream_inputs().map(|port| lowest[port.node.0].allowed).max().unwrap_or(0);
         if is_fixed {
             allowed = allowed.max(level);
         }
@@ -138,7 +136,8 @@ fn list_needed_level_limits(
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         if matches!(node.kind, OperatorKind::Sink(_)) {
             let level = placements[index].level;
-            let is_below_input = feeds(graph, node).iter().any(|port| placements[port.node.0].level > level);
+            let is_below_input =
+                list_feeding_ports(graph, node).iter().any(|port| placements[port.node.0].level > level);
             let pulls_input_down = is_below_input && lowest[index].source < level && lowest[index].allowed <= level;
             needed[index] = BTreeSet::from([pulls_input_down.then_some(level)]);
         } else if needed[index].is_empty() {
@@ -153,7 +152,7 @@ fn list_needed_level_limits(
 
         // An input inherits a limit only if it would otherwise exceed it.
         for limit in needed[index].clone() {
-            for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
+            for port in node.stream_inputs().filter(|port| port.output == EdgeOutput::Main) {
                 needed[port.node.0].insert(limit.filter(|limit| placements[port.node.0].level > *limit));
             }
         }

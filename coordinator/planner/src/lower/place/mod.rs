@@ -57,29 +57,25 @@ pub struct PlacementRules<'a> {
     /// The `'watermark.max-behind'` of each source table.
     pub max_behinds_ms: &'a BTreeMap<NodeId, u64>,
     /// The job's default tier, from `SET 'tier'`.
-    #[deprecated(note = "RENAME job job_tier")]
-    pub job: Option<Tier>,
+    pub job_tier: Option<Tier>,
     /// `SET 'table.optimizer.merge-tier'`.
     pub merge_tier: Option<Tier>,
     /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
     pub drops_nulls: bool,
     pub inserts: &'a [BoundInsert],
     /// For each operator, the SQL position of the statement that it was created for.
-    #[deprecated(note = "RENAME statements statement_spans")]
-    pub statements: &'a [SqlSpan],
+    pub statement_spans: &'a [SqlSpan],
 }
 
 /// The operator outputs that feed `node`, looking through any Calc that only converts insert-only rows to a changelog.
 /// Such a Calc runs in `node`'s tier, because changelogs cannot cross tiers.
-#[deprecated(note = "RENAME feeds list_feeding_ports")]
-pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
-    node.streams().flat_map(|port| origins(graph, *port)).collect()
+pub fn list_feeding_ports(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
+    node.stream_inputs().flat_map(|port| skip_changelog_adapters(graph, *port)).collect()
 }
 
 /// The port itself, or its inputs if it only converts them to a changelog.
-#[deprecated(note = "RENAME origins skip_changelog_adapters")]
-pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Vec<OutputPort> {
-    if is_changelog_adapter(graph, port) { feeds(graph, &graph.nodes[port.node.0]) } else { vec![port] }
+pub fn skip_changelog_adapters(graph: &OperatorGraph, port: OutputPort) -> Vec<OutputPort> {
+    if is_changelog_adapter(graph, port) { list_feeding_ports(graph, &graph.nodes[port.node.0]) } else { vec![port] }
 }
 
 /// Whether the port is a Calc that only converts insert-only rows to a changelog.

@@ -4,7 +4,7 @@
 use super::bridge::{BridgeColumnNamer, TierCrossing};
 use super::broadcast::{self, BroadcastTable};
 use super::placed::PlacedGraph;
-use super::{OperatorPlacement, PlacementRules, feeds, is_changelog_adapter, row_time, uplink};
+use super::{OperatorPlacement, PlacementRules, is_changelog_adapter, list_feeding_ports, row_time, uplink};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns};
 use crate::text::error::PlannerError;
@@ -27,26 +27,20 @@ pub struct LocalOperators {
 }
 
 pub struct JobPartBuilder<'a> {
-    #[deprecated(note = "RENAME whole job_graph")]
-    whole: &'a OperatorGraph,
+    job_graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
     placements: &'a [OperatorPlacement],
-    #[deprecated(note = "RENAME cut spec")]
-    cut: &'a JobPartSpec,
-    #[deprecated(note = "RENAME bridges bridge_ids")]
-    bridges: &'a BTreeMap<TierCrossing, OperatorId>,
+    spec: &'a JobPartSpec,
+    bridge_ids: &'a BTreeMap<TierCrossing, OperatorId>,
     max_holds_ms: BTreeMap<NodeId, u64>,
     max_behinds_ms: BTreeMap<NodeId, u64>,
     uplinks: BTreeMap<TierCrossing, UplinkOptions>,
-    #[deprecated(note = "RENAME columns namer")]
-    columns: BridgeColumnNamer<'a>,
+    namer: BridgeColumnNamer<'a>,
     /// The table of each join that uses a copy.
-    #[deprecated(note = "RENAME tables broadcast_tables")]
-    tables: BTreeMap<NodeId, BroadcastTable>,
+    broadcast_tables: BTreeMap<NodeId, BroadcastTable>,
     local: LocalOperators,
     /// Maps outputs of operators in other tiers to the source operators that receive their rows in this tier.
-    #[deprecated(note = "RENAME arrived bridge_sources")]
-    arrived: BTreeMap<OutputPort, OutputPort>,
+    bridge_sources: BTreeMap<OutputPort, OutputPort>,
 }
 
 impl<'a> JobPartBuilder<'a> {
@@ -61,81 +55,78 @@ impl<'a> JobPartBuilder<'a> {
         let PlacedGraph { graph, ids, placements, .. } = placed;
 
         Ok(JobPartBuilder {
-            whole: graph,
+            job_graph: graph,
             ids,
             placements,
-            cut: spec,
-            bridges: bridge_ids,
-            max_holds_ms: rules.max_holds_ms.iter().map(|(node, ms)| (placed.moved[node.0], *ms)).collect(),
-            max_behinds_ms: rules.max_behinds_ms.iter().map(|(node, ms)| (placed.moved[node.0], *ms)).collect(),
-            uplinks: uplink::uplinks(graph, rules.catalog, crossings),
-            columns: namer,
-            tables: broadcast::tables(graph, ids, placements, rules.catalog)?,
+            spec,
+            bridge_ids,
+            max_holds_ms: rules.max_holds_ms.iter().map(|(node, ms)| (placed.new_node_ids[node.0], *ms)).collect(),
+            max_behinds_ms: rules.max_behinds_ms.iter().map(|(node, ms)| (placed.new_node_ids[node.0], *ms)).collect(),
+            uplinks: uplink::derive_uplink_options(graph, rules.catalog, crossings),
+            namer,
+            broadcast_tables: broadcast::list_copied_tables(graph, ids, placements, rules.catalog)?,
             local: LocalOperators::default(),
-            arrived: BTreeMap::new(),
+            bridge_sources: BTreeMap::new(),
         })
     }
 
     pub fn build(mut self) -> LocalOperators {
         for (index, placement) in self.placements.iter().enumerate() {
-            if !self.cut.runs(placement) || is_changelog_adapter(self.whole, OutputPort::main(index)) {
+            if !self.spec.includes_placement(placement) || is_changelog_adapter(self.job_graph, OutputPort::main(index))
+            {
                 continue;
             }
-            let local_node = self.copy(NodeId(index), placement);
-            for ((port, to), id) in self.bridges.iter().filter(|((port, _), _)| port.node.0 == index) {
-                self.sink(*port, *to, *id, local_node);
+            let local_node = self.copy_node_into_part(NodeId(index), placement);
+            for ((port, to), id) in self.bridge_ids.iter().filter(|((port, _), _)| port.node.0 == index) {
+                self.add_bridge_sink(*port, *to, *id, local_node);
             }
         }
 
-        for table in std::mem::take(&mut self.tables).into_values() {
-            if self.cut.runs(&table.placement) && !self.local.ids.contains(&table.id) {
-                let inputs = table.ports.iter().map(|port| self.input(*port, &table.placement)).collect();
-                self.push(table.sink(self.stream(table.id), inputs), table.id);
+        for table in std::mem::take(&mut self.broadcast_tables).into_values() {
+            if self.spec.includes_placement(&table.placement) && !self.local.ids.contains(&table.id) {
+                let inputs = table.ports.iter().map(|port| self.resolve_local_port(*port, &table.placement)).collect();
+                self.push_node(table.build_sink_node(self.stream_name(table.id), inputs), table.id);
             }
         }
         self.local
     }
 
     /// The output in this part that has the rows of `port`, for an operator at `place`.
-    #[deprecated(note = "RENAME input resolve_local_port")]
-    fn input(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
+    fn resolve_local_port(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
         match self.local.node_ids.get(&port.node) {
             Some(node) => OutputPort { node: *node, ..port },
-            None if is_changelog_adapter(self.whole, port) => {
-                OutputPort { node: self.copy(port.node, placement), ..port }
+            None if is_changelog_adapter(self.job_graph, port) => {
+                OutputPort { node: self.copy_node_into_part(port.node, placement), ..port }
             }
-            None => self.source(port, placement),
+            None => self.get_or_add_bridge_source(port, placement),
         }
     }
 
     /// The source that keeps this site's copy of a broadcast table.
-    #[deprecated(note = "RENAME table_copy get_or_add_broadcast_source")]
-    fn table_copy(&mut self, table: &BroadcastTable) -> OutputPort {
+    fn get_or_add_broadcast_source(&mut self, table: &BroadcastTable) -> OutputPort {
         if let Some(existing) = self.local.ids.iter().position(|id| *id == table.id) {
             return OutputPort::main(existing);
         }
 
-        let source = table.source(self.stream(table.id), self.cut.site.clone());
-        OutputPort::main(self.push(source, table.id).0)
+        let source = table.build_source_node(self.stream_name(table.id), self.spec.site.clone());
+        OutputPort::main(self.push_node(source, table.id).0)
     }
 
     /// Copies an operator of the whole job into the subgraph for this tier and site, and connects its inputs.
-    #[deprecated(note = "RENAME copy copy_node_into_part")]
-    fn copy(&mut self, original: NodeId, placement: &OperatorPlacement) -> NodeId {
-        let mut node = self.whole.nodes[original.0].clone();
+    fn copy_node_into_part(&mut self, original: NodeId, placement: &OperatorPlacement) -> NodeId {
+        let mut node = self.job_graph.nodes[original.0].clone();
         for (input, ports) in node.inputs.iter_mut().enumerate() {
-            *ports = match self.tables.get(&original) {
-                Some(table) if input == 1 => vec![self.table_copy(&table.clone())],
-                _ => ports.iter().map(|port| self.input(*port, placement)).collect(),
+            *ports = match self.broadcast_tables.get(&original) {
+                Some(table) if input == 1 => vec![self.get_or_add_broadcast_source(&table.clone())],
+                _ => ports.iter().map(|port| self.resolve_local_port(*port, placement)).collect(),
             };
         }
-        let local_node = self.push(node, self.ids[original.0]);
+        let local_node = self.push_node(node, self.ids[original.0]);
         self.local.node_ids.insert(original, local_node);
         local_node
     }
 
-    #[deprecated(note = "RENAME push push_node")]
-    fn push(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
+    fn push_node(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
         // Rows buffered by an earlier revision of the job may lack columns, so make all columns nullable. Sinks keep
         // their NOT NULL constraints and enforce them.
         if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
@@ -147,32 +138,35 @@ impl<'a> JobPartBuilder<'a> {
     }
 
     /// Adds the source operator that receives `port`'s rows from another tier.
-    #[deprecated(note = "RENAME source get_or_add_bridge_source")]
-    fn source(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
-        if let Some(existing) = self.arrived.get(&port) {
+    fn get_or_add_bridge_source(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
+        if let Some(existing) = self.bridge_sources.get(&port) {
             return *existing;
         }
 
-        let id = self.bridges[&(port, self.cut.tiers[placement.level])];
-        let physical = self.columns.crossing(port);
+        let id = self.bridge_ids[&(port, self.spec.tiers[placement.level])];
+        let physical = self.namer.bridge_schema(port);
         let source = Source {
-            table: format!("{} from {}", self.rows(port), self.cut.tiers[self.placements[port.node.0].level]),
+            table: format!(
+                "{} from {}",
+                self.format_rows_label(port),
+                self.spec.tiers[self.placements[port.node.0].level]
+            ),
             connector: SourceConnector::Bridge(BridgeSourceOptions {
-                stream: self.stream(id),
+                stream: self.stream_name(id),
                 listen: String::new(),
                 // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
                 // are not held up.
                 on_gap: BridgeGapPolicy::Continue,
-                row_time: row_time::columns(self.whole, port).into_iter().next(),
-                max_hold_ms: self.max_hold_ms(port),
-                max_behind_ms: self.max_behind_ms(port),
-                follows_clock: self.follows_clock(port),
-                time_sources: self.list_shared_time_sources(port, self.cut.tiers[placement.level]),
+                row_time: row_time::list_row_time_columns(self.job_graph, port).into_iter().next(),
+                max_hold_ms: self.upstream_max_hold_ms(port),
+                max_behind_ms: self.upstream_max_behind_ms(port),
+                follows_clock: self.event_time_follows_clock(port),
+                time_sources: self.list_shared_time_sources(port, self.spec.tiers[placement.level]),
                 sites: Vec::new(),
                 excluded: Vec::new(),
             }),
             format: None,
-            project: columns::identity(&physical),
+            project: columns::select_all_columns(&physical),
             physical,
             metadata: vec![],
             // A source that receives rows from another tier generates no watermark: the sender transmits its watermark
@@ -180,30 +174,29 @@ impl<'a> JobPartBuilder<'a> {
             watermark: None,
         };
 
-        let schema = self.whole.schema(port);
+        let schema = self.job_graph.schema(port);
         let node = GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema, changelog: false };
-        let local_port = OutputPort { node: self.push(node, id), output: EdgeOutput::Main };
-        self.arrived.insert(port, local_port);
+        let local_port = OutputPort { node: self.push_node(node, id), output: EdgeOutput::Main };
+        self.bridge_sources.insert(port, local_port);
         local_port
     }
 
     /// Adds the sink operator that sends rows to tier `to`. `local_node` is the operator whose output is sent.
-    #[deprecated(note = "RENAME sink add_bridge_sink")]
-    fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, local_node: NodeId) {
+    fn add_bridge_sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, local_node: NodeId) {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {
-            stream: self.stream(id),
-            site: self.cut.site.clone(),
+            stream: self.stream_name(id),
+            site: self.spec.site.clone(),
             address: String::new(),
             log_bytes: log_bytes.unwrap_or(BridgeSinkOptions::LOG_BYTES),
             drops_oldest,
             rate_limit,
             urgent,
-            readers: self.describe_readers(port, to),
+            readers: self.describe_bridge_readers(port, to),
         };
 
         let sink = Sink {
-            table: format!("{} to {to}", self.rows(port)),
+            table: format!("{} to {to}", self.format_rows_label(port)),
             connector: SinkConnector::Bridge(bridge),
             format: None,
             changelog: false,
@@ -211,39 +204,42 @@ impl<'a> JobPartBuilder<'a> {
         };
 
         let inputs = vec![vec![OutputPort { node: local_node, ..port }]];
-        let mut schema = self.columns.crossing(port);
+        let mut schema = self.namer.bridge_schema(port);
         schema.fields.iter_mut().for_each(|field| field.nullable = true);
         let node = GraphNode { kind: OperatorKind::Sink(sink), inputs, schema, changelog: false };
-        self.push(node, id);
+        self.push_node(node, id);
     }
 
-    #[deprecated(note = "RENAME stream stream_name")]
-    fn stream(&self, bridge: OperatorId) -> String {
-        format!("{}/{bridge}", self.cut.job)
+    fn stream_name(&self, bridge: OperatorId) -> String {
+        format!("{}/{bridge}", self.spec.job)
     }
 
     /// The smallest `'offline.max-hold'` of the upstream source tables.
-    #[deprecated(note = "RENAME max_hold_ms upstream_max_hold_ms")]
-    fn max_hold_ms(&self, port: OutputPort) -> Option<u64> {
-        let inputs = self.whole.nodes[port.node.0].streams();
-        inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
+    fn upstream_max_hold_ms(&self, port: OutputPort) -> Option<u64> {
+        let inputs = self.job_graph.nodes[port.node.0].stream_inputs();
+        inputs
+            .filter_map(|port| self.upstream_max_hold_ms(*port))
+            .chain(self.max_holds_ms.get(&port.node).copied())
+            .min()
     }
 
     /// The most lenient `'watermark.max-behind'` that an upstream source table sets. 0 means no limit.
-    #[deprecated(note = "RENAME max_behind_ms upstream_max_behind_ms")]
-    fn max_behind_ms(&self, port: OutputPort) -> Option<u64> {
-        let inputs = self.whole.nodes[port.node.0].streams();
-        let limits = inputs.filter_map(|port| self.max_behind_ms(*port));
+    fn upstream_max_behind_ms(&self, port: OutputPort) -> Option<u64> {
+        let inputs = self.job_graph.nodes[port.node.0].stream_inputs();
+        let limits = inputs.filter_map(|port| self.upstream_max_behind_ms(*port));
         limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
     }
 
     /// Computes [`BridgeSourceOptions::time_sources`] for the stream that carries `port`'s rows to tier `to`.
     fn list_shared_time_sources(&self, port: OutputPort, to: Tier) -> Vec<OperatorId> {
-        let sources = self.whole.list_time_sources(port);
+        let sources = self.job_graph.list_watermark_sources(port);
 
         let shares_idling_source =
-            self.bridges.keys().filter(|(other, tier)| *other != port && *tier == to).any(|(other, _)| {
-                self.whole.list_time_sources(*other).intersection(&sources).any(|node| self.may_idle(*node))
+            self.bridge_ids.keys().filter(|(other, tier)| *other != port && *tier == to).any(|(other, _)| {
+                self.job_graph
+                    .list_watermark_sources(*other)
+                    .intersection(&sources)
+                    .any(|node| self.is_source_with_idle_timeout(*node))
             });
         if !shares_idling_source {
             return Vec::new();
@@ -253,34 +249,32 @@ impl<'a> JobPartBuilder<'a> {
     }
 
     /// Computes [`BridgeSourceOptions::follows_clock`].
-    #[deprecated(note = "RENAME follows_clock event_time_follows_clock")]
-    fn follows_clock(&self, port: OutputPort) -> bool {
-        self.whole.list_upstream(port.node).iter().all(|node| match &self.whole.nodes[node.0].kind {
+    fn event_time_follows_clock(&self, port: OutputPort) -> bool {
+        self.job_graph.list_upstream(port.node).iter().all(|node| match &self.job_graph.nodes[node.0].kind {
             OperatorKind::Source(source) => source.follows_clock(),
             kind => !matches!(kind, OperatorKind::SetEventTime(_)),
         })
     }
 
-    #[deprecated(note = "RENAME may_idle is_source_with_idle_timeout")]
-    fn may_idle(&self, node: NodeId) -> bool {
-        let OperatorKind::Source(source) = &self.whole.nodes[node.0].kind else { return false };
+    fn is_source_with_idle_timeout(&self, node: NodeId) -> bool {
+        let OperatorKind::Source(source) = &self.job_graph.nodes[node.0].kind else { return false };
         source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
     }
 
     /// Describes the operators that `port`'s rows reach through tier `to`.
-    #[deprecated(note = "RENAME describe_readers describe_bridge_readers")]
-    fn describe_readers(&self, port: OutputPort, to: Tier) -> BridgeReaders {
-        let senders = self.whole.list_upstream(port.node);
+    fn describe_bridge_readers(&self, port: OutputPort, to: Tier) -> BridgeReaders {
+        let senders = self.job_graph.list_upstream(port.node);
         let holds_rows = self
             .any_operator_matches(&senders, |kind| kind.has_state() && !kind.is_partial_window() && !kind.joins_copy());
         let sets_time = self.any_operator_matches(&senders, |kind| matches!(kind, OperatorKind::SetEventTime(_)));
-        let may_idle = senders.iter().any(|node| self.may_idle(*node));
+        let may_idle = senders.iter().any(|node| self.is_source_with_idle_timeout(*node));
 
-        let nodes = &self.whole.nodes;
+        let nodes = &self.job_graph.nodes;
         let receivers = (0..nodes.len()).filter(|index| {
-            self.cut.tiers[self.placements[*index].level] == to && feeds(self.whole, &nodes[*index]).contains(&port)
+            self.spec.tiers[self.placements[*index].level] == to
+                && list_feeding_ports(self.job_graph, &nodes[*index]).contains(&port)
         });
-        let readers = self.whole.list_downstream(receivers.map(NodeId));
+        let readers = self.job_graph.list_downstream(receivers.map(NodeId));
         let has_stateful_reader =
             self.any_operator_matches(&readers, |kind| kind.has_state() && !kind.is_materializer());
 
@@ -291,17 +285,16 @@ impl<'a> JobPartBuilder<'a> {
     }
 
     fn any_operator_matches(&self, nodes: &BTreeSet<NodeId>, predicate: fn(&OperatorKind) -> bool) -> bool {
-        nodes.iter().any(|node| predicate(&self.whole.nodes[node.0].kind))
+        nodes.iter().any(|node| predicate(&self.job_graph.nodes[node.0].kind))
     }
 
     /// A display label for the rows of an output, which names the source tables they come from.
-    #[deprecated(note = "RENAME rows format_rows_label")]
-    fn rows(&self, port: OutputPort) -> String {
+    fn format_rows_label(&self, port: OutputPort) -> String {
         let mut prefix = "";
         let mut tables = BTreeSet::new();
         let mut unvisited = vec![port];
         while let Some(port) = unvisited.pop() {
-            let node = &self.whole.nodes[port.node.0];
+            let node = &self.job_graph.nodes[port.node.0];
             prefix = match port.output {
                 EdgeOutput::Main => prefix,
                 EdgeOutput::Late => "late rows of ",
@@ -321,17 +314,16 @@ impl<'a> JobPartBuilder<'a> {
                 }
                 _ => {}
             }
-            unvisited.extend(node.streams());
+            unvisited.extend(node.stream_inputs());
         }
         format!("{prefix}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
     }
 }
 
 impl JobPartSpec {
-    #[deprecated(note = "RENAME runs includes_placement")]
-    fn runs(&self, placement: &OperatorPlacement) -> bool {
+    fn includes_placement(&self, placement: &OperatorPlacement) -> bool {
         if placement.level + 1 == self.tiers.len() {
-            self.is_top()
+            self.is_top_tier()
         } else {
             self.tiers[placement.level] == self.here && placement.sites.matches(&self.site, &self.labels)
         }

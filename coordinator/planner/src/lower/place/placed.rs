@@ -3,8 +3,8 @@
 
 use super::OperatorPlacement;
 use super::images::check::CountedImages;
-use crate::lower::graph::columns::identity;
-use crate::lower::graph::phases::{SplitAggregate, merging, split, splits};
+use crate::lower::graph::columns::select_all_columns;
+use crate::lower::graph::phases::{SplitAggregate, can_run_in_two_phases, derive_merge_phase, split_into_phases};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id};
 use ef_proto::expr::{Expr, LiteralValue, UnaryOp};
 use ef_proto::ids::OperatorId;
@@ -19,8 +19,7 @@ pub struct PlacedGraph {
     pub ids: Vec<OperatorId>,
     pub placements: Vec<OperatorPlacement>,
     /// For each operator of the original graph, its node id after window aggregates were split into two phases.
-    #[deprecated(note = "RENAME moved new_node_ids")]
-    pub moved: Vec<NodeId>,
+    pub new_node_ids: Vec<NodeId>,
 }
 
 impl PlacedGraph {
@@ -38,12 +37,16 @@ impl PlacedGraph {
         let mut placed = PlacedGraph::default();
 
         for ((mut node, id), placement) in graph.nodes.into_iter().zip(ids).zip(placements) {
-            node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.moved[port.node.0]);
+            node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.new_node_ids[port.node.0]);
 
-            let original = NodeId(placed.moved.len());
+            let original = NodeId(placed.new_node_ids.len());
             if let Some(columns) = counted_images.get(&original) {
                 for (number, port) in node.inputs[0].iter_mut().enumerate() {
-                    *port = placed.empty_columns(*port, columns, id::derived(id, &format!("counted {number}")));
+                    *port = placed.add_calc_that_empties_columns(
+                        *port,
+                        columns,
+                        id::derive_id(id, &format!("counted {number}")),
+                    );
                 }
             }
 
@@ -51,9 +54,9 @@ impl PlacedGraph {
             if let OperatorKind::WindowAggregate(aggregate) = &node.kind
                 && pre_aggregates
                 && has_remote_input
-                && splits(aggregate)
+                && can_run_in_two_phases(aggregate)
             {
-                let phases = split(aggregate, &node.schema, AggregationPhase::Slices);
+                let phases = split_into_phases(aggregate, &node.schema, AggregationPhase::Slices);
                 let mut partial_results = placed.add_partial_phases(&node.inputs[0], &phases, id);
                 if let Some(level) = merge_level
                     && level < placement.level
@@ -65,8 +68,8 @@ impl PlacedGraph {
                 node.kind = phases.global;
             }
 
-            let new_node = placed.push(node, id, placement);
-            placed.moved.push(new_node);
+            let new_node = placed.push_node(node, id, placement);
+            placed.new_node_ids.push(new_node);
         }
         placed
     }
@@ -91,10 +94,10 @@ impl PlacedGraph {
         for (number, (placement, ports)) in inputs_by_placement.into_iter().enumerate() {
             let schema = phases.partial_schema.clone();
             let node = GraphNode { kind: phases.partial.clone(), inputs: vec![ports], schema, changelog: false };
-            let id = id::derived(aggregate_id, &format!("slices {number}"));
+            let id = id::derive_id(aggregate_id, &format!("slices {number}"));
 
             // The copies of a window in several tiers share their first phase.
-            let partial = self.find_node(id, &placement).unwrap_or_else(|| self.push(node, id, placement));
+            let partial = self.find_node(id, &placement).unwrap_or_else(|| self.push_node(node, id, placement));
             outputs.push(OutputPort::main(partial.0));
         }
         outputs
@@ -115,9 +118,10 @@ impl PlacedGraph {
         }
 
         let schema = phases.partial_schema.clone();
-        let node = GraphNode { kind: merging(&phases.global), inputs: vec![inputs], schema, changelog: false };
+        let node =
+            GraphNode { kind: derive_merge_phase(&phases.global), inputs: vec![inputs], schema, changelog: false };
         let placement = OperatorPlacement { level, sites: SiteSelector::default() };
-        let merge = self.push(node, id::derived(aggregate_id, "merge"), placement);
+        let merge = self.push_node(node, id::derive_id(aggregate_id, "merge"), placement);
         partial_results.push(OutputPort::main(merge.0));
     }
 
@@ -126,8 +130,7 @@ impl PlacedGraph {
     }
 
     /// Adds a projection beside `port` that keeps of these STRING or BYTES columns only whether they are NULL.
-    #[deprecated(note = "RENAME empty_columns add_calc_that_empties_columns")]
-    fn empty_columns(&mut self, port: OutputPort, columns: &[usize], id: OperatorId) -> OutputPort {
+    fn add_calc_that_empties_columns(&mut self, port: OutputPort, columns: &[usize], id: OperatorId) -> OutputPort {
         let placement = self.placements[port.node.0].clone();
         // The copies of an aggregate in several tiers share it.
         if let Some(NodeId(shared)) = self.find_node(id, &placement) {
@@ -135,7 +138,7 @@ impl PlacedGraph {
         }
 
         let schema = self.graph.schema(port);
-        let mut project = identity(&schema);
+        let mut project = select_all_columns(&schema);
         for column in columns {
             let ty = schema.fields[*column].ty.clone();
             let empty = if ty == DataType::Bytes {
@@ -149,11 +152,10 @@ impl PlacedGraph {
 
         let kind = OperatorKind::Calc(Calc { filter: None, project });
         let node = GraphNode { kind, inputs: vec![vec![port]], schema, changelog: false };
-        OutputPort::main(self.push(node, id, placement).0)
+        OutputPort::main(self.push_node(node, id, placement).0)
     }
 
-    #[deprecated(note = "RENAME push push_node")]
-    fn push(&mut self, node: GraphNode, id: OperatorId, placement: OperatorPlacement) -> NodeId {
+    fn push_node(&mut self, node: GraphNode, id: OperatorId, placement: OperatorPlacement) -> NodeId {
         self.graph.nodes.push(node);
         self.ids.push(id);
         self.placements.push(placement);

@@ -6,12 +6,12 @@
 //! value. The same holds for the sums of a federated learner.
 
 use super::restrictions::{RestrictedValue, RestrictionTracer};
-use super::{OperatorPlacement, PlacementRules, feeds};
+use super::{OperatorPlacement, PlacementRules, list_feeding_ports};
 use crate::bind::bound::{BoundInsert, InsertTarget};
 use crate::contract::options::JobPartSpec;
 use crate::logical::catalog::CatalogTable;
 use crate::lower::graph::{OperatorGraph, OutputPort, phases};
-use crate::text::diagnose::span_of;
+use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::LogicalPlan;
@@ -21,8 +21,7 @@ use std::collections::BTreeSet;
 
 /// Rejects a job that sends a value derived from `'residency.columns'` out of its tier, to an operator or table in a
 /// higher tier. `divided` holds the placement of the operators if sites run parts of the job.
-#[deprecated(note = "RENAME check check_column_residency")]
-pub fn check(
+pub fn check_column_residency(
     graph: &OperatorGraph,
     rules: &PlacementRules,
     divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
@@ -33,7 +32,7 @@ pub fn check(
 
     let mut checker = ResidencyChecker { graph, rules, divided, tracer: RestrictionTracer::new(graph, rules) };
     for (index, node) in graph.nodes.iter().enumerate() {
-        for port in feeds(graph, node) {
+        for port in list_feeding_ports(graph, node) {
             checker.check_edge(port, index)?;
         }
         checker.tracer.trace_next_node(node)?;
@@ -55,7 +54,7 @@ impl ResidencyChecker<'_> {
             // Partial results of a two-phase window aggregate must not leave the tier if their input must not, because
             // a partial result may cover a single row.
             OperatorKind::WindowAggregate(window)
-                if self.divided.is_some_and(|(_, spec)| spec.slices) && phases::splits(window) =>
+                if self.divided.is_some_and(|(_, spec)| spec.slices) && phases::can_run_in_two_phases(window) =>
             {
                 self.tracer.trace_aggregate(node, &window.keys, &window.aggregates)
             }
@@ -81,8 +80,8 @@ impl ResidencyChecker<'_> {
             return None;
         }
 
-        let source_tier = self.tracer.tier(value.source)?;
-        let sink_tier = self.tracer.tier(reader)?;
+        let source_tier = self.tracer.declared_tier(value.source)?;
+        let sink_tier = self.tracer.declared_tier(reader)?;
         (sink_tier > source_tier).then_some((source_tier, sink_tier))
     }
 
@@ -108,14 +107,14 @@ impl ResidencyChecker<'_> {
 
         // Detect a residency violation caused by `'late.table'`: late rows are written with all their columns, in the
         // tier of the window aggregate.
-        let column_span = self.find(kind, reader, &value.queried_column);
+        let column_span = self.find_column_span(kind, reader, &value.queried_column);
         let is_in_late_rows = combines_rows(kind) && column_span.is_none() && table.options.contains_key("late.table");
 
         let span = if is_in_late_rows {
-            table.place_of("late.table")
+            table.option_span("late.table")
         } else {
-            let statement_span = self.queries(kind, reader).next().map(|insert| insert.span);
-            column_span.or(statement_span).unwrap_or_else(|| table.place_of(find_option_to_blame(table, kind)))
+            let statement_span = self.list_inserts_of_operator(kind, reader).next().map(|insert| insert.span);
+            column_span.or(statement_span).unwrap_or_else(|| table.option_span(find_option_to_blame(table, kind)))
         };
         PlannerError::new(message, span).hint(self.suggest_remedy(value, kind, from, is_in_late_rows))
     }
@@ -166,26 +165,25 @@ impl ResidencyChecker<'_> {
     }
 
     /// The queries that an operator was created for.
-    #[deprecated(note = "RENAME queries list_inserts_of_operator")]
-    fn queries(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = &BoundInsert> {
+    fn list_inserts_of_operator(&self, kind: &OperatorKind, index: usize) -> impl Iterator<Item = &BoundInsert> {
         self.rules.inserts.iter().filter(move |insert| match (kind, &insert.target) {
             (OperatorKind::Sink(sink), InsertTarget::Table(name)) => sink.table == *name,
             (OperatorKind::Sink(sink), InsertTarget::Stdout) => sink.table == "stdout",
-            _ => insert.span == self.rules.statements[index],
+            _ => insert.span == self.rules.statement_spans[index],
         })
     }
 
     /// The SQL position where an operator's queries refer to a column, preferably outside a WHERE, for an error
     /// message.
-    #[deprecated(note = "RENAME find find_column_span")]
-    fn find(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<SqlSpan> {
+    fn find_column_span(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<SqlSpan> {
         let mut references = BTreeSet::new();
-        for insert in self.queries(kind, index) {
+        for insert in self.list_inserts_of_operator(kind, index) {
             let _ = insert.plan.apply_with_subqueries(|plan| {
                 let is_filter = matches!(plan, LogicalPlan::Filter(_));
                 for expr in plan.expressions() {
                     let columns = expr.column_refs().into_iter().filter(|reference| reference.name == column);
-                    let spans = columns.map(|reference| span_of(&datafusion_expr::Expr::Column(reference.clone())));
+                    let spans =
+                        columns.map(|reference| first_column_span(&datafusion_expr::Expr::Column(reference.clone())));
                     references.extend(spans.filter(SqlSpan::is_known).map(|span| (is_filter, span)));
                 }
                 Ok(TreeNodeRecursion::Continue)

@@ -2,8 +2,8 @@
 //! to leave its tier. [`super::residency`] states the rules, and rejects the jobs that break them.
 
 use super::PlacementRules;
-use crate::lower::graph::columns::column_of;
-use crate::lower::graph::id::named;
+use crate::lower::graph::columns::as_column_index;
+use crate::lower::graph::id::replace_positions_with_names;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::connector::DataResidency;
@@ -65,18 +65,16 @@ impl<'a> RestrictionTracer<'a> {
     }
 
     /// The tier that a node's table declares, or else the job's tier.
-    #[deprecated(note = "RENAME tier declared_tier")]
-    pub fn tier(&self, node: usize) -> Option<Tier> {
-        self.rules.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.rules.job)
+    pub fn declared_tier(&self, node: usize) -> Option<Tier> {
+        self.rules.tables.get(&NodeId(node)).and_then(|table| table.tier).or(self.rules.job_tier)
     }
 
-    #[deprecated(note = "RENAME residency source_residency")]
-    fn residency(&self, source: usize) -> Option<&DataResidency> {
+    fn source_residency(&self, source: usize) -> Option<&DataResidency> {
         self.rules.residency.get(&NodeId(source))
     }
 
     pub fn required_min_rows(&self, value: &RestrictedValue) -> Option<u64> {
-        self.residency(value.source)?.min_rows
+        self.source_residency(value.source)?.min_rows
     }
 
     pub fn list_port_restrictions(&self, port: OutputPort) -> RestrictedColumns {
@@ -94,12 +92,12 @@ impl<'a> RestrictionTracer<'a> {
         let (origin, row_description) = match node.kind {
             OperatorKind::Sink(_) | OperatorKind::Calc(_) | OperatorKind::TemporalJoin(_) => {
                 let strictest = (0..node.inputs.len())
-                    .flat_map(|input| self.input(node, input))
-                    .fold(None, |merged, value| self.both(merged, value));
+                    .flat_map(|input| self.list_input_restrictions(node, input))
+                    .fold(None, |merged, value| self.merge_restrictions(merged, value));
                 (strictest.map(|value| (value.source, value.column)), "a rejected row")
             }
             _ => {
-                let column = self.residency(index).and_then(|residency| residency.columns.first());
+                let column = self.source_residency(index).and_then(|residency| residency.columns.first());
                 (column.map(|column| (index, column.clone())), "an undecodable row")
             }
         };
@@ -118,23 +116,28 @@ impl<'a> RestrictionTracer<'a> {
 
     /// The values in an operator's input that must not leave their tier (`'residency.columns'`), merged over all of the
     /// input's edges.
-    #[deprecated(note = "RENAME input list_input_restrictions")]
-    fn input(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
+    fn list_input_restrictions(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
         node.inputs[input]
             .iter()
             .map(|port| self.list_port_restrictions(*port))
-            .reduce(|merged, edge| merged.into_iter().zip(edge).map(|(left, right)| self.both(left, right)).collect())
+            .reduce(|merged, edge| {
+                merged.into_iter().zip(edge).map(|(left, right)| self.merge_restrictions(left, right)).collect()
+            })
             .unwrap_or_default()
     }
 
     /// Merges the `'residency.columns'` restrictions of two values. The lower tier's restriction applies, and a COUNT
     /// column can satisfy `'residency.min-rows'` only if it counts the rows of both.
-    #[deprecated(note = "RENAME both merge_restrictions")]
-    fn both(&self, left: Option<RestrictedValue>, right: Option<RestrictedValue>) -> Option<RestrictedValue> {
+    fn merge_restrictions(
+        &self,
+        left: Option<RestrictedValue>,
+        right: Option<RestrictedValue>,
+    ) -> Option<RestrictedValue> {
         match (left, right) {
             (Some(left), Some(right)) => {
                 let count_columns = &left.count_columns & &right.count_columns;
-                let stricter = if self.tier(right.source) < self.tier(left.source) { right } else { left };
+                let stricter =
+                    if self.declared_tier(right.source) < self.declared_tier(left.source) { right } else { left };
                 Some(RestrictedValue { count_columns, ..stricter })
             }
             (left, right) => left.or(right),
@@ -171,18 +174,18 @@ impl<'a> RestrictionTracer<'a> {
     }
 
     fn find_declared_restriction(&self, source: usize, column: &str) -> Option<RestrictedValue> {
-        let listed = self.residency(source)?.columns.iter().find(|name| *name == column)?;
+        let listed = self.source_residency(source)?.columns.iter().find(|name| *name == column)?;
         Some(RestrictedValue::new(source, listed, listed.clone()))
     }
 
     fn trace_calc(&self, node: &GraphNode, calc: &Calc) -> RestrictedColumns {
         // A filter like `HAVING COUNT(v) >= 10` lifts the restriction of the aggregates over `v`.
-        let mut input = self.input(node, 0);
+        let mut input = self.list_input_restrictions(node, 0);
         for restriction in &mut input {
             if let Some(value) = restriction
                 && let Some(filter) = &calc.filter
                 && let Some(min_rows) = self.required_min_rows(value)
-                && value.count_columns.iter().any(|count| is_at_least(filter, *count, min_rows))
+                && value.count_columns.iter().any(|count| filter_guarantees_minimum(filter, *count, min_rows))
             {
                 *restriction = None;
             }
@@ -196,7 +199,8 @@ impl<'a> RestrictionTracer<'a> {
         for value in output.iter_mut().flatten() {
             value.count_columns = (0..calc.project.len())
                 .filter(|index| {
-                    column_of(bare(&calc.project[*index])).is_some_and(|column| value.count_columns.contains(&column))
+                    as_column_index(strip_casts(&calc.project[*index]))
+                        .is_some_and(|column| value.count_columns.contains(&column))
                 })
                 .collect();
         }
@@ -211,7 +215,7 @@ impl<'a> RestrictionTracer<'a> {
             return false;
         }
 
-        let input = self.input(node, 0);
+        let input = self.list_input_restrictions(node, 0);
         learn
             .args
             .iter()
@@ -223,9 +227,10 @@ impl<'a> RestrictionTracer<'a> {
     /// Propagates `'residency.columns'` restrictions from an operator's input columns to the output columns that come
     /// from them.
     fn trace_by_column_origins(&self, node: &GraphNode) -> Result<RestrictedColumns, PlannerError> {
-        let columns = self.graph.columns(node)?;
+        let columns = self.graph.describe_output_columns(node)?;
 
-        let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(|input| self.input(node, input)).collect();
+        let mut inputs: Vec<RestrictedColumns> =
+            (0..node.inputs.len()).map(|input| self.list_input_restrictions(node, input)).collect();
         for (input, restrictions) in inputs.iter_mut().enumerate() {
             for value in restrictions.iter_mut().flatten() {
                 value.count_columns = find_output_positions(&columns, input, &value.count_columns);
@@ -235,7 +240,7 @@ impl<'a> RestrictionTracer<'a> {
         // The two columns of an equi-join key have the same value, so if one must not leave its tier, neither may the
         // other.
         for (left, right) in node.kind.pairs() {
-            let merged = self.both(inputs[0][*left].clone(), inputs[1][*right].clone());
+            let merged = self.merge_restrictions(inputs[0][*left].clone(), inputs[1][*right].clone());
             inputs[0][*left] = merged.clone();
             inputs[1][*right] = merged;
         }
@@ -253,8 +258,9 @@ impl<'a> RestrictionTracer<'a> {
         match origin {
             ColumnOrigin::Input(input, column) | ColumnOrigin::Outer(input, column) => inputs[*input][*column].clone(),
             ColumnOrigin::Made(operands, template) => {
-                let operand =
-                    operands.iter().fold(None, |merged, column| self.both(merged, inputs[0][*column].clone()))?;
+                let operand = operands
+                    .iter()
+                    .fold(None, |merged, column| self.merge_restrictions(merged, inputs[0][*column].clone()))?;
                 let expression = template.replacen("{}", &operand.expression, 1);
                 Some(RestrictedValue { expression, count_columns: BTreeSet::new(), ..operand })
             }
@@ -263,18 +269,20 @@ impl<'a> RestrictionTracer<'a> {
 
     /// The value restricted by `'residency.columns'` that an expression over these columns would reveal, if any.
     fn trace_expr(&self, expr: &Expr, input: &RestrictedColumns, input_schema: &Schema) -> Option<RestrictedValue> {
-        let expr = bare(expr);
+        let expr = strip_casts(expr);
         if let ExprKind::Column(column) = expr.kind {
             return input[column].clone();
         }
 
         let mut restriction = None;
-        expr.visit_columns(&mut |column| restriction = self.both(restriction.take(), input[column].clone()));
+        expr.visit_columns(&mut |column| {
+            restriction = self.merge_restrictions(restriction.take(), input[column].clone())
+        });
         let operand = restriction?;
 
         let mut displayed = expr.clone();
-        as_written(&mut displayed);
-        let expression = named(&displayed.to_string(), |column| match input.get(column)? {
+        restore_sql_function_names(&mut displayed);
+        let expression = replace_positions_with_names(&displayed.to_string(), |column| match input.get(column)? {
             Some(value) => Some(value.expression.clone()),
             None => Some(input_schema.fields.get(column).map(|field| field.name.clone()).unwrap_or_default()),
         });
@@ -284,7 +292,7 @@ impl<'a> RestrictionTracer<'a> {
     /// The values in an aggregate's output that must not leave their tier (`'residency.columns'`): first for the
     /// grouping keys, then for the aggregate calls.
     pub fn trace_aggregate(&self, node: &GraphNode, keys: &[usize], calls: &[AggregateCall]) -> RestrictedColumns {
-        let input = self.input(node, 0);
+        let input = self.list_input_restrictions(node, 0);
 
         let mut output = Vec::new();
         for key in keys {
@@ -326,7 +334,7 @@ impl<'a> RestrictionTracer<'a> {
         // `v`, unlike `COUNT(v)`.
         let has_same_argument = node.inputs[0].iter().all(|port| match &self.graph.nodes[port.node.0].kind {
             OperatorKind::Calc(calc) if port.output == EdgeOutput::Main => {
-                bare(&calc.project[counted]).kind == bare(&calc.project[aggregated]).kind
+                strip_casts(&calc.project[counted]).kind == strip_casts(&calc.project[aggregated]).kind
             }
             _ => counted == aggregated,
         });
@@ -337,32 +345,31 @@ impl<'a> RestrictionTracer<'a> {
 }
 
 /// The expression without casts, which change neither the origin of a value nor whether it is NULL.
-#[deprecated(note = "RENAME bare strip_casts")]
-fn bare(expr: &Expr) -> &Expr {
+fn strip_casts(expr: &Expr) -> &Expr {
     match &expr.kind {
-        ExprKind::Cast { input, safe: false } => bare(input),
+        ExprKind::Cast { input, safe: false } => strip_casts(input),
         _ => expr,
     }
 }
 
 /// Renames the functions in an expression to their SQL names, for use in error messages.
-#[deprecated(note = "RENAME as_written restore_sql_function_names")]
-fn as_written(expr: &mut Expr) {
+fn restore_sql_function_names(expr: &mut Expr) {
     if let ExprKind::Call { function, .. } = &mut expr.kind {
         *function = function.trim_start_matches(Builtin::PREFIX).to_uppercase();
     }
-    expr.children_mut().into_iter().for_each(as_written);
+    expr.children_mut().into_iter().for_each(restore_sql_function_names);
 }
 
 /// Whether a filter passes only rows in which this column is at least `minimum`.
-#[deprecated(note = "RENAME is_at_least filter_guarantees_minimum")]
-fn is_at_least(filter: &Expr, column: usize, minimum: u64) -> bool {
+fn filter_guarantees_minimum(filter: &Expr, column: usize, minimum: u64) -> bool {
     let ExprKind::Binary { op, left, right } = &filter.kind else { return false };
-    let is_column_left = column_of(bare(left)) == Some(column);
-    let is_column_right = column_of(bare(right)) == Some(column);
+    let is_column_left = as_column_index(strip_casts(left)) == Some(column);
+    let is_column_right = as_column_index(strip_casts(right)) == Some(column);
 
     match op {
-        BinaryOp::And => is_at_least(left, column, minimum) || is_at_least(right, column, minimum),
+        BinaryOp::And => {
+            filter_guarantees_minimum(left, column, minimum) || filter_guarantees_minimum(right, column, minimum)
+        }
         BinaryOp::GtEq | BinaryOp::Eq if is_column_left => {
             as_unsigned_literal(right).is_some_and(|value| value >= minimum)
         }
@@ -374,7 +381,7 @@ fn is_at_least(filter: &Expr, column: usize, minimum: u64) -> bool {
 }
 
 fn as_unsigned_literal(expr: &Expr) -> Option<u64> {
-    match bare(expr).kind {
+    match strip_casts(expr).kind {
         ExprKind::Literal(LiteralValue::Int(value)) => u64::try_from(value).ok(),
         _ => None,
     }

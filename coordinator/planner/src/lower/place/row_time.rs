@@ -1,28 +1,27 @@
 //! Finds the column that relates the rows of a bridge to their site's watermark. With it, the parent recognises the
 //! rows that a restored site sends again.
 
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use ef_proto::connector::BridgeRowTime;
 use ef_proto::expr::{BinaryOp, ExprKind};
 use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Source, TimeDomain, WindowAggregate};
 
 /// The columns of an output that determine the watermark at which a row was emitted.
-#[deprecated(note = "RENAME columns list_row_time_columns")]
-pub fn columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
+pub fn list_row_time_columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
     if port.output != EdgeOutput::Main {
         return Vec::new();
     }
 
     let node = &graph.nodes[port.node.0];
     match &node.kind {
-        OperatorKind::Source(source) => of_source(source).into_iter().collect(),
+        OperatorKind::Source(source) => find_source_time_column(source).into_iter().collect(),
         OperatorKind::WindowAggregate(window) if window.time != TimeDomain::Processing => {
-            of_window(window, node.schema.len())
+            list_window_time_columns(window, node.schema.len())
         }
         OperatorKind::Calc(calc) => {
             // After a UNION, the column must be a time in every branch.
-            let branches = node.inputs.iter().flatten().map(|port| columns(graph, *port));
+            let branches = node.inputs.iter().flatten().map(|port| list_row_time_columns(graph, *port));
             let common =
                 branches.reduce(|times, branch| times.into_iter().filter(|time| branch.contains(time)).collect());
 
@@ -30,7 +29,7 @@ pub fn columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
                 .into_iter()
                 .flatten()
                 .filter_map(|time| {
-                    let column = calc.project.iter().position(|expr| column_of(expr) == Some(time.column))?;
+                    let column = calc.project.iter().position(|expr| as_column_index(expr) == Some(time.column))?;
                     Some(BridgeRowTime { column, ..time })
                 })
                 .collect()
@@ -39,8 +38,7 @@ pub fn columns(graph: &OperatorGraph, port: OutputPort) -> Vec<BridgeRowTime> {
     }
 }
 
-#[deprecated(note = "RENAME of_source find_source_time_column")]
-fn of_source(source: &Source) -> Option<BridgeRowTime> {
+fn find_source_time_column(source: &Source) -> Option<BridgeRowTime> {
     let watermark = &source.watermark.as_ref()?.expr;
     let time = match &watermark.kind {
         ExprKind::Binary { op: BinaryOp::Sub, left, .. } => left.as_ref(),
@@ -51,8 +49,7 @@ fn of_source(source: &Source) -> Option<BridgeRowTime> {
 }
 
 /// The last output columns are `window_start`, `window_end` and `window_time`, or the end of a slice and its row count.
-#[deprecated(note = "RENAME of_window list_window_time_columns")]
-fn of_window(aggregate: &WindowAggregate, column_count: usize) -> Vec<BridgeRowTime> {
+fn list_window_time_columns(aggregate: &WindowAggregate, column_count: usize) -> Vec<BridgeRowTime> {
     let grid = aggregate.window.grid();
     let end = BridgeRowTime { column: column_count - 2, offset_ms: -1, zone: aggregate.zone.clone(), slice_ms: None };
 

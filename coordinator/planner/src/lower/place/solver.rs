@@ -1,7 +1,7 @@
 //! Chooses the tier and the sites of each operator, by the rules in [`super`], and rejects a job whose rows cannot
 //! reach their tables. Operators are visited in the graph's order, so their inputs are already placed.
 
-use super::{LevelLimit, OperatorPlacement, PlacementRules, feeds, find_common_placement, is_changelog};
+use super::{LevelLimit, OperatorPlacement, PlacementRules, find_common_placement, is_changelog, list_feeding_ports};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
@@ -10,26 +10,24 @@ use std::collections::BTreeSet;
 
 /// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier. `limits` has
 /// an entry for each operator, or is empty.
-#[deprecated(note = "RENAME places place_operators")]
-pub fn places(
+pub fn place_operators(
     graph: &OperatorGraph,
     rules: &PlacementRules,
     tiers: &[Tier],
     limits: &[LevelLimit],
 ) -> Result<Vec<OperatorPlacement>, PlannerError> {
-    let solver = PlacementSolver::run(graph, rules, tiers, Some(limits))?;
-    solver.check_crossings()?;
+    let solver = PlacementSolver::solve(graph, rules, tiers, Some(limits))?;
+    solver.check_tier_crossings()?;
     Ok(solver.placements)
 }
 
 /// Like [`place_operators`] without limits, but accepts tables that rows cannot reach.
-#[deprecated(note = "RENAME unchecked_places place_operators_unchecked")]
-pub fn unchecked_places(
+pub fn place_operators_unchecked(
     graph: &OperatorGraph,
     rules: &PlacementRules,
     tiers: &[Tier],
 ) -> Result<Vec<OperatorPlacement>, PlannerError> {
-    Ok(PlacementSolver::run(graph, rules, tiers, None)?.placements)
+    Ok(PlacementSolver::solve(graph, rules, tiers, None)?.placements)
 }
 
 fn format_sites(sites: &SiteSelector) -> String {
@@ -48,8 +46,7 @@ struct PlacementSolver<'a> {
 
 impl<'a> PlacementSolver<'a> {
     /// Without `limits`, tables are placed as declared, even where their rows cannot reach them.
-    #[deprecated(note = "RENAME run solve")]
-    fn run(
+    fn solve(
         graph: &'a OperatorGraph,
         rules: &'a PlacementRules<'a>,
         tiers: &'a [Tier],
@@ -58,7 +55,7 @@ impl<'a> PlacementSolver<'a> {
         let mut solver = PlacementSolver { graph, rules, tiers, placements: Vec::new(), site_columns: Vec::new() };
 
         for (index, node) in graph.nodes.iter().enumerate() {
-            let mut placement = match solver.place(index, node) {
+            let mut placement = match solver.place_operator(index, node) {
                 Ok(placement) => placement,
                 Err(_) if limits.is_none() => solver.place_unreachable_table(index, node),
                 Err(error) => return Err(error),
@@ -66,12 +63,12 @@ impl<'a> PlacementSolver<'a> {
 
             if let Some(Some(level)) = limits.and_then(|limits| limits.get(index).copied())
                 && placement.level > level
-                && solver.inputs(node).all(|(_, input)| input.level <= level)
+                && solver.input_placements(node).all(|(_, input)| input.level <= level)
             {
                 placement = OperatorPlacement { level, sites: SiteSelector::default() };
             }
 
-            let site_columns = solver.site_columns(index, node)?;
+            let site_columns = solver.derive_site_key_columns(index, node)?;
             solver.placements.push(placement);
             solver.site_columns.push(site_columns);
         }
@@ -80,51 +77,55 @@ impl<'a> PlacementSolver<'a> {
 
     /// A sink stays where its table is declared, but a lookup runs no lower than its input.
     fn place_unreachable_table(&self, index: usize, node: &GraphNode) -> OperatorPlacement {
-        let declared = self.declared(self.table(index));
-        let input = self.meeting(node);
+        let declared = self.declared_placement(self.table_constraint(index));
+        let input = self.common_input_placement(node);
         if matches!(node.kind, OperatorKind::Sink(_)) || declared.level >= input.level { declared } else { input }
     }
 
-    #[deprecated(note = "RENAME table table_constraint")]
-    fn table(&self, index: usize) -> Option<&'a PlacementConstraint> {
+    fn table_constraint(&self, index: usize) -> Option<&'a PlacementConstraint> {
         self.rules.tables.get(&NodeId(index)).filter(|table| !table.is_any())
     }
 
-    #[deprecated(note = "RENAME place place_operator")]
-    fn place(&self, index: usize, node: &GraphNode) -> Result<OperatorPlacement, PlannerError> {
-        let table = self.table(index);
+    fn place_operator(&self, index: usize, node: &GraphNode) -> Result<OperatorPlacement, PlannerError> {
+        let table = self.table_constraint(index);
 
         match (&node.kind, table) {
-            (OperatorKind::Source(_), _) => Ok(self.declared(table)),
-            (OperatorKind::Sink(sink), Some(_)) => self.reached(self.declared(table), node, &sink.table),
-            (OperatorKind::LookupJoin(join), Some(_)) => self.reached(self.declared(table), node, &join.table),
+            (OperatorKind::Source(_), _) => Ok(self.declared_placement(table)),
+            (OperatorKind::Sink(sink), Some(_)) => {
+                self.place_sink_or_lookup(self.declared_placement(table), node, &sink.table)
+            }
+            (OperatorKind::LookupJoin(join), Some(_)) => {
+                self.place_sink_or_lookup(self.declared_placement(table), node, &join.table)
+            }
             (OperatorKind::Sink(_), None) => {
-                let job_default = self.declared(None);
-                let input = self.meeting(node);
+                let job_default = self.declared_placement(None);
+                let input = self.common_input_placement(node);
                 Ok(if job_default.level > input.level { job_default } else { input })
             }
-            _ if self.runs_where_its_input_is(index, node) => Ok(self.meeting(node)),
-            _ => Ok(self.top()),
+            _ if self.runs_where_its_input_is(index, node) => Ok(self.common_input_placement(node)),
+            _ => Ok(self.top_tier_placement()),
         }
     }
 
     fn runs_where_its_input_is(&self, index: usize, node: &GraphNode) -> bool {
         match &node.kind {
             OperatorKind::TopN(top) => {
-                top.inserts && self.is_needed_at_sites(index, node) && self.keys_determine_site(node, &top.keys)
+                top.inserts
+                    && self.is_deduplication_needed_at_sites(index, node)
+                    && self.keys_determine_site(node, &top.keys)
             }
             OperatorKind::GroupAggregate(group) => {
                 self.feeds_lowest_tier(index, node) && self.keys_determine_site(node, &group.keys)
             }
             OperatorKind::Learn(learn) if learn.at_sites().is_some() => true,
             kind if kind.joins_copy() => true,
-            OperatorKind::Join(_) if self.updates_higher_tier(index, node) => false,
+            OperatorKind::Join(_) if self.sends_updates_to_higher_tier(index, node) => false,
 
             kind => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => self.keys_determine_site(node, keys),
                 [_, _] => {
-                    let left_columns = self.input_columns(node, 0);
-                    let right_columns = self.input_columns(node, 1);
+                    let left_columns = self.input_site_key_columns(node, 0);
+                    let right_columns = self.input_site_key_columns(node, 1);
                     kind.pairs()
                         .iter()
                         .any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
@@ -135,94 +136,89 @@ impl<'a> PlacementSolver<'a> {
     }
 
     fn keys_determine_site(&self, node: &GraphNode, keys: &[usize]) -> bool {
-        let site_columns = self.input_columns(node, 0);
+        let site_columns = self.input_site_key_columns(node, 0);
         keys.iter().any(|key| site_columns.contains(key))
     }
 
     /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays
     /// in the top tier, where jobs of earlier releases have its state.
-    #[deprecated(note = "RENAME is_needed_at_sites is_deduplication_needed_at_sites")]
-    fn is_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
-        self.graph.follows_images_or_tracks(NodeId(index)) || self.feeds_lowest_tier(index, node)
+    fn is_deduplication_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
+        self.graph.is_downstream_of_images_or_tracks(NodeId(index)) || self.feeds_lowest_tier(index, node)
     }
 
     /// Whether an operator's input, and a table that it feeds, are in the lowest tier.
     fn feeds_lowest_tier(&self, index: usize, node: &GraphNode) -> bool {
-        if self.meeting(node).level != 0 {
+        if self.common_input_placement(node).level != 0 {
             return false;
         }
 
         self.graph.list_downstream([NodeId(index)]).into_iter().any(|NodeId(reader)| {
             matches!(self.graph.nodes[reader].kind, OperatorKind::Sink(_))
-                && self.table(reader).is_some_and(|table| self.declared(Some(table)).level == 0)
+                && self.table_constraint(reader).is_some_and(|table| self.declared_placement(Some(table)).level == 0)
         })
     }
 
     /// Whether an operator's updates would have to leave the tier of its input, which they cannot.
-    #[deprecated(note = "RENAME updates_higher_tier sends_updates_to_higher_tier")]
-    fn updates_higher_tier(&self, index: usize, node: &GraphNode) -> bool {
-        let level = self.meeting(node).level;
+    fn sends_updates_to_higher_tier(&self, index: usize, node: &GraphNode) -> bool {
+        let level = self.common_input_placement(node).level;
         let downstream = self.graph.list_downstream([NodeId(index)]);
 
         downstream.iter().all(|NodeId(reader)| match &self.graph.nodes[*reader] {
-            GraphNode { kind: OperatorKind::Sink(_), .. } => self.declared(self.table(*reader)).level > level,
+            GraphNode { kind: OperatorKind::Sink(_), .. } => {
+                self.declared_placement(self.table_constraint(*reader)).level > level
+            }
             other => other.changelog,
         })
     }
 
-    #[deprecated(note = "RENAME top top_tier_placement")]
-    fn top(&self) -> OperatorPlacement {
+    fn top_tier_placement(&self) -> OperatorPlacement {
         OperatorPlacement { level: self.tiers.len() - 1, sites: SiteSelector::default() }
     }
 
     /// The tier and sites that a table or `SET 'tier'` declares. If the job has no site in that tier, the top tier is
     /// used instead.
-    #[deprecated(note = "RENAME declared declared_placement")]
-    fn declared(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
-        let tier = table.and_then(|table| table.tier).or(self.rules.job);
+    fn declared_placement(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
+        let tier = table.and_then(|table| table.tier).or(self.rules.job_tier);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
             Some(level) => {
                 OperatorPlacement { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() }
             }
-            None => self.top(),
+            None => self.top_tier_placement(),
         }
     }
 
-    #[deprecated(note = "RENAME inputs input_placements")]
-    fn inputs(&self, node: &GraphNode) -> impl Iterator<Item = (OutputPort, &OperatorPlacement)> {
-        feeds(self.graph, node).into_iter().map(|port| (port, &self.placements[port.node.0]))
+    fn input_placements(&self, node: &GraphNode) -> impl Iterator<Item = (OutputPort, &OperatorPlacement)> {
+        list_feeding_ports(self.graph, node).into_iter().map(|port| (port, &self.placements[port.node.0]))
     }
 
     /// The tier and sites that all inputs of an operator share, or the top tier if they differ.
-    #[deprecated(note = "RENAME meeting common_input_placement")]
-    fn meeting(&self, node: &GraphNode) -> OperatorPlacement {
-        let inputs = self.inputs(node).map(|(_, placement)| placement);
-        find_common_placement(inputs).cloned().unwrap_or_else(|| self.top())
+    fn common_input_placement(&self, node: &GraphNode) -> OperatorPlacement {
+        let inputs = self.input_placements(node).map(|(_, placement)| placement);
+        find_common_placement(inputs).cloned().unwrap_or_else(|| self.top_tier_placement())
     }
 
     /// The placement of a sink or lookup table. It must not be in a lower tier than its input, or at other sites. A
     /// table that names no sites is placed at the sites of its input.
-    #[deprecated(note = "RENAME reached place_sink_or_lookup")]
-    fn reached(
+    fn place_sink_or_lookup(
         &self,
         mut declared: OperatorPlacement,
         node: &GraphNode,
         table: &str,
     ) -> Result<OperatorPlacement, PlannerError> {
-        if let Some((port, _)) = self.inputs(node).find(|(_, input)| input.level > declared.level) {
-            return Err(self.below(&declared, table, port));
+        if let Some((port, _)) = self.input_placements(node).find(|(_, input)| input.level > declared.level) {
+            return Err(self.table_below_input_error(&declared, table, port));
         }
-        if declared == self.top() {
+        if declared == self.top_tier_placement() {
             return Ok(declared);
         }
 
         if declared.sites.is_empty()
-            && let Some((_, input)) = self.inputs(node).find(|(_, input)| input.level == declared.level)
+            && let Some((_, input)) = self.input_placements(node).find(|(_, input)| input.level == declared.level)
         {
             declared = input.clone();
         }
 
-        for (_, input) in self.inputs(node) {
+        for (_, input) in self.input_placements(node) {
             let reaches_table =
                 input.sites == declared.sites || (input.level < declared.level && declared.sites.is_empty());
             if !reaches_table {
@@ -246,15 +242,14 @@ impl<'a> PlacementSolver<'a> {
         );
 
         let hint = "accepted: the same 'site.selector' as the source table, or one sink table for each selector";
-        PlannerError::new(message, self.place_of(table, "site.selector")).hint(hint)
+        PlannerError::new(message, self.table_option_span(table, "site.selector")).hint(hint)
     }
 
-    #[deprecated(note = "RENAME below table_below_input_error")]
-    fn below(&self, declared: &OperatorPlacement, table: &str, port: OutputPort) -> PlannerError {
+    fn table_below_input_error(&self, declared: &OperatorPlacement, table: &str, port: OutputPort) -> PlannerError {
         // Find the upstream operator that forced the rows into the higher tier.
         let mut node = port.node;
-        while let Some((next, _)) = self.inputs(&self.graph.nodes[node.0]).next()
-            && self.inputs(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.placements[node.0])
+        while let Some((next, _)) = self.input_placements(&self.graph.nodes[node.0]).next()
+            && self.input_placements(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.placements[node.0])
         {
             node = next.node;
         }
@@ -288,19 +283,17 @@ impl<'a> PlacementSolver<'a> {
             "accepted: a table at tier {higher}{}{alternative}",
             if alternative.is_empty() { "" } else { ", " }
         );
-        PlannerError::new(message, self.place_of(table, "tier")).hint(hint)
+        PlannerError::new(message, self.table_option_span(table, "tier")).hint(hint)
     }
 
     /// The SQL position of a table's option, or else of the table.
-    #[deprecated(note = "RENAME place_of table_option_span")]
-    fn place_of(&self, table: &str, option: &str) -> SqlSpan {
-        self.rules.catalog.tables.get(table).map_or(SqlSpan::UNKNOWN, |table| table.place_of(option))
+    fn table_option_span(&self, table: &str, option: &str) -> SqlSpan {
+        self.rules.catalog.tables.get(table).map_or(SqlSpan::UNKNOWN, |table| table.option_span(option))
     }
 
     /// The columns of an operator's input whose value determines which site a row is from. After a UNION, that must
     /// hold in every branch.
-    #[deprecated(note = "RENAME input_columns input_site_key_columns")]
-    fn input_columns(&self, node: &GraphNode, input: usize) -> BTreeSet<usize> {
+    fn input_site_key_columns(&self, node: &GraphNode, input: usize) -> BTreeSet<usize> {
         let columns = node.inputs[input].iter().map(|port| match port.output {
             EdgeOutput::Main => self.site_columns[port.node.0].clone(),
             EdgeOutput::Late | EdgeOutput::Errors => BTreeSet::new(),
@@ -308,16 +301,15 @@ impl<'a> PlacementSolver<'a> {
         columns.reduce(|common, columns| &common & &columns).unwrap_or_default()
     }
 
-    #[deprecated(note = "RENAME site_columns derive_site_key_columns")]
-    fn site_columns(&self, index: usize, node: &GraphNode) -> Result<BTreeSet<usize>, PlannerError> {
+    fn derive_site_key_columns(&self, index: usize, node: &GraphNode) -> Result<BTreeSet<usize>, PlannerError> {
         if let OperatorKind::Source(_) = node.kind {
             let keys = self.rules.site_keys.get(&NodeId(index)).into_iter().flatten();
             return Ok(keys.filter_map(|key| node.schema.index_of(key)).collect());
         }
 
-        let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_columns(node, input)).collect();
+        let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_site_key_columns(node, input)).collect();
         let mut site_columns = BTreeSet::new();
-        for (position, column) in self.graph.columns(node)?.into_iter().enumerate() {
+        for (position, column) in self.graph.describe_output_columns(node)?.into_iter().enumerate() {
             // A column on the nullable side of an outer join does not identify a row's site, because NULL can occur at
             // every site.
             if let ColumnOrigin::Input(input, input_column) = column.origin
@@ -331,19 +323,19 @@ impl<'a> PlacementSolver<'a> {
 
     /// Checks rows that cross tiers: they must be insert-only, and must not feed processing-time windows, since they
     /// may arrive a day late.
-    #[deprecated(note = "RENAME check_crossings check_tier_crossings")]
-    fn check_crossings(&self) -> Result<(), PlannerError> {
+    fn check_tier_crossings(&self) -> Result<(), PlannerError> {
         // For each operator, whether its rows have come from another tier.
         let mut has_crossed: Vec<bool> = Vec::with_capacity(self.placements.len());
         for (index, node) in self.graph.nodes.iter().enumerate() {
             let placement = &self.placements[index];
             if let Some((port, _)) =
-                self.inputs(node).find(|(port, from)| *from != placement && is_changelog(self.graph, *port))
+                self.input_placements(node).find(|(port, from)| *from != placement && is_changelog(self.graph, *port))
             {
-                return Err(self.updates_cross(port, placement));
+                return Err(self.updates_cross_tiers_error(port, placement));
             }
 
-            has_crossed.push(self.inputs(node).any(|(port, from)| from != placement || has_crossed[port.node.0]));
+            has_crossed
+                .push(self.input_placements(node).any(|(port, from)| from != placement || has_crossed[port.node.0]));
             if has_crossed[index] && node.kind.about().facts().time == Some(TimeDomain::Processing) {
                 let message = format!(
                     "a window on processing time runs at tier {}, and its rows come from sites: all rows \
@@ -352,14 +344,13 @@ impl<'a> PlacementSolver<'a> {
                 );
                 let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the source \
                  table, when each value of a column of the GROUP BY belongs to one site";
-                return Err(PlannerError::new(message, self.rules.statements[index]).hint(hint));
+                return Err(PlannerError::new(message, self.rules.statement_spans[index]).hint(hint));
             }
         }
         Ok(())
     }
 
-    #[deprecated(note = "RENAME updates_cross updates_cross_tiers_error")]
-    fn updates_cross(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
+    fn updates_cross_tiers_error(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
         let from = self.tiers[self.placements[port.node.0].level];
         let to = self.tiers[to.level];
         // Find the changelog source that the updates come from, to name it in the error.
@@ -372,9 +363,9 @@ impl<'a> PlacementSolver<'a> {
 
         let (table, span) = match &self.graph.nodes[node.0].kind {
             OperatorKind::Source(source) => {
-                (format!("table `{}`", source.table), self.place_of(&source.table, "format"))
+                (format!("table `{}`", source.table), self.table_option_span(&source.table, "format"))
             }
-            _ => ("a query".into(), self.rules.statements[node.0]),
+            _ => ("a query".into(), self.rules.statement_spans[node.0]),
         };
 
         let message = format!(

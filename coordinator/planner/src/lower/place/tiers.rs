@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 
 /// The placement constraint of each node, in order. `declared` holds the constraints of source and sink tables, and
 /// `job_tier` is `SET 'tier'`.
-#[deprecated(note = "RENAME constraints derive_placement_constraints")]
-pub fn constraints(
+pub fn derive_placement_constraints(
     graph: &OperatorGraph,
     declared: &BTreeMap<NodeId, PlacementConstraint>,
     job_tier: Option<Tier>,
@@ -22,12 +21,12 @@ pub fn constraints(
         let table = declared.get(&NodeId(index)).filter(|table| !table.is_any());
         let constraint = match (&node.kind, table) {
             (_, Some(table)) => PlacementConstraint { tier: table.tier.or(job_tier), selector: table.selector.clone() },
-            (OperatorKind::Source(_), None) => anywhere(job_tier),
+            (OperatorKind::Source(_), None) => allow_any_site(job_tier),
             (OperatorKind::Sink(_), None) => {
-                let input = meeting(node, &constraints, job_tier);
-                if job_tier > input.tier { anywhere(job_tier) } else { input }
+                let input = common_input_constraint(node, &constraints, job_tier);
+                if job_tier > input.tier { allow_any_site(job_tier) } else { input }
             }
-            (_, None) => meeting(node, &constraints, job_tier),
+            (_, None) => common_input_constraint(node, &constraints, job_tier),
         };
         constraints.push(constraint);
     }
@@ -35,21 +34,23 @@ pub fn constraints(
 }
 
 /// The placement constraint that a node's inputs share, or else one that allows any site of their highest tier.
-#[deprecated(note = "RENAME meeting common_input_constraint")]
-fn meeting(node: &GraphNode, constraints: &[PlacementConstraint], job_tier: Option<Tier>) -> PlacementConstraint {
+fn common_input_constraint(
+    node: &GraphNode,
+    constraints: &[PlacementConstraint],
+    job_tier: Option<Tier>,
+) -> PlacementConstraint {
     let mut inputs = node.inputs.iter().flatten().map(|port| &constraints[port.node.0]);
-    let Some(first) = inputs.next() else { return anywhere(job_tier) };
+    let Some(first) = inputs.next() else { return allow_any_site(job_tier) };
     let mut are_all_equal = true;
     let mut highest = first.tier;
     for input in inputs {
         are_all_equal &= input == first;
         highest = highest.max(input.tier);
     }
-    if are_all_equal { first.clone() } else { anywhere(highest.max(job_tier)) }
+    if are_all_equal { first.clone() } else { allow_any_site(highest.max(job_tier)) }
 }
 
 /// A constraint that allows any site of the tier.
-#[deprecated(note = "RENAME anywhere allow_any_site")]
-fn anywhere(tier: Option<Tier>) -> PlacementConstraint {
+fn allow_any_site(tier: Option<Tier>) -> PlacementConstraint {
     PlacementConstraint { tier, selector: SiteSelector::default() }
 }

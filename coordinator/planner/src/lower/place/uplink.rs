@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The options for sending rows over each bridge (stream between tiers). `crossings` lists the bridges with the sink
 /// tables that their rows reach.
-#[deprecated(note = "RENAME uplinks derive_uplink_options")]
-pub fn uplinks(
+pub fn derive_uplink_options(
     graph: &OperatorGraph,
     catalog: &SqlCatalog,
     crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
@@ -18,7 +17,7 @@ pub fn uplinks(
     let mut options_by_crossing = BTreeMap::new();
 
     for (&(port, tier), sink_tables) in crossings {
-        let mut options = sources(graph, port)
+        let mut options = list_upstream_source_tables(graph, port)
             .into_iter()
             .map(|table| parse_uplink_options(catalog, table))
             .reduce(UplinkOptions::with)
@@ -36,8 +35,7 @@ fn parse_uplink_options(catalog: &SqlCatalog, table: &str) -> UplinkOptions {
 }
 
 /// The source tables upstream of a port.
-#[deprecated(note = "RENAME sources list_upstream_source_tables")]
-fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
+fn list_upstream_source_tables(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
     let mut tables = BTreeSet::new();
     let mut unvisited = vec![port];
     while let Some(port) = unvisited.pop() {
@@ -45,7 +43,7 @@ fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
         if let OperatorKind::Source(source) = &node.kind {
             tables.insert(source.table.as_str());
         }
-        unvisited.extend(node.streams());
+        unvisited.extend(node.stream_inputs());
     }
     tables
 }

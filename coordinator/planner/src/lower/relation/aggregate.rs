@@ -1,16 +1,16 @@
 //! Lowers GROUP BY and SELECT DISTINCT. Grouping by both window bounds gives an append-only window aggregate; anything
 //! else gives a changelog.
 
-use super::aggregate_call::{LoweredAggregateCall, aggregates, call_of, push_calls};
+use super::aggregate_call::{LoweredAggregateCall, build_plan_calls, lower_aggregate_call, push_call_inputs};
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow, WINDOW_ROLES};
-use super::{RelationLowering, expr, fields, takes_no_changelog};
-use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::time_series::time_series_call;
+use super::{RelationLowering, convert_fields, expr, updating_input_error};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::functions::time_series::as_time_series_call;
 use crate::logical::nodes::WINDOW_COLUMNS;
 use crate::lower::graph::OperatorGraph;
-use crate::lower::graph::columns::{below, column_of};
-use crate::text::diagnose::span_of;
+use crate::lower::graph::columns::{as_column_index, reads_only_columns_before};
+use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Aggregate as DfAggregate, Expr as DfExpr};
@@ -23,52 +23,51 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME aggregate lower_aggregate")]
-    pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
-        let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
+    pub fn lower_aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
+        let has_time_series = aggregate.aggr_expr.iter().any(|call| as_time_series_call(call).is_some());
         self.updating_window = if has_time_series { UpdatingWindow::Refused } else { UpdatingWindow::Accepted };
-        let mut relation = self.plan(&aggregate.input)?;
+        let mut relation = self.lower_plan(&aggregate.input)?;
         let has_updating_window = std::mem::take(&mut self.updating_window) == UpdatingWindow::Found;
 
         let schema = aggregate.input.schema();
-        let output_fields = fields(&aggregate.schema);
+        let output_fields = convert_fields(&aggregate.schema);
         if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
-            return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
+            return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", first_column_span(set))
                 .hint("accepted: GROUP BY with columns and expressions"));
         }
 
         // With a time-series aggregate, do not precompute expensive columns in a Calc. That would also create a
         // separate operator for the window TVF, but these aggregates must assign rows to windows themselves.
         if has_time_series {
-            relation.plain(&mut self.graph)?
+            relation.drop_needless_row_kind(&mut self.graph)?
         } else {
-            self.settle(&mut relation, aggregate, schema)?
+            self.precompute_reused_costly_columns(&mut relation, aggregate, schema)?
         }
 
         let mut keys = Vec::with_capacity(aggregate.group_expr.len());
         for (key, field) in aggregate.group_expr.iter().zip(&output_fields) {
-            keys.push((relation.over_base(expr::lower(key, schema)?), field.clone()));
+            keys.push((relation.inline_projection(expr::lower_expr(key, schema)?), field.clone()));
         }
         if has_time_series {
-            return self.figures(relation, keys, aggregate);
+            return self.lower_time_series_aggregate(relation, keys, aggregate);
         }
 
         let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());
         for (call, field) in aggregate.aggr_expr.iter().zip(&output_fields[keys.len()..]) {
-            calls.push(call_of(call, field, &relation, schema)?);
+            calls.push(lower_aggregate_call(call, field, &relation, schema)?);
         }
         if has_updating_window {
-            check_updating_window(relation.keys_include_window_bounds(&keys), &calls)?;
+            check_window_aggregate_over_changelog(relation.keys_include_window_bounds(&keys), &calls)?;
         }
 
-        let key_span = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
-        self.grouped(relation, keys, calls).map_err(|error| error.or_at(key_span.unwrap_or(SqlSpan::UNKNOWN)))
+        let key_span = aggregate.group_expr.iter().map(first_column_span).find(SqlSpan::is_known);
+        self.add_aggregate(relation, keys, calls)
+            .map_err(|error| error.with_fallback_span(key_span.unwrap_or(SqlSpan::UNKNOWN)))
     }
 
     /// Materializes costly columns that several grouping keys or aggregate arguments use. Otherwise each use would
     /// inline the column's expression and compute it again.
-    #[deprecated(note = "RENAME settle precompute_reused_costly_columns")]
-    fn settle(
+    fn precompute_reused_costly_columns(
         &mut self,
         relation: &mut PendingRelation,
         aggregate: &DfAggregate,
@@ -82,7 +81,11 @@ impl RelationLowering<'_> {
                 }
             }
         }
-        if !use_counts.iter().zip(&relation.columns).any(|(count, column)| *count > 1 && !expr::is_cheap(column)) {
+        if !use_counts
+            .iter()
+            .zip(&relation.columns)
+            .any(|(count, column)| *count > 1 && !expr::is_cheap_to_evaluate(column))
+        {
             return Ok(());
         }
 
@@ -90,20 +93,19 @@ impl RelationLowering<'_> {
             .group_expr
             .iter()
             .filter_map(|key| schema.maybe_index_of_column(key.try_as_col()?))
-            .map(|index| relation.role(index))
+            .map(|index| relation.column_time_role(index))
             .collect();
         let groups_by_window = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
-        if groups_by_window && relation.can_compute_before_slicing() && since(PlannerEdition::Fourth) {
-            relation.share();
+        if groups_by_window && relation.can_compute_before_windowing() && is_edition_at_least(PlannerEdition::Fourth) {
+            relation.move_costly_columns_to_pending_calc();
             return Ok(());
         }
-        relation.make_costly(&mut self.graph)
+        relation.materialize_costly_columns(&mut self.graph)
     }
 
     /// Adds an aggregate operator. `keys` are expressions over the upstream operator's columns. The output has the
     /// keys, then the aggregate results.
-    #[deprecated(note = "RENAME grouped add_aggregate")]
-    pub fn grouped(
+    pub fn add_aggregate(
         &mut self,
         relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
@@ -111,38 +113,43 @@ impl RelationLowering<'_> {
     ) -> Result<PendingRelation, PlannerError> {
         match relation.windowing.clone() {
             Some(windowing) if relation.keys_include_window_bounds(&keys) => {
-                self.window_aggregate(relation, windowing, keys, calls)
+                self.add_window_aggregate(relation, windowing, keys, calls)
             }
-            _ => self.group_aggregate(relation, keys, calls),
+            _ => self.add_group_aggregate(relation, keys, calls),
         }
     }
 
-    #[deprecated(note = "RENAME window_aggregate add_window_aggregate")]
-    fn window_aggregate(
+    fn add_window_aggregate(
         &mut self,
         mut relation: PendingRelation,
         windowing: RelationWindowing,
         keys: Vec<(Expr, Field)>,
         mut calls: Vec<LoweredAggregateCall>,
     ) -> Result<PendingRelation, PlannerError> {
-        if relation.changelog {
-            return Err(takes_no_changelog("a window aggregate", SqlSpan::UNKNOWN));
+        if relation.is_changelog {
+            return Err(updating_input_error("a window aggregate", SqlSpan::UNKNOWN));
         }
 
         // Separate the window columns in the GROUP BY from the other keys, which keep their order in the output.
-        let key_roles: Vec<ColumnTimeRole> = keys.iter().map(|(key, _)| relation.role_of(key)).collect();
-        let mut grouping =
-            distinct_keys(keys.iter().filter(|(key, _)| !relation.role_of(key).is_window_column()).cloned().collect());
+        let key_roles: Vec<ColumnTimeRole> = keys.iter().map(|(key, _)| relation.expr_time_role(key)).collect();
+        let mut grouping = deduplicate_keys(
+            keys.iter().filter(|(key, _)| !relation.expr_time_role(key).is_window_column()).cloned().collect(),
+        );
         let key_count = grouping.keys.len();
 
-        let start = relation.with_role(ColumnTimeRole::Start).expect("a key has this role");
-        let end = relation.with_role(ColumnTimeRole::End).expect("a key has this role");
+        let start = relation.find_column_with_role(ColumnTimeRole::Start).expect("a key has this role");
+        let end = relation.find_column_with_role(ColumnTimeRole::End).expect("a key has this role");
         let ltz = windowing.zone.is_some() || matches!(relation.base.fields[start].ty, DataType::TimestampLtz(_));
 
         let fused_window = find_window_to_fuse(&relation, &grouping.keys, &calls);
-        if fused_window.is_none() && relation.assign.is_some() {
+        if fused_window.is_none() && relation.pending_window.is_some() {
             // The window TVF gets its own operator, which renumbers the columns.
-            relation.rebase(&mut grouping.keys, &mut calls, &[start, end], &mut self.graph)?;
+            relation.materialize_window_for_aggregate(
+                &mut grouping.keys,
+                &mut calls,
+                &[start, end],
+                &mut self.graph,
+            )?;
         }
 
         // The aggregate's input columns are the grouping keys, then the window's columns, then the arguments of the
@@ -150,33 +157,33 @@ impl RelationLowering<'_> {
         let mut input_exprs = grouping.keys.clone();
         input_exprs.extend(list_window_input_columns(&relation, fused_window.as_ref()));
         let first_call = input_exprs.len();
-        push_calls(&mut input_exprs, &calls);
-        let late_output = relation.carry.is_some();
-        let input = relation.make_columns(&input_exprs, &mut self.graph)?;
+        push_call_inputs(&mut input_exprs, &calls);
+        let late_output = relation.late_row_columns.is_some();
+        let input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
 
         let mut schema = build_aggregate_schema(&grouping.keys, &calls);
         let first_window_column = schema.len();
         let window_types = bound_types(ltz, windowing.zone.is_some());
         schema.fields.extend(WINDOW_COLUMNS.iter().zip(window_types).map(|(name, ty)| Field::new(*name, ty, false)));
 
-        let (window, time) = resolve_window_and_time(fused_window, &windowing, &input.at[key_count..first_call]);
+        let (window, time) = resolve_window_and_time(fused_window, &windowing, &input.positions[key_count..first_call]);
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window,
             time,
             ltz,
             zone: windowing.zone.clone(),
-            keys: input.at[..key_count].to_vec(),
-            aggregates: aggregates(&calls, &input.at[first_call..]),
+            keys: input.positions[..key_count].to_vec(),
+            aggregates: build_plan_calls(&calls, &input.positions[first_call..]),
             phase: AggregationPhase::Single,
             late_output,
         });
-        let port = self.graph.add(kind, vec![input.ports], schema.clone(), false);
-        if let Some(late_columns) = input.carry {
-            self.sides.late(port.node, late_columns, input.schema);
+        let port = self.graph.get_or_add_node(kind, vec![input.ports], schema.clone(), false);
+        if let Some(late_columns) = input.late_row_columns {
+            self.side_outputs.register_late_output(port.node, late_columns, input.schema);
         }
 
-        let key_columns = locate_keys_in_output(&key_roles, &grouping.position, first_window_column);
-        let mut output = PendingRelation::of(vec![port], schema, false);
+        let key_columns = locate_keys_in_output(&key_roles, &grouping.positions, first_window_column);
+        let mut output = PendingRelation::new(vec![port], schema, false);
         output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
         output.windowing = Some(windowing);
         output.select_base_columns(key_columns.into_iter().chain(key_count..first_window_column));
@@ -184,40 +191,39 @@ impl RelationLowering<'_> {
         Ok(output)
     }
 
-    #[deprecated(note = "RENAME group_aggregate add_group_aggregate")]
-    fn group_aggregate(
+    fn add_group_aggregate(
         &mut self,
         mut relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
         mut calls: Vec<LoweredAggregateCall>,
     ) -> Result<PendingRelation, PlannerError> {
-        let mut grouping = distinct_keys(keys.clone());
+        let mut grouping = deduplicate_keys(keys.clone());
         let key_count = grouping.keys.len();
-        if relation.assign.is_some() {
-            relation.rebase(&mut grouping.keys, &mut calls, &[], &mut self.graph)?;
+        if relation.pending_window.is_some() {
+            relation.materialize_window_for_aggregate(&mut grouping.keys, &mut calls, &[], &mut self.graph)?;
         }
 
         // Only window aggregates have late rows, so drop the source columns that were carried along for the
         // `'late.table'` output.
-        relation.carry = None;
+        relation.late_row_columns = None;
 
-        let retracting = relation.changelog;
-        let ttl_ms = self.ttl_ms(&relation);
+        let retracting = relation.is_changelog;
+        let ttl_ms = self.state_ttl_ms(&relation);
         let mut input_exprs = grouping.keys.clone();
-        push_calls(&mut input_exprs, &calls);
-        let input = relation.make_columns(&input_exprs, &mut self.graph)?;
+        push_call_inputs(&mut input_exprs, &calls);
+        let input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
 
         let schema = build_aggregate_schema(&grouping.keys, &calls);
         let kind = OperatorKind::GroupAggregate(GroupAggregate {
-            keys: input.at[..key_count].to_vec(),
-            aggregates: aggregates(&calls, &input.at[key_count..]),
+            keys: input.positions[..key_count].to_vec(),
+            aggregates: build_plan_calls(&calls, &input.positions[key_count..]),
             retracting,
             ttl_ms,
         });
-        let port = self.graph.add(kind, vec![input.ports], schema.clone(), true);
+        let port = self.graph.get_or_add_node(kind, vec![input.ports], schema.clone(), true);
 
-        let mut output = PendingRelation::of(vec![port], schema, true);
-        output.select_base_columns(grouping.position.into_iter().chain(key_count..key_count + calls.len()));
+        let mut output = PendingRelation::new(vec![port], schema, true);
+        output.select_base_columns(grouping.positions.into_iter().chain(key_count..key_count + calls.len()));
         output.names = list_output_fields(keys, calls);
         Ok(output)
     }
@@ -226,8 +232,7 @@ impl RelationLowering<'_> {
 impl PendingRelation {
     /// Creates the operator for the pending window TVF, and rewrites the grouping keys and the aggregate calls'
     /// arguments and filters to read that operator's output. The input's `extra_columns` are preserved too.
-    #[deprecated(note = "RENAME rebase materialize_window_for_aggregate")]
-    fn rebase(
+    fn materialize_window_for_aggregate(
         &mut self,
         keys: &mut [(Expr, Field)],
         calls: &mut [LoweredAggregateCall],
@@ -252,7 +257,7 @@ impl PendingRelation {
             .collect();
 
         self.columns = columns;
-        self.make(graph)?;
+        self.materialize(graph)?;
         for (expr, column) in exprs.into_iter().zip(&self.columns) {
             *expr = column.clone();
         }
@@ -263,17 +268,15 @@ impl PendingRelation {
 /// The keys of a GROUP BY without duplicates, and the position of each original key among them.
 struct DistinctKeys {
     keys: Vec<(Expr, Field)>,
-    #[deprecated(note = "RENAME position positions")]
-    position: Vec<usize>,
+    positions: Vec<usize>,
 }
 
-#[deprecated(note = "RENAME distinct_keys deduplicate_keys")]
-fn distinct_keys(keys: Vec<(Expr, Field)>) -> DistinctKeys {
-    let mut distinct = DistinctKeys { keys: Vec::new(), position: Vec::new() };
+fn deduplicate_keys(keys: Vec<(Expr, Field)>) -> DistinctKeys {
+    let mut distinct = DistinctKeys { keys: Vec::new(), positions: Vec::new() };
 
     for (key, field) in keys {
         let existing = distinct.keys.iter().position(|(other, _)| *other == key);
-        distinct.position.push(existing.unwrap_or(distinct.keys.len()));
+        distinct.positions.push(existing.unwrap_or(distinct.keys.len()));
         if existing.is_none() {
             distinct.keys.push((key, field));
         }
@@ -287,7 +290,7 @@ fn find_window_to_fuse(
     keys: &[(Expr, Field)],
     calls: &[LoweredAggregateCall],
 ) -> Option<PendingWindowAssign> {
-    let window = relation.assign.as_ref()?;
+    let window = relation.pending_window.as_ref()?;
 
     let call_inputs = calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
     let reads_no_window_column = keys
@@ -295,8 +298,8 @@ fn find_window_to_fuse(
         .map(|(key, _)| key)
         .chain(call_inputs)
         .chain(&relation.filter)
-        .all(|expr| below(expr, relation.delivered()));
-    (reads_no_window_column && fits_session(window, keys)).then(|| window.clone())
+        .all(|expr| reads_only_columns_before(expr, relation.upstream_column_count()));
+    (reads_no_window_column && keys_match_session_partitioning(window, keys)).then(|| window.clone())
 }
 
 /// The columns that determine a row's window: its event time if the window is fused, and otherwise the window's bounds.
@@ -308,8 +311,8 @@ fn list_window_input_columns(
         Some(TimeDomain::Event { column }) => vec![relation.named_base_column(column)],
         Some(TimeDomain::Processing) => Vec::new(),
         None => {
-            let start = relation.with_role(ColumnTimeRole::Start).expect("the assignment made it");
-            let end = relation.with_role(ColumnTimeRole::End).expect("the assignment made it");
+            let start = relation.find_column_with_role(ColumnTimeRole::Start).expect("the assignment made it");
+            let end = relation.find_column_with_role(ColumnTimeRole::End).expect("the assignment made it");
             vec![relation.named_base_column(start), relation.named_base_column(end)]
         }
     }
@@ -330,7 +333,7 @@ fn resolve_window_and_time(
 
     let start = window_columns[0];
     let end = window_columns[1];
-    let time = if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
+    let time = if windowing.is_processing_time { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
     (WindowKind::Attached { start, end }, time)
 }
 
@@ -353,34 +356,35 @@ fn locate_keys_in_output(
 
 fn build_aggregate_schema(keys: &[(Expr, Field)], calls: &[LoweredAggregateCall]) -> Schema {
     let key_fields = keys.iter().map(|(key, field)| Field::new(&field.name, key.ty.clone(), field.nullable));
-    Schema::new(key_fields.chain(calls.iter().map(|call| call.out.clone())).collect())
+    Schema::new(key_fields.chain(calls.iter().map(|call| call.output_field.clone())).collect())
 }
 
 fn list_output_fields(keys: Vec<(Expr, Field)>, calls: Vec<LoweredAggregateCall>) -> Vec<Field> {
-    keys.into_iter().map(|(_, field)| field).chain(calls.into_iter().map(|call| call.out)).collect()
+    keys.into_iter().map(|(_, field)| field).chain(calls.into_iter().map(|call| call.output_field)).collect()
 }
 
 /// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
-#[deprecated(note = "RENAME fits_session keys_match_session_partitioning")]
-pub fn fits_session(assign: &PendingWindowAssign, keys: &[(Expr, Field)]) -> bool {
+pub fn keys_match_session_partitioning(assign: &PendingWindowAssign, keys: &[(Expr, Field)]) -> bool {
     if !matches!(assign.window, WindowKind::Session { .. }) {
         return true;
     }
 
-    let key_columns: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
+    let key_columns: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| as_column_index(key)).collect();
     key_columns == Some(assign.partition_by.iter().copied().collect())
 }
 
 /// Checks that a GROUP BY gives the same result for the rows that remain in a window as for their changelog.
-#[deprecated(note = "RENAME check_updating_window check_window_aggregate_over_changelog")]
-fn check_updating_window(is_by_window: bool, calls: &[LoweredAggregateCall]) -> Result<(), PlannerError> {
+fn check_window_aggregate_over_changelog(
+    is_by_window: bool,
+    calls: &[LoweredAggregateCall],
+) -> Result<(), PlannerError> {
     use AggregateFunction::{ArrayAgg, FirstValue, LastValue};
 
     if !is_by_window {
-        return Err(takes_no_changelog("a window without GROUP BY window_start, window_end", SqlSpan::UNKNOWN));
+        return Err(updating_input_error("a window without GROUP BY window_start, window_end", SqlSpan::UNKNOWN));
     }
     if calls.iter().any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg)) {
-        return Err(takes_no_changelog("a window aggregate that depends on the order of arrival", SqlSpan::UNKNOWN));
+        return Err(updating_input_error("a window aggregate that depends on the order of arrival", SqlSpan::UNKNOWN));
     }
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! Lowers one call of an aggregate function, such as `SUM(x) FILTER (WHERE …)`, for GROUP BY, OVER windows,
 //! MATCH_RECOGNIZE and subqueries over arrays.
 
-use super::expr::{self, is_non_null_literal, to_type};
+use super::expr::{self, cast_to, is_non_null_literal};
 use super::rel::{PendingRelation, ProjectionBuilder};
 use crate::logical::udf;
-use crate::text::diagnose::span_of;
+use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr as DfExpr;
@@ -21,42 +21,39 @@ use ef_proto::schema::{DataType, Field};
 pub struct LoweredAggregateCall {
     pub function: AggregateFunction,
     /// The user-defined aggregate that is called, if any; see [`AggregateCall::own`].
-    #[deprecated(note = "RENAME own user_function")]
-    pub own: Option<String>,
+    pub user_function: Option<String>,
     pub arg: Option<Expr>,
     pub filter: Option<Expr>,
     pub distinct: bool,
-    #[deprecated(note = "RENAME out output_field")]
-    pub out: Field,
+    pub output_field: Field,
 }
 
 impl LoweredAggregateCall {
     /// Adds the argument and the filter to the projection that computes the operator's input.
     pub fn into_plan_call(self, input: &mut ProjectionBuilder) -> AggregateCall {
         let arg_ty = self.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
-        let arg = self.arg.map(|arg| input.place(arg, "argument"));
-        let filter = self.filter.map(|filter| input.place(filter, "argument"));
+        let arg = self.arg.map(|arg| input.get_or_add_column(arg, "argument"));
+        let filter = self.filter.map(|filter| input.get_or_add_column(filter, "argument"));
 
         AggregateCall {
             function: self.function,
-            own: self.own,
+            own: self.user_function,
             arg,
             arg_ty,
             filter,
             distinct: self.distinct,
-            ty: self.out.ty,
+            ty: self.output_field.ty,
         }
     }
 }
 
-#[deprecated(note = "RENAME push_calls push_call_inputs")]
-pub fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
+pub fn push_call_inputs(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     for call in calls {
         if let Some(arg) = &call.arg {
-            inputs.push((arg.clone(), Field::new(format!("arg of {}", call.out.name), arg.ty.clone(), true)));
+            inputs.push((arg.clone(), Field::new(format!("arg of {}", call.output_field.name), arg.ty.clone(), true)));
         }
         if let Some(filter) = &call.filter {
-            let name = format!("filter of {}", call.out.name);
+            let name = format!("filter of {}", call.output_field.name);
             inputs.push((filter.clone(), Field::new(name, DataType::Boolean, true)));
         }
     }
@@ -64,46 +61,44 @@ pub fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall
 
 /// `input_positions` holds the columns of the calls' arguments and filters, in the order in which [`push_call_inputs`]
 /// added them.
-#[deprecated(note = "RENAME aggregates build_plan_calls")]
-pub fn aggregates(calls: &[LoweredAggregateCall], input_positions: &[usize]) -> Vec<AggregateCall> {
+pub fn build_plan_calls(calls: &[LoweredAggregateCall], input_positions: &[usize]) -> Vec<AggregateCall> {
     let mut positions = input_positions.iter().copied();
 
     calls
         .iter()
         .map(|call| AggregateCall {
             function: call.function,
-            own: call.own.clone(),
+            own: call.user_function.clone(),
             arg: if call.arg.is_some() { positions.next() } else { None },
             arg_ty: call.arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone()),
             filter: if call.filter.is_some() { positions.next() } else { None },
             distinct: call.distinct,
-            ty: call.out.ty.clone(),
+            ty: call.output_field.ty.clone(),
         })
         .collect()
 }
 
-#[deprecated(note = "RENAME call_of lower_aggregate_call")]
-pub fn call_of(
+pub fn lower_aggregate_call(
     expr: &DfExpr,
     output_field: &Field,
     relation: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredAggregateCall, PlannerError> {
-    let span = span_of(expr);
+    let span = first_column_span(expr);
     let unaliased = if let DfExpr::Alias(alias) = expr { alias.expr.as_ref() } else { expr };
     let DfExpr::AggregateFunction(call) = unaliased else {
         return Err(PlannerError::new(format!("`{unaliased}` is not an aggregate function"), span));
     };
 
     let params = &call.params;
-    if let Some(user_function) = udf::of_aggregate(&call.func) {
-        return own_call(user_function, params, output_field, relation, schema, span);
+    if let Some(user_function) = udf::as_user_aggregate_function(&call.func) {
+        return lower_user_aggregate_call(user_function, params, output_field, relation, schema, span);
     }
 
     let function = resolve_builtin_aggregate(&call.func.name().to_uppercase(), params, span)?;
     let arg = lower_aggregate_argument(function, params, relation, schema, span)?
         .map(|arg| cast_aggregate_argument(function, arg, &output_field.ty));
-    let filter = params.filter.as_deref().map(|filter| condition(filter, relation, schema)).transpose()?;
+    let filter = params.filter.as_deref().map(|filter| lower_filter_clause(filter, relation, schema)).transpose()?;
 
     let arg_sql = match (&arg, params.args.first()) {
         (None, _) | (_, None) => "*".to_string(),
@@ -115,7 +110,14 @@ pub fn call_of(
     let name = format!("{}({distinct_sql}{arg_sql}){filter_sql}", function.sql());
 
     let distinct = params.distinct && !function.is(ONCE);
-    Ok(LoweredAggregateCall { function, own: None, arg, filter, distinct, out: Field { name, ..output_field.clone() } })
+    Ok(LoweredAggregateCall {
+        function,
+        user_function: None,
+        arg,
+        filter,
+        distinct,
+        output_field: Field { name, ..output_field.clone() },
+    })
 }
 
 /// Finds the function, and rejects the ORDER BY and DISTINCT that it does not support.
@@ -156,7 +158,7 @@ fn lower_aggregate_argument(
     let arg = match params.args.as_slice() {
         [arg] if is_plain_count && is_non_null_literal(arg) => return Ok(None),
         [] if function == AggregateFunction::Count => return Ok(None),
-        [arg] => relation.over_base(expr::lower(arg, schema)?),
+        [arg] => relation.inline_projection(expr::lower_expr(arg, schema)?),
         args => {
             let message = format!("{sql} of {} columns is not supported", args.len());
             return Err(PlannerError::new(message, span).hint("accepted: one column"));
@@ -176,20 +178,23 @@ fn lower_aggregate_argument(
 /// Casts the argument to the type in which the function accumulates it.
 fn cast_aggregate_argument(function: AggregateFunction, arg: Expr, output_type: &DataType) -> Expr {
     if function == AggregateFunction::Avg {
-        return exact(arg);
+        return widen_avg_argument(arg);
     }
 
     match function.result(&arg.ty) {
-        Ok(result_type) if result_type == arg.ty => to_type(arg, output_type),
-        Ok(DataType::Float64) if arg.ty.is_numeric() => to_type(arg, &DataType::Float64),
+        Ok(result_type) if result_type == arg.ty => cast_to(arg, output_type),
+        Ok(DataType::Float64) if arg.ty.is_numeric() => cast_to(arg, &DataType::Float64),
         _ => arg,
     }
 }
 
 /// Lowers the condition of an aggregate's FILTER clause.
-#[deprecated(note = "RENAME condition lower_filter_clause")]
-pub fn condition(filter: &DfExpr, relation: &PendingRelation, schema: &DFSchema) -> Result<Expr, PlannerError> {
-    let lowered = relation.over_base(expr::lower(filter, schema)?);
+pub fn lower_filter_clause(
+    filter: &DfExpr,
+    relation: &PendingRelation,
+    schema: &DFSchema,
+) -> Result<Expr, PlannerError> {
+    let lowered = relation.inline_projection(expr::lower_expr(filter, schema)?);
     // DataFusion's type coercion casts any value to BOOLEAN, so check the type before that cast.
     let written_type = match &lowered.kind {
         ExprKind::Cast { input, .. } if matches!(filter, DfExpr::Cast(_)) => &input.ty,
@@ -197,15 +202,14 @@ pub fn condition(filter: &DfExpr, relation: &PendingRelation, schema: &DFSchema)
     };
     if !matches!(written_type, DataType::Boolean | DataType::Null) {
         let message = format!("FILTER takes a condition, found ({written_type})");
-        return Err(PlannerError::new(message, span_of(filter)).hint("accepted: FILTER (WHERE x > 1)"));
+        return Err(PlannerError::new(message, first_column_span(filter)).hint("accepted: FILTER (WHERE x > 1)"));
     }
-    Ok(to_type(lowered, &DataType::Boolean))
+    Ok(cast_to(lowered, &DataType::Boolean))
 }
 
 /// Lowers a call of a user-defined aggregate. Its arguments are packed into one ROW value, which is not NULL even if
 /// they all are.
-#[deprecated(note = "RENAME own_call lower_user_aggregate_call")]
-fn own_call(
+fn lower_user_aggregate_call(
     function: &udf::CatalogFunction,
     params: &AggregateFunctionParams,
     output_field: &Field,
@@ -219,7 +223,7 @@ fn own_call(
             .hint("accepted: a subquery with SELECT DISTINCT as its input"));
     }
 
-    if relation.changelog && !function.retracts {
+    if relation.is_changelog && !function.retracts {
         let message = format!("{name} does not support retraction, and this query updates rows");
         let hint = format!(
             "accepted: a module that exports `{}{REMOVE}`; or rows that are only inserted",
@@ -230,7 +234,7 @@ fn own_call(
 
     let mut args = Vec::new();
     for (arg, ty) in params.args.iter().zip(&function.arguments) {
-        args.push(to_type(expr::lower(arg, schema)?, ty));
+        args.push(cast_to(expr::lower_expr(arg, schema)?, ty));
     }
 
     let row_fields =
@@ -241,26 +245,25 @@ fn own_call(
     let filter_sql = if params.filter.is_some() { " FILTER" } else { "" };
     Ok(LoweredAggregateCall {
         function: AggregateFunction::Own,
-        own: Some(function.reference.clone()),
-        arg: if params.args.is_empty() { None } else { Some(relation.over_base(row)) },
-        filter: params.filter.as_deref().map(|filter| condition(filter, relation, schema)).transpose()?,
+        user_function: Some(function.reference.clone()),
+        arg: if params.args.is_empty() { None } else { Some(relation.inline_projection(row)) },
+        filter: params.filter.as_deref().map(|filter| lower_filter_clause(filter, relation, schema)).transpose()?,
         distinct: false,
-        out: Field { name: format!("{name}({}){filter_sql}", args_sql.join(", ")), ..output_field.clone() },
+        output_field: Field { name: format!("{name}({}){filter_sql}", args_sql.join(", ")), ..output_field.clone() },
     })
 }
 
 /// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.
-#[deprecated(note = "RENAME exact widen_avg_argument")]
-fn exact(arg: Expr) -> Expr {
+fn widen_avg_argument(arg: Expr) -> Expr {
     match arg.kind {
         ExprKind::Cast { input, safe: false }
             if arg.ty == DataType::Float64
                 && matches!(input.ty, DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64) =>
         {
-            to_type(*input, &DataType::Int64)
+            cast_to(*input, &DataType::Int64)
         }
-        _ if matches!(arg.ty, DataType::Int8 | DataType::Int16 | DataType::Int32) => to_type(arg, &DataType::Int64),
-        _ if arg.ty == DataType::Float32 => to_type(arg, &DataType::Float64),
+        _ if matches!(arg.ty, DataType::Int8 | DataType::Int16 | DataType::Int32) => cast_to(arg, &DataType::Int64),
+        _ if arg.ty == DataType::Float32 => cast_to(arg, &DataType::Float64),
         _ => arg,
     }
 }

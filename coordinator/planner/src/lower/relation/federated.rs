@@ -6,8 +6,7 @@ use ef_proto::plan::{Federation, Learn, OperatorKind, Sink};
 
 /// Adds a branch that learns from `rows`. It ends in a sink that gets no rows, whose name identifies the bridge between
 /// the halves.
-#[deprecated(note = "RENAME add_learner add_federated_learner")]
-pub fn add_learner(graph: &mut OperatorGraph, learn: Learn, rows: Vec<OutputPort>, site: &str) {
+pub fn add_federated_learner(graph: &mut OperatorGraph, learn: Learn, rows: Vec<OutputPort>, site: &str) {
     let site_half = Learn {
         federation: learn.federation.clone().map(|federation| Federation {
             merges: false,
@@ -32,6 +31,6 @@ pub fn add_learner(graph: &mut OperatorGraph, learn: Learn, rows: Vec<OutputPort
 
     let mut ports = rows;
     for kind in [OperatorKind::Learn(site_half), OperatorKind::Learn(merging_half), OperatorKind::Sink(sink)] {
-        ports = vec![graph.add(kind, vec![ports], Federation::summary(), false)];
+        ports = vec![graph.get_or_add_node(kind, vec![ports], Federation::summary(), false)];
     }
 }

@@ -58,21 +58,16 @@ pub struct RelationLowering<'a> {
     pub settings: &'a PlannerSettings,
     pub graph: OperatorGraph,
     pub sources: SourceLowering,
-    #[deprecated(note = "RENAME sides side_outputs")]
-    pub sides: SideOutputs,
+    pub side_outputs: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
-    #[deprecated(note = "RENAME places lookup_constraints")]
-    pub places: BTreeMap<NodeId, PlacementConstraint>,
+    pub lookup_constraints: BTreeMap<NodeId, PlacementConstraint>,
     /// Whether the plan node being lowered is the input of a filter, with only projections in between.
-    #[deprecated(note = "RENAME filtered feeds_filter")]
-    pub filtered: bool,
+    pub feeds_filter: bool,
     /// The right side (the versioned table) of the FOR SYSTEM_TIME AS OF join that is being lowered.
-    #[deprecated(note = "RENAME versions versioned_side")]
-    pub versions: Option<Arc<LogicalPlan>>,
+    pub versioned_side: Option<Arc<LogicalPlan>>,
     /// Whether the plan node being translated is the right side of a temporal join, or feeds one only through nodes
     /// that pass row updates on unchanged.
-    #[deprecated(note = "RENAME versioned feeds_versions")]
-    pub versioned: bool,
+    pub feeds_versions: bool,
     /// Whether that temporal join is a broadcast join.
     pub is_broadcast: bool,
     /// Whether an expression reads a STRING or BYTES column between the current node and that join.
@@ -91,11 +86,11 @@ impl<'a> RelationLowering<'a> {
             settings,
             graph: OperatorGraph::default(),
             sources,
-            sides: SideOutputs::default(),
-            places: BTreeMap::new(),
-            filtered: false,
-            versions: None,
-            versioned: false,
+            side_outputs: SideOutputs::default(),
+            lookup_constraints: BTreeMap::new(),
+            feeds_filter: false,
+            versioned_side: None,
+            feeds_versions: false,
             is_broadcast: false,
             computes_versions: false,
             needs_labels: false,
@@ -105,98 +100,94 @@ impl<'a> RelationLowering<'a> {
     }
 
     /// The state TTL for an input's rows: from a hint, or else the job's. None: unlimited.
-    #[deprecated(note = "RENAME ttl_ms state_ttl_ms")]
-    pub fn ttl_ms(&self, relation: &PendingRelation) -> Option<u64> {
+    pub fn state_ttl_ms(&self, relation: &PendingRelation) -> Option<u64> {
         relation.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
     }
 
     /// Lowers a plan node and its inputs. The flags that describe the node's consumers are narrowed meanwhile.
-    #[deprecated(note = "RENAME plan lower_plan")]
-    pub fn plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
 
-        let outer_feeds_filter = self.filtered;
-        let outer_feeds_versions = self.versioned;
+        let outer_feeds_filter = self.feeds_filter;
+        let outer_feeds_versions = self.feeds_versions;
         let outer_computes_versions = self.computes_versions;
 
-        self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
-        let is_versioned_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
-        self.versioned = (self.versioned || is_versioned_side) && versions::keeps_versions(plan);
-        self.computes_versions = self.versioned && (self.computes_versions || versions::computes_from_text(plan));
+        self.feeds_filter &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
+        let is_versioned_side = self.versioned_side.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
+        self.feeds_versions = (self.feeds_versions || is_versioned_side) && versions::passes_row_versions_through(plan);
+        self.computes_versions =
+            self.feeds_versions && (self.computes_versions || versions::computes_from_string_or_bytes(plan));
 
         let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
         if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
             self.updating_window = UpdatingWindow::Refused;
         }
 
-        let lowered = self.node(plan);
+        let lowered = self.lower_node_by_kind(plan);
 
-        self.filtered = outer_feeds_filter;
-        self.versioned = outer_feeds_versions;
+        self.feeds_filter = outer_feeds_filter;
+        self.feeds_versions = outer_feeds_versions;
         self.computes_versions = outer_computes_versions;
         lowered
     }
 
     /// Translates a plan node for a consumer that accepts no updates. If its output is a changelog with only
     /// insertions, the row kind column is removed.
-    #[deprecated(note = "RENAME rows lower_preferring_insert_only")]
-    pub fn rows(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
-        let mut relation = self.plan(plan)?;
-        relation.plain(&mut self.graph)?;
+    pub fn lower_preferring_insert_only(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
+        let mut relation = self.lower_plan(plan)?;
+        relation.drop_needless_row_kind(&mut self.graph)?;
         Ok(relation)
     }
 
     /// Like [`Self::lower_preferring_insert_only`], but fails if the rows have updates. The error names `consumer`.
-    #[deprecated(note = "RENAME final_rows lower_requiring_insert_only")]
-    pub fn final_rows(
+    pub fn lower_requiring_insert_only(
         &mut self,
         plan: &LogicalPlan,
         consumer: &str,
         span: SqlSpan,
     ) -> Result<PendingRelation, PlannerError> {
-        let relation = self.rows(plan)?;
-        if relation.changelog { Err(takes_no_changelog(consumer, span)) } else { Ok(relation) }
+        let relation = self.lower_preferring_insert_only(plan)?;
+        if relation.is_changelog { Err(updating_input_error(consumer, span)) } else { Ok(relation) }
     }
 
-    #[deprecated(note = "RENAME node lower_node_by_kind")]
-    fn node(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
+    fn lower_node_by_kind(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         match plan {
-            LogicalPlan::TableScan(scan) => self.sources.scan(scan, self.current_scan_usage(), &mut self.graph),
-            LogicalPlan::Values(values) => self.values(values),
-            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => Ok(self.numbered_rows(1)),
+            LogicalPlan::TableScan(scan) => self.sources.lower_scan(scan, self.current_scan_usage(), &mut self.graph),
+            LogicalPlan::Values(values) => self.lower_values(values),
+            LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => Ok(self.add_sequence_source(1)),
 
             LogicalPlan::Projection(projection) => {
-                let input = self.plan(&projection.input)?;
+                let input = self.lower_plan(&projection.input)?;
                 self.apply_projection(input, projection)
             }
             LogicalPlan::Filter(filter) => self.lower_filter(filter),
-            LogicalPlan::SubqueryAlias(alias) => self.plan(&alias.input),
-            LogicalPlan::Subquery(subquery) => self.plan(&subquery.subquery),
-            LogicalPlan::Union(union) => self.union(union),
+            LogicalPlan::SubqueryAlias(alias) => self.lower_plan(&alias.input),
+            LogicalPlan::Subquery(subquery) => self.lower_plan(&subquery.subquery),
+            LogicalPlan::Union(union) => self.lower_union(union),
 
-            LogicalPlan::Aggregate(aggregate) => match subquery::value(aggregate) {
-                Some(value) => self.only_row(aggregate, value),
-                None => self.aggregate(aggregate),
+            LogicalPlan::Aggregate(aggregate) => match subquery::only_row_aggregate_argument(aggregate) {
+                Some(value) => self.lower_scalar_subquery(aggregate, value),
+                None => self.lower_aggregate(aggregate),
             },
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                let relation = self.plan(input)?;
+                let relation = self.lower_plan(input)?;
                 let keys = relation.named_columns();
-                self.grouped(relation, keys, vec![])
+                self.add_aggregate(relation, keys, vec![])
             }
-            LogicalPlan::Join(join) => self.join(join),
-            LogicalPlan::Window(window) => self.windows(window),
-            LogicalPlan::Limit(limit) => self.limited(limit),
-            LogicalPlan::Sort(sort) => self.sorted(sort),
+            LogicalPlan::Join(join) => self.lower_join(join),
+            LogicalPlan::Window(window) => self.lower_over_window(window),
+            LogicalPlan::Limit(limit) => self.lower_limit(limit),
+            LogicalPlan::Sort(sort) => self.lower_sort(sort),
 
             LogicalPlan::Extension(extension) => self.lower_extension(extension),
-            other => Err(unsupported(other)),
+            other => Err(unsupported_plan_error(other)),
         }
     }
 
     fn current_scan_usage(&self) -> source::ScanUsage {
-        if !self.versioned {
+        if !self.feeds_versions {
             source::ScanUsage::Rows
-        } else if self.is_broadcast && self.filtered {
+        } else if self.is_broadcast && self.feeds_filter {
             source::ScanUsage::FilteredCopy
         } else if self.computes_versions {
             source::ScanUsage::ComputedVersions
@@ -206,17 +197,19 @@ impl<'a> RelationLowering<'a> {
     }
 
     fn lower_filter(&mut self, filter: &Filter) -> Result<PendingRelation, PlannerError> {
-        let has_outer_filter = std::mem::replace(&mut self.filtered, true);
-        let mut relation = self.plan(&filter.input)?;
+        let has_outer_filter = std::mem::replace(&mut self.feeds_filter, true);
+        let mut relation = self.lower_plan(&filter.input)?;
 
-        let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
+        let predicate = expr::lower_expr(&filter.predicate, filter.input.schema())?;
         if predicate.kind == ExprKind::Literal(LiteralValue::Boolean(true)) {
             return Ok(relation);
         }
 
-        relation.restrict(expr::to_type(predicate, &DataType::Boolean), &mut self.graph)?;
-        if !has_outer_filter && relation.numbering.as_ref().is_some_and(PendingRowNumber::is_certain) {
-            relation.make(&mut self.graph)?;
+        relation.apply_filter(expr::cast_to(predicate, &DataType::Boolean), &mut self.graph)?;
+        if !has_outer_filter
+            && relation.pending_row_number.as_ref().is_some_and(PendingRowNumber::is_operator_determined)
+        {
+            relation.materialize(&mut self.graph)?;
         }
         Ok(relation)
     }
@@ -226,19 +219,19 @@ impl<'a> RelationLowering<'a> {
         let node = extension.node.as_any();
 
         if let Some(tvf) = node.downcast_ref::<WindowTvf>() {
-            self.window(tvf)
+            self.lower_window_tvf(tvf)
         } else if let Some(call) = node.downcast_ref::<OperatorNode>() {
-            self.operator(call)
+            self.lower_table_function(call)
         } else if let Some(unnest) = node.downcast_ref::<UnnestNode>() {
-            self.unnest(unnest)
+            self.lower_unnest(unnest)
         } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
-            self.recognize(pattern)
+            self.lower_match_recognize(pattern)
         } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
-            self.temporal_join(join)
+            self.lower_temporal_join(join)
         } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {
-            self.changelog(changelog)
+            self.lower_changelog_conversion(changelog)
         } else if let Some(hint) = node.downcast_ref::<TtlNode>() {
-            let mut relation = self.plan(&hint.input)?;
+            let mut relation = self.lower_plan(&hint.input)?;
             relation.ttl_ms = Some(hint.ms.unsigned_abs());
             Ok(relation)
         } else {
@@ -252,17 +245,17 @@ impl<'a> RelationLowering<'a> {
         projection: &Projection,
     ) -> Result<PendingRelation, PlannerError> {
         let input_schema = projection.input.schema();
-        let exprs = projection.expr.iter().map(|expr| expr::lower(expr, input_schema)).collect::<Result<_, _>>()?;
+        let exprs =
+            projection.expr.iter().map(|expr| expr::lower_expr(expr, input_schema)).collect::<Result<_, _>>()?;
 
-        relation.project(exprs, fields(&projection.schema), &mut self.graph)?;
+        relation.apply_projection(exprs, convert_fields(&projection.schema), &mut self.graph)?;
         Ok(relation)
     }
 }
 
 /// The output columns of a plan node. Types that only DataFusion has are replaced by their counterpart; the lowered
 /// expressions determine the final types.
-#[deprecated(note = "RENAME fields convert_fields")]
-pub fn fields(schema: &DFSchema) -> Vec<Field> {
+pub fn convert_fields(schema: &DFSchema) -> Vec<Field> {
     schema
         .fields()
         .iter()
@@ -273,16 +266,14 @@ pub fn fields(schema: &DFSchema) -> Vec<Field> {
         .collect()
 }
 
-#[deprecated(note = "RENAME takes_no_changelog updating_input_error")]
-pub fn takes_no_changelog(consumer: &str, span: SqlSpan) -> PlannerError {
+pub fn updating_input_error(consumer: &str, span: SqlSpan) -> PlannerError {
     PlannerError::new(format!("{consumer} over rows that are updated later is not supported"), span).hint(
         "only rows that are never updated are accepted, such as the results of a GROUP BY on window_start \
          and window_end, or of a query without GROUP BY",
     )
 }
 
-#[deprecated(note = "RENAME unsupported unsupported_plan_error")]
-fn unsupported(plan: &LogicalPlan) -> PlannerError {
+fn unsupported_plan_error(plan: &LogicalPlan) -> PlannerError {
     let (feature, hint) = match plan {
         LogicalPlan::EmptyRelation(_) => {
             ("a query that reads no table", "a FROM with a table, and a WHERE that can be true")

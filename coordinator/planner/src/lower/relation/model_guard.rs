@@ -9,8 +9,7 @@ use ef_proto::schema::DataType;
 
 /// The operator that counts the rows written to a 'model-guard' table, whose counts decide on a model rollout. The
 /// table's sink itself gets no rows.
-#[deprecated(note = "RENAME guard build_model_guard")]
-pub fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
+pub fn build_model_guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
     if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {

@@ -1,7 +1,7 @@
 //! A ROW_NUMBER() whose operator is created only once a later condition, such as `rn <= 3`, gives its limit.
 
 use super::roles::RelationWindowing;
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::as_column_index;
 use crate::text::error::SqlSpan;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{SortColumn, TimeDomain};
@@ -17,20 +17,16 @@ pub struct PendingRowNumber {
     pub ttl_ms: Option<u64>,
     /// Set if ROW_NUMBER() is ordered by time, ascending: rows can then be numbered without a limit, and the first row
     /// of a key is never retracted.
-    #[deprecated(note = "RENAME time ascending_time")]
-    pub time: Option<TimeDomain>,
+    pub ascending_time: Option<TimeDomain>,
     /// Set if ROW_NUMBER() is ordered by time, descending: among rows with equal times, the last to arrive counts as
     /// the newest.
-    #[deprecated(note = "RENAME newest descending_time")]
-    pub newest: Option<TimeDomain>,
+    pub descending_time: Option<TimeDomain>,
     /// Whether the rows have no sort order: they are numbered as they arrive, and none is retracted.
-    #[deprecated(note = "RENAME any is_unordered")]
-    pub any: bool,
+    pub is_unordered: bool,
     /// Set if the PARTITION BY keys include a window: the index of the `window_end` column, and the window definition.
     pub window: Option<(usize, RelationWindowing)>,
     /// The event time column, if ROW_NUMBER() is ordered by it, descending.
-    #[deprecated(note = "RENAME latest descending_time_column")]
-    pub latest: Option<usize>,
+    pub descending_time_column: Option<usize>,
     /// The SQL position of the call.
     pub span: SqlSpan,
 }
@@ -38,33 +34,29 @@ pub struct PendingRowNumber {
 impl PendingRowNumber {
     /// If this ROW_NUMBER() keeps only the latest row of each key by event time, returns the time column and the key
     /// columns.
-    #[deprecated(note = "RENAME versions latest_row_time_and_keys")]
-    pub fn versions(&self) -> Option<(usize, &[usize])> {
+    pub fn latest_row_time_and_keys(&self) -> Option<(usize, &[usize])> {
         if self.limit != Some(1) || self.retracting {
             return None;
         }
-        Some((self.latest?, &self.keys))
+        Some((self.descending_time_column?, &self.keys))
     }
 
     /// Whether this ROW_NUMBER() still waits for a condition that limits the row numbers.
-    #[deprecated(note = "RENAME waits is_waiting_for_limit")]
-    pub fn waits(&self) -> bool {
+    pub fn is_waiting_for_limit(&self) -> bool {
         self.limit.is_none()
     }
 
     /// Whether the operator for this ROW_NUMBER() is already determined, so that later conditions on the row number
     /// cannot change it.
-    #[deprecated(note = "RENAME is_certain is_operator_determined")]
-    pub fn is_certain(&self) -> bool {
-        if self.limit.is_some() { self.window.is_some() } else { self.time.is_some() }
+    pub fn is_operator_determined(&self) -> bool {
+        if self.limit.is_some() { self.window.is_some() } else { self.ascending_time.is_some() }
     }
 
     /// Extracts the row limit from a filter condition. Returns the remaining condition.
-    #[deprecated(note = "RENAME restrict extract_limit")]
-    pub fn restrict(&mut self, predicate: Expr, row_number_column: usize) -> Option<Expr> {
+    pub fn extract_limit(&mut self, predicate: Expr, row_number_column: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
-            let left = self.restrict(*left, row_number_column);
-            let right = self.restrict(*right, row_number_column);
+            let left = self.extract_limit(*left, row_number_column);
+            let right = self.extract_limit(*right, row_number_column);
             return left.into_iter().chain(right).reduce(Expr::and);
         }
 
@@ -99,8 +91,8 @@ fn find_row_limit(predicate: &Expr, row_number_column: usize) -> Option<RowLimit
         _ => return None,
     };
 
-    let is_number_left = column_of(left) == Some(row_number_column);
-    let is_number_right = column_of(right) == Some(row_number_column);
+    let is_number_left = as_column_index(left) == Some(row_number_column);
+    let is_number_right = as_column_index(right) == Some(row_number_column);
     let limit = match op {
         BinaryOp::Lt if is_number_left => as_integer_literal(right)?.saturating_sub(1),
         BinaryOp::LtEq | BinaryOp::Eq if is_number_left => as_integer_literal(right)?,

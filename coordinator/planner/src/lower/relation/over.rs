@@ -1,11 +1,11 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
-use super::aggregate_call::call_of;
+use super::aggregate_call::lower_aggregate_call;
 use super::rel::{PendingRelation, ProjectionBuilder};
-use super::{RelationLowering, expr, fields};
+use super::{RelationLowering, convert_fields, expr};
 use crate::functions::LIBRARY;
-use crate::logical::time::{TimeAttributeKind, attribute, no_order, order};
-use crate::text::diagnose::span_of;
+use crate::logical::time::{TimeAttributeKind, column_time_attribute, sort_time_attribute, unsupported_order_by_error};
+use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
@@ -28,46 +28,45 @@ enum OverOrder {
 }
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME windows lower_over_window")]
-    pub fn windows(&mut self, window: &Window) -> Result<PendingRelation, PlannerError> {
-        let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(function).collect();
-        let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, span_of);
-        let is_filtered = std::mem::take(&mut self.filtered);
+    pub fn lower_over_window(&mut self, window: &Window) -> Result<PendingRelation, PlannerError> {
+        let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(as_window_function).collect();
+        let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, first_column_span);
+        let is_filtered = std::mem::take(&mut self.feeds_filter);
         if let [call] = calls.as_slice()
             && call.fun.name() == "row_number"
         {
-            return self.numbered(window, is_filtered);
+            return self.lower_row_number(window, is_filtered);
         }
 
         let Some(first_call) = calls.first() else {
             return Err(PlannerError::new("an OVER window without a function is not allowed", span));
         };
-        let value_sort = value(first_call, window);
+        let value_sort = find_non_time_sort_key(first_call, window);
         let mut input = if value_sort.is_some() {
-            self.plan(&window.input)?
+            self.lower_plan(&window.input)?
         } else {
-            self.final_rows(&window.input, "an OVER window", span)?
+            self.lower_requiring_insert_only(&window.input, "an OVER window", span)?
         };
-        input.carry = None;
-        input.make(&mut self.graph)?;
+        input.late_row_columns = None;
+        input.materialize(&mut self.graph)?;
 
         let schema = window.input.schema();
-        let mut projection = ProjectionBuilder::of(&input);
+        let mut projection = ProjectionBuilder::from_relation(&input);
         let order = match value_sort {
             Some(sort) => {
-                let column = projection.place(expr::lower(&sort.expr, schema)?, ARGUMENT);
+                let column = projection.get_or_add_column(expr::lower_expr(&sort.expr, schema)?, ARGUMENT);
                 OverOrder::Value(SortColumn { column, descending: false, nulls_first: sort.nulls_first })
             }
-            None => OverOrder::Time(time(first_call, window, &input, span)?),
+            None => OverOrder::Time(require_ascending_time_order(first_call, window, &input, span)?),
         };
 
         let mut keys = Vec::new();
         for key in &first_call.params.partition_by {
-            keys.push(projection.place(expr::lower(key, schema)?, ARGUMENT));
+            keys.push(projection.get_or_add_column(expr::lower_expr(key, schema)?, ARGUMENT));
         }
 
         let visible_count = input.columns.len();
-        let result_fields = fields(&window.schema).split_off(visible_count);
+        let result_fields = convert_fields(&window.schema).split_off(visible_count);
         let mut over_calls = Vec::with_capacity(calls.len());
         for (call, field) in calls.iter().zip(&result_fields) {
             over_calls.push(lower_over_call(call, field, &input, schema, &mut projection, span)?);
@@ -81,7 +80,7 @@ impl RelationLowering<'_> {
         let mut output = self.add_over_operator(&input, keys, order, over_calls, result_fields);
         let result_columns = input.base.len()..output.base.len();
         output.select_base_columns((0..visible_count).chain(result_columns));
-        output.names = fields(&window.schema);
+        output.names = convert_fields(&window.schema);
         Ok(output)
     }
 
@@ -99,9 +98,14 @@ impl RelationLowering<'_> {
         match order {
             OverOrder::Time(time) => {
                 let over = Over { keys, time, calls, ttl_ms: self.settings.state_ttl_ms, ties: vec![], sorts: false };
-                let port = self.graph.add(OperatorKind::Over(over), vec![input.ports.clone()], schema.clone(), false);
+                let port = self.graph.get_or_add_node(
+                    OperatorKind::Over(over),
+                    vec![input.ports.clone()],
+                    schema.clone(),
+                    false,
+                );
 
-                let mut output = PendingRelation::of(vec![port], schema, false);
+                let mut output = PendingRelation::new(vec![port], schema, false);
                 output.inherit_time_attributes(input);
                 output
             }
@@ -110,53 +114,56 @@ impl RelationLowering<'_> {
                     keys,
                     order: vec![sort],
                     limit: u64::MAX,
-                    retracting: input.changelog,
-                    ttl_ms: self.ttl_ms(input),
+                    retracting: input.is_changelog,
+                    ttl_ms: self.state_ttl_ms(input),
                     calls,
                     ..TopN::default()
                 });
 
-                let port = self.graph.add(kind, vec![input.ports.clone()], schema.clone(), true);
-                PendingRelation::of(vec![port], schema, true)
+                let port = self.graph.get_or_add_node(kind, vec![input.ports.clone()], schema.clone(), true);
+                PendingRelation::new(vec![port], schema, true)
             }
         }
     }
 
     /// Lowers `ORDER BY ts, …`: a row is emitted when the watermark reaches it. Rows of equal time are ordered by the
     /// other columns.
-    #[deprecated(note = "RENAME sorted lower_sort")]
-    pub fn sorted(&mut self, sort: &Sort) -> Result<PendingRelation, PlannerError> {
-        let order = order(sort);
+    pub fn lower_sort(&mut self, sort: &Sort) -> Result<PendingRelation, PlannerError> {
+        let order = sort_time_attribute(sort);
         if matches!(order, Some((_, TimeAttributeKind::Processing))) {
             // Rows already arrive in this order.
-            return self.plan(&sort.input);
+            return self.lower_plan(&sort.input);
         }
 
-        let mut relation = self.rows(&sort.input)?;
+        let mut relation = self.lower_preferring_insert_only(&sort.input)?;
         let time_column = match order {
             Some((time_column, TimeAttributeKind::Event))
-                if !relation.changelog && relation.role(time_column).is_time() =>
+                if !relation.is_changelog && relation.column_time_role(time_column).is_time_attribute() =>
             {
                 time_column
             }
-            _ => return Err(no_order(sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| span_of(&key.expr)))),
+            _ => {
+                return Err(unsupported_order_by_error(
+                    sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| first_column_span(&key.expr)),
+                ));
+            }
         };
-        relation.carry = None;
+        relation.late_row_columns = None;
 
         let visible_count = relation.columns.len();
         let names = relation.names.clone();
-        let mut projection = ProjectionBuilder::of(&relation);
+        let mut projection = ProjectionBuilder::from_relation(&relation);
         let mut ties = Vec::with_capacity(sort.expr.len() - 1);
         for key in &sort.expr[1..] {
-            let column = projection.place(expr::lower(&key.expr, sort.input.schema())?, ARGUMENT);
+            let column = projection.get_or_add_column(expr::lower_expr(&key.expr, sort.input.schema())?, ARGUMENT);
             ties.push(SortColumn { column, descending: !key.asc, nulls_first: key.nulls_first });
         }
 
         if !ties.is_empty() {
-            relation.project(projection.exprs, projection.names, &mut self.graph)?;
+            relation.apply_projection(projection.exprs, projection.names, &mut self.graph)?;
         }
 
-        relation.make(&mut self.graph)?;
+        relation.materialize(&mut self.graph)?;
         self.add_time_sort(&mut relation, time_column, ties);
         relation.columns.truncate(visible_count);
         relation.names = names;
@@ -167,23 +174,25 @@ impl RelationLowering<'_> {
     pub fn add_time_sort(&mut self, relation: &mut PendingRelation, column: usize, ties: Vec<SortColumn>) {
         let time = TimeDomain::Event { column };
         let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
-        relation.ports =
-            vec![self.graph.add(OperatorKind::Over(over), vec![relation.ports.clone()], relation.base.clone(), false)];
+        relation.ports = vec![self.graph.get_or_add_node(
+            OperatorKind::Over(over),
+            vec![relation.ports.clone()],
+            relation.base.clone(),
+            false,
+        )];
     }
 }
 
-#[deprecated(note = "RENAME function as_window_function")]
-fn function(expr: &DfExpr) -> Option<&WindowFunction> {
+fn as_window_function(expr: &DfExpr) -> Option<&WindowFunction> {
     match expr {
-        DfExpr::Alias(alias) => function(&alias.expr),
+        DfExpr::Alias(alias) => as_window_function(&alias.expr),
         DfExpr::WindowFunction(call) => Some(call),
         _ => None,
     }
 }
 
 /// ROW_NUMBER() as an OVER aggregate: the count of the rows up to the current one.
-#[deprecated(note = "RENAME row_number build_row_number_call")]
-pub fn row_number() -> OverCall {
+pub fn build_row_number_call() -> OverCall {
     let frame = OverFrame { unit: FrameUnit::Rows, preceding: None };
     let function = plan::AggregateFunction::Count;
     let arg_ty = DataType::Null;
@@ -193,8 +202,7 @@ pub fn row_number() -> OverCall {
 }
 
 /// The ORDER BY column if it is not a time attribute. As in Flink, it must be a single ascending column.
-#[deprecated(note = "RENAME value find_non_time_sort_key")]
-fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> {
+fn find_non_time_sort_key<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> {
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
     if !sort.asc {
@@ -205,12 +213,11 @@ fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> 
     // Exclude timestamps: ordering by a timestamp that is not a time attribute suggests a missing or lost WATERMARK,
     // which must be reported as an error.
     let is_timestamp = matches!(window.input.schema().field(index).data_type(), arrow_schema::DataType::Timestamp(..));
-    (!is_timestamp && attribute(&window.input, index).is_err()).then_some(sort)
+    (!is_timestamp && column_time_attribute(&window.input, index).is_err()).then_some(sort)
 }
 
 /// The time attribute that the rows are ordered by.
-#[deprecated(note = "RENAME time require_ascending_time_order")]
-fn time(
+fn require_ascending_time_order(
     call: &WindowFunction,
     window: &Window,
     relation: &PendingRelation,
@@ -238,9 +245,11 @@ pub fn find_ascending_time_order(
         return Err("is ordered from the last row to the first (DESC), but must be ascending".into());
     }
 
-    match attribute(&window.input, index) {
+    match column_time_attribute(&window.input, index) {
         Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),
-        Ok(TimeAttributeKind::Event) if relation.role(index).is_time() => Ok(TimeDomain::Event { column: index }),
+        Ok(TimeAttributeKind::Event) if relation.column_time_role(index).is_time_attribute() => {
+            Ok(TimeDomain::Event { column: index })
+        }
         Ok(TimeAttributeKind::Event) => {
             Err(format!("is ordered by `{}`, which is not a time attribute here", column.name))
         }
@@ -250,8 +259,7 @@ pub fn find_ascending_time_order(
 
 /// Converts the frame of an OVER window. A RANGE frame arrives as a GROUPS frame with bounds in milliseconds, because
 /// the planner rewrote it that way for DataFusion.
-#[deprecated(note = "RENAME frame lower_frame")]
-fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError> {
+fn lower_frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };
     let preceding = match &frame.start_bound {
@@ -299,12 +307,13 @@ fn lower_over_call(
         }
         WindowFunctionDefinition::WindowUDF(udf) => match LIBRARY.aggregates.get(udf.name()) {
             Some(aggregate) => aggregate.call(call.params.args.clone()),
-            None if udf.name() == "row_number" => return Ok(row_number()),
-            None => return Ok(OverCall::Lag(lag(call, schema, projection, span)?)),
+            None if udf.name() == "row_number" => return Ok(build_row_number_call()),
+            None => return Ok(OverCall::Lag(lower_lag_call(call, schema, projection, span)?)),
         },
     };
 
-    let lowered = call_of(&aggregate_expr, output_field, input, schema).map_err(|error| error.or_at(span))?;
+    let lowered = lower_aggregate_call(&aggregate_expr, output_field, input, schema)
+        .map_err(|error| error.with_fallback_span(span))?;
     if lowered.function == plan::AggregateFunction::Own {
         let message = format!("{} over an OVER window is not supported", lowered.function.sql());
         return Err(PlannerError::new(message, span).hint(
@@ -313,18 +322,17 @@ fn lower_over_call(
     }
 
     let aggregate = lowered.into_plan_call(projection);
-    Ok(OverCall::Framed(FramedAggregate { aggregate, frame: frame(call, span)? }))
+    Ok(OverCall::Framed(FramedAggregate { aggregate, frame: lower_frame(call, span)? }))
 }
 
-#[deprecated(note = "RENAME lag lower_lag_call")]
-fn lag(
+fn lower_lag_call(
     call: &WindowFunction,
     schema: &DFSchema,
     projection: &mut ProjectionBuilder,
     span: SqlSpan,
 ) -> Result<LagCall, PlannerError> {
     let usage_error = PlannerError::new("wrong arguments of LAG", span).hint("accepted: LAG(value [, 1 [, default]])");
-    let mut args = call.params.args.iter().map(|arg| expr::lower(arg, schema));
+    let mut args = call.params.args.iter().map(|arg| expr::lower_expr(arg, schema));
 
     let Some(value) = args.next().transpose()? else { return Err(usage_error) };
     let offset = match args.next().transpose()?.map(|offset| offset.kind) {
@@ -332,6 +340,9 @@ fn lag(
         Some(ExprKind::Literal(LiteralValue::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
         Some(_) => return Err(usage_error),
     };
-    let default = args.next().transpose()?.map(|default| projection.place(expr::to_type(default, &value.ty), ARGUMENT));
-    Ok(LagCall { column: projection.place(value, ARGUMENT), offset, default })
+    let default = args
+        .next()
+        .transpose()?
+        .map(|default| projection.get_or_add_column(expr::cast_to(default, &value.ty), ARGUMENT));
+    Ok(LagCall { column: projection.get_or_add_column(value, ARGUMENT), offset, default })
 }

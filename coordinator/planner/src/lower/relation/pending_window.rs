@@ -1,11 +1,11 @@
 //! Resolves the pending window TVF (TUMBLE, HOP, …) of a relation: it either gets its own operator, or is discarded
 //! because an aggregate assigns the windows. Until then, its three columns are the last ones of the relation's `base`.
 
-use super::expr::is_cheap;
-use super::rel::{PendingRelation, PendingWindowAssign, ProjectionBuilder, schema_of};
+use super::expr::is_cheap_to_evaluate;
+use super::rel::{PendingRelation, PendingWindowAssign, ProjectionBuilder, projection_schema};
 use super::roles::{ColumnTimeRole, WINDOW_ROLES};
 use crate::lower::graph::OperatorGraph;
-use crate::lower::graph::columns::{below, identity};
+use crate::lower::graph::columns::{reads_only_columns_before, select_all_columns};
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{OperatorKind, TimeDomain, WindowAssign, WindowKind};
@@ -15,41 +15,39 @@ use std::collections::BTreeSet;
 impl PendingRelation {
     /// Whether a TUMBLE, HOP or CUMULATE is pending, and neither the filter nor an expensive column reads its window
     /// columns.
-    #[deprecated(note = "RENAME can_compute_before_slicing can_compute_before_windowing")]
-    pub fn can_compute_before_slicing(&self) -> bool {
-        let mut computed = self.columns.iter().filter(|column| !is_cheap(column)).chain(&self.filter);
+    pub fn can_compute_before_windowing(&self) -> bool {
+        let mut computed = self.columns.iter().filter(|column| !is_cheap_to_evaluate(column)).chain(&self.filter);
 
-        self.assign.as_ref().is_some_and(|assign| !matches!(assign.window, WindowKind::Session { .. }))
-            && computed.all(|expr| below(expr, self.delivered()))
+        self.pending_window.as_ref().is_some_and(|assign| !matches!(assign.window, WindowKind::Session { .. }))
+            && computed.all(|expr| reads_only_columns_before(expr, self.upstream_column_count()))
     }
 
     /// Moves expensive column expressions into a Calc that will be created together with the window TVF's operator, so
     /// that they are computed once.
-    #[deprecated(note = "RENAME share move_costly_columns_to_pending_calc")]
-    pub fn share(&mut self) {
-        let upstream_count = self.delivered();
+    pub fn move_costly_columns_to_pending_calc(&mut self) {
+        let upstream_count = self.upstream_column_count();
         let mut costly = ProjectionBuilder { exprs: Vec::new(), names: Vec::new() };
         for (column, field) in self.named_columns() {
-            if !is_cheap(&column) && below(&column, upstream_count) {
-                costly.place_as(column, field);
+            if !is_cheap_to_evaluate(&column) && reads_only_columns_before(&column, upstream_count) {
+                costly.get_or_add_field(column, field);
             }
         }
 
         let window_fields = self.base.fields.split_off(upstream_count);
         let window_roles = self.roles.split_off(upstream_count);
-        let mut calc = PendingRelation::of(vec![], self.base.clone(), false);
+        let mut calc = PendingRelation::new(vec![], self.base.clone(), false);
         calc.roles.clone_from(&self.roles);
-        calc.filter = self.filter.take_if(|filter| below(filter, upstream_count));
+        calc.filter = self.filter.take_if(|filter| reads_only_columns_before(filter, upstream_count));
         calc.columns.extend_from_slice(&costly.exprs);
         calc.names.extend(costly.names);
 
         // The input columns are now the upstream columns, the costly columns, and the window columns.
-        self.base = schema_of(&calc.columns, &calc.names);
-        self.roles = calc.columns.iter().map(|column| calc.role_of(column)).collect();
+        self.base = projection_schema(&calc.columns, &calc.names);
+        self.roles = calc.columns.iter().map(|column| calc.expr_time_role(column)).collect();
         self.base.fields.extend(window_fields);
         self.roles.extend(window_roles);
-        if let Some(assign) = &mut self.assign {
-            assign.shared.push(calc);
+        if let Some(assign) = &mut self.pending_window {
+            assign.pending_calcs.push(calc);
         }
 
         for expr in self.columns.iter_mut().chain(&mut self.filter) {
@@ -63,22 +61,26 @@ impl PendingRelation {
     }
 
     /// Creates the deferred operators for a window TVF, then the Calcs that compute expensive columns from its output.
-    #[deprecated(note = "RENAME make_shared materialize_window_and_calcs")]
-    fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let calcs = std::mem::take(&mut assign.shared);
+    fn materialize_window_and_calcs(
+        &mut self,
+        mut assign: PendingWindowAssign,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
+        let calcs = std::mem::take(&mut assign.pending_calcs);
         let window_fields = self.base.fields.split_off(self.base.len() - WINDOW_ROLES.len());
         let window_roles = self.roles.split_off(self.base.len());
 
-        let mut windowed = PendingRelation::of(std::mem::take(&mut self.ports), calcs[0].base.clone(), false);
+        let mut windowed = PendingRelation::new(std::mem::take(&mut self.ports), calcs[0].base.clone(), false);
         windowed.roles = calcs[0].roles.iter().copied().chain(window_roles).collect();
         windowed.base.fields.extend_from_slice(&window_fields);
-        windowed.assign = Some(assign);
+        windowed.pending_window = Some(assign);
         for PendingRelation { columns, names, filter, .. } in calcs {
-            let window_columns = identity(&windowed.base).split_off(windowed.base.len() - window_fields.len());
+            let window_columns =
+                select_all_columns(&windowed.base).split_off(windowed.base.len() - window_fields.len());
             windowed.columns = columns.into_iter().chain(window_columns).collect();
             windowed.names = names.into_iter().chain(window_fields.iter().cloned()).collect();
             windowed.filter = filter;
-            windowed.make(graph)?;
+            windowed.materialize(graph)?;
         }
 
         self.ports = windowed.ports;
@@ -88,20 +90,19 @@ impl PendingRelation {
     }
 
     /// Creates the deferred operator for a window TVF, passing on only the columns that are needed.
-    #[deprecated(note = "RENAME make_assign materialize_pending_window")]
-    pub fn make_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let Some(assign) = self.assign.take() else { return Ok(()) };
+    pub fn materialize_pending_window(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        let Some(assign) = self.pending_window.take() else { return Ok(()) };
         let is_session = matches!(assign.window, WindowKind::Session { .. });
         if is_session {
-            self.carry = None;
+            self.late_row_columns = None;
         }
-        if !assign.shared.is_empty() {
-            return self.make_shared(assign, graph);
+        if !assign.pending_calcs.is_empty() {
+            return self.materialize_window_and_calcs(assign, graph);
         }
 
         let needed_columns = self.list_needed_upstream_columns(assign.time);
         if is_session {
-            self.make_sessions(assign, &needed_columns, graph)
+            self.materialize_session_windows(assign, &needed_columns, graph)
         } else {
             self.add_window_assign_operator(assign, &needed_columns, graph)
         }
@@ -113,7 +114,7 @@ impl PendingRelation {
         if let TimeDomain::Event { column } = window_time {
             needed.insert(column);
         }
-        if let Some(late_columns) = &self.carry {
+        if let Some(late_columns) = &self.late_row_columns {
             needed.extend(&late_columns.columns);
         }
 
@@ -133,10 +134,10 @@ impl PendingRelation {
     ) -> Result<(), PlannerError> {
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         let upstream_schema = Schema::new(self.base.fields[..upstream_count].to_vec());
-        let mut input = PendingRelation::of(self.ports.clone(), upstream_schema, false);
+        let mut input = PendingRelation::new(self.ports.clone(), upstream_schema, false);
         input.select_base_columns(needed_columns.iter().copied());
         input.names = needed_columns.iter().map(|index| self.base.fields[*index].clone()).collect();
-        input.make(graph)?;
+        input.materialize(graph)?;
 
         // Maps an input column to its position after unused columns are removed. The three window columns stay last.
         let new_index = |column: usize| match needed_columns.binary_search(&column) {
@@ -147,7 +148,7 @@ impl PendingRelation {
         if let TimeDomain::Event { column } = &mut assign.time {
             *column = new_index(*column);
         }
-        if let Some(late_columns) = &mut self.carry {
+        if let Some(late_columns) = &mut self.late_row_columns {
             late_columns.columns.iter_mut().for_each(|column| *column = new_index(*column));
         }
 
@@ -161,20 +162,19 @@ impl PendingRelation {
 
         let kind =
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
-        self.ports = vec![graph.add(kind, vec![input.ports], self.base.clone(), false)];
+        self.ports = vec![graph.get_or_add_node(kind, vec![input.ports], self.base.clone(), false)];
         Ok(())
     }
 
     /// Removes the pending window TVF, because the following aggregate assigns rows to windows itself.
-    #[deprecated(note = "RENAME drop_assign discard_pending_window")]
-    pub fn drop_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        let Some(assign) = self.assign.take() else { return Ok(()) };
+    pub fn discard_pending_window(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        let Some(assign) = self.pending_window.take() else { return Ok(()) };
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         self.base.fields.truncate(upstream_count);
         self.roles.truncate(upstream_count);
-        for mut calc in assign.shared {
+        for mut calc in assign.pending_calcs {
             calc.ports = std::mem::take(&mut self.ports);
-            calc.make(graph)?;
+            calc.materialize(graph)?;
             self.ports = calc.ports;
         }
         Ok(())

@@ -1,12 +1,12 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
-use super::aggregate_call::call_of;
+use super::aggregate_call::lower_aggregate_call;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
-use super::{RelationLowering, expr, fields};
+use super::{RelationLowering, convert_fields, expr};
 use crate::logical::nodes::TimeAttribute;
 use crate::logical::pattern::{MatchNode, PatternNavigation, ReadItem, TieBreakColumn};
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::PlannerError;
 use datafusion_common::Column;
 use datafusion_expr::Expr as DfExpr;
@@ -18,20 +18,19 @@ use ef_proto::plan::{
 use ef_proto::schema::{DataType, Field, Schema};
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME recognize lower_match_recognize")]
-    pub fn recognize(&mut self, node: &MatchNode) -> Result<PendingRelation, PlannerError> {
-        let mut input = self.final_rows(&node.input, "MATCH_RECOGNIZE", node.span)?;
-        input.carry = None;
-        input.make(&mut self.graph)?;
+    pub fn lower_match_recognize(&mut self, node: &MatchNode) -> Result<PendingRelation, PlannerError> {
+        let mut input = self.lower_requiring_insert_only(&node.input, "MATCH_RECOGNIZE", node.span)?;
+        input.late_row_columns = None;
+        input.materialize(&mut self.graph)?;
 
         let time = resolve_time_domain(node, &input)?;
         let keys: Vec<usize> =
             node.partition_by.iter().map(|column| input_column_index(node, column)).collect::<Result<_, _>>()?;
         let key_count = keys.len();
 
-        let mut projection = ProjectionBuilder::of(&input);
+        let mut projection = ProjectionBuilder::from_relation(&input);
         let mut items = Vec::with_capacity(node.items.len());
-        for (item, field) in node.items.iter().zip(&fields(&node.pattern.items)) {
+        for (item, field) in node.items.iter().zip(&convert_fields(&node.pattern.items)) {
             items.push(lower_pattern_item(node, item, field, &input, &mut projection)?);
         }
 
@@ -48,11 +47,11 @@ impl RelationLowering<'_> {
         let mut ports = input.ports;
         if time != TimeDomain::Processing {
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
-            ports = vec![self.graph.add(OperatorKind::Over(sort), vec![ports], input.base.clone(), false)];
+            ports = vec![self.graph.get_or_add_node(OperatorKind::Over(sort), vec![ports], input.base.clone(), false)];
         }
 
         let variables = lower_pattern_variables(node)?;
-        let output_fields = fields(&node.schema);
+        let output_fields = convert_fields(&node.schema);
         let mut measures = Vec::with_capacity(node.pattern.measures.len());
         for (measure, field) in node.pattern.measures.iter().zip(&output_fields[key_count..]) {
             measures.push(lower_pattern_expr(node, measure, &field.ty)?);
@@ -77,10 +76,10 @@ impl RelationLowering<'_> {
             ties,
         });
 
-        let port = self.graph.add(kind, vec![ports], schema.clone(), false);
-        let mut output = PendingRelation::of(vec![port], schema, false);
+        let port = self.graph.get_or_add_node(kind, vec![ports], schema.clone(), false);
+        let mut output = PendingRelation::new(vec![port], schema, false);
         for measure in 0..node.pattern.measures.len() {
-            if time != TimeDomain::Processing && node.is_time(measure) {
+            if time != TimeDomain::Processing && node.is_time_attribute_measure(measure) {
                 output.roles[key_count + measure] = ColumnTimeRole::Rowtime;
             }
         }
@@ -89,7 +88,7 @@ impl RelationLowering<'_> {
 }
 
 fn input_column_index(node: &MatchNode, column: &Column) -> Result<usize, PlannerError> {
-    node.input.schema().index_of_column(column).map_err(datafusion)
+    node.input.schema().index_of_column(column).map_err(to_planner_error)
 }
 
 fn resolve_time_domain(node: &MatchNode, input: &PendingRelation) -> Result<TimeDomain, PlannerError> {
@@ -98,7 +97,7 @@ fn resolve_time_domain(node: &MatchNode, input: &PendingRelation) -> Result<Time
         TimeAttribute::Processing(_) => return Ok(TimeDomain::Processing),
     };
 
-    if !input.role(column).is_time() {
+    if !input.column_time_role(column).is_time_attribute() {
         let message =
             format!("MATCH_RECOGNIZE is ordered by `{}`, which is not a time attribute here", input.names[column].name);
         return Err(PlannerError::new(message, node.span).hint("accepted: the column named in WATERMARK FOR"));
@@ -124,8 +123,8 @@ fn lower_pattern_item(
 
             let args = item.column.iter().cloned().map(DfExpr::Column).collect();
             let call = AggregateFunction::new_udf(function.clone(), args, *distinct, None, vec![], None);
-            let lowered = call_of(&DfExpr::AggregateFunction(call), field, input, node.input.schema())
-                .map_err(|error| error.or_at(node.span))?;
+            let lowered = lower_aggregate_call(&DfExpr::AggregateFunction(call), field, input, node.input.schema())
+                .map_err(|error| error.with_fallback_span(node.span))?;
             PatternItemKind::Aggregate(lowered.into_plan_call(projection))
         }
     };
@@ -158,6 +157,6 @@ fn lower_pattern_variables(node: &MatchNode) -> Result<Vec<PatternVariable>, Pla
 
 /// Lowers an expression over the pattern's items, and casts it to `ty`.
 fn lower_pattern_expr(node: &MatchNode, expr: &DfExpr, ty: &DataType) -> Result<Expr, PlannerError> {
-    let lowered = expr::lower(expr, &node.pattern.items).map_err(|error| error.or_at(node.span))?;
-    Ok(expr::to_type(lowered, ty))
+    let lowered = expr::lower_expr(expr, &node.pattern.items).map_err(|error| error.with_fallback_span(node.span))?;
+    Ok(expr::cast_to(lowered, ty))
 }

@@ -5,10 +5,10 @@
 //! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
 //! the pending Calc is materialized first. The same happens if a merged expression would be too deep for a worker.
 
-use super::expr::is_cheap;
+use super::expr::is_cheap_to_evaluate;
 use super::numbering::PendingRowNumber;
 use super::roles::{ColumnTimeRole, RelationWindowing, WINDOW_ROLES};
-use crate::lower::graph::columns::{below, column_of, identity};
+use crate::lower::graph::columns::{as_column_index, reads_only_columns_before, select_all_columns};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{DEPTH_MAX, Expr, ExprKind};
@@ -33,8 +33,7 @@ pub struct PendingWindowAssign {
     pub input_filter: Option<Expr>,
     /// Calcs, not yet created, that compute expensive columns once. They run before the aggregate if a GROUP BY assigns
     /// the windows itself, and otherwise after the window TVF's operator, because sessions need the unfiltered rows.
-    #[deprecated(note = "RENAME shared pending_calcs")]
-    pub shared: Vec<PendingRelation>,
+    pub pending_calcs: Vec<PendingRelation>,
 }
 
 /// Source columns that are carried along so that the first window aggregate can output its late rows in full.
@@ -57,21 +56,15 @@ pub struct PendingRelation {
     /// The time role (event time, window bound or plain) of each input column, by position.
     pub roles: Vec<ColumnTimeRole>,
     pub windowing: Option<RelationWindowing>,
-    #[deprecated(note = "RENAME changelog is_changelog")]
-    pub changelog: bool,
+    pub is_changelog: bool,
     /// Whether the changelog contains only insertions. It keeps its row kind column for operators that accept
     /// changelogs, because their ids and state depend on that; for other operators [`Self::drop_needless_row_kind`]
     /// removes the column.
-
-    #[deprecated(note = "RENAME inserts is_insert_only_changelog")]
-    pub inserts: bool,
-    #[deprecated(note = "RENAME assign pending_window")]
-    pub assign: Option<PendingWindowAssign>,
+    pub is_insert_only_changelog: bool,
+    pub pending_window: Option<PendingWindowAssign>,
     /// A ROW_NUMBER() that has no operator yet. Its result is the last input column.
-    #[deprecated(note = "RENAME numbering pending_row_number")]
-    pub numbering: Option<PendingRowNumber>,
-    #[deprecated(note = "RENAME carry late_row_columns")]
-    pub carry: Option<LateRowColumns>,
+    pub pending_row_number: Option<PendingRowNumber>,
+    pub late_row_columns: Option<LateRowColumns>,
     /// The state TTL from a STATE_TTL hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
     /// The filter that has no operator yet, as an expression over the input columns.
@@ -89,13 +82,10 @@ pub struct MaterializedInput {
     /// The columns, without the row kind column `_op`.
     pub schema: Schema,
     /// Whether the input has no retractions.
-    #[deprecated(note = "RENAME inserts is_insert_only")]
-    pub inserts: bool,
+    pub is_insert_only: bool,
     /// For each expression that the operator needs, the index of the input column that holds its value.
-    #[deprecated(note = "RENAME at positions")]
-    pub at: Vec<usize>,
-    #[deprecated(note = "RENAME carry late_row_columns")]
-    pub carry: Option<LateRowColumns>,
+    pub positions: Vec<usize>,
+    pub late_row_columns: Option<LateRowColumns>,
 }
 
 /// A list of named expressions that will become the columns of a relation.
@@ -106,21 +96,18 @@ pub struct ProjectionBuilder {
 
 impl ProjectionBuilder {
     /// Starts a projection with the current columns of `relation`; further columns can be appended.
-    #[deprecated(note = "RENAME of from_relation")]
-    pub fn of(relation: &PendingRelation) -> ProjectionBuilder {
+    pub fn from_relation(relation: &PendingRelation) -> ProjectionBuilder {
         let exprs = relation.columns.iter().enumerate().map(|(index, column)| Expr::column(index, column.ty.clone()));
         ProjectionBuilder { exprs: exprs.collect(), names: relation.names.clone() }
     }
 
     /// The position of `expr`. It is added under `name` if it is missing.
-    #[deprecated(note = "RENAME place get_or_add_column")]
-    pub fn place(&mut self, expr: Expr, name: &str) -> usize {
+    pub fn get_or_add_column(&mut self, expr: Expr, name: &str) -> usize {
         let field = Field::new(name, expr.ty.clone(), true);
-        self.place_as(expr, field)
+        self.get_or_add_field(expr, field)
     }
 
-    #[deprecated(note = "RENAME place_as get_or_add_field")]
-    pub fn place_as(&mut self, expr: Expr, field: Field) -> usize {
+    pub fn get_or_add_field(&mut self, expr: Expr, field: Field) -> usize {
         if let Some(position) = self.exprs.iter().position(|existing| *existing == expr) {
             return position;
         }
@@ -133,18 +120,17 @@ impl ProjectionBuilder {
 
 impl PendingRelation {
     /// A relation with all columns of these operator outputs, and no pending filter or projection.
-    #[deprecated(note = "RENAME of new")]
-    pub fn of(ports: Vec<OutputPort>, base: Schema, changelog: bool) -> PendingRelation {
-        let columns = identity(&base);
+    pub fn new(ports: Vec<OutputPort>, base: Schema, changelog: bool) -> PendingRelation {
+        let columns = select_all_columns(&base);
         PendingRelation {
             ports,
             roles: vec![ColumnTimeRole::Plain; base.len()],
             windowing: None,
-            changelog,
-            inserts: false,
-            assign: None,
-            numbering: None,
-            carry: None,
+            is_changelog: changelog,
+            is_insert_only_changelog: false,
+            pending_window: None,
+            pending_row_number: None,
+            late_row_columns: None,
             ttl_ms: None,
             filter: None,
             columns,
@@ -155,28 +141,24 @@ impl PendingRelation {
 
     /// The number of input columns that upstream operators really output: all except the window columns of a window TVF
     /// that has no operator yet.
-    #[deprecated(note = "RENAME delivered upstream_column_count")]
-    pub fn delivered(&self) -> usize {
-        self.base.len() - if self.assign.is_some() { WINDOW_ROLES.len() } else { 0 }
+    pub fn upstream_column_count(&self) -> usize {
+        self.base.len() - if self.pending_window.is_some() { WINDOW_ROLES.len() } else { 0 }
     }
 
     /// The time role (event time, window bound or plain) of an output column.
-    #[deprecated(note = "RENAME role column_time_role")]
-    pub fn role(&self, column: usize) -> ColumnTimeRole {
-        self.role_of(&self.columns[column])
+    pub fn column_time_role(&self, column: usize) -> ColumnTimeRole {
+        self.expr_time_role(&self.columns[column])
     }
 
     /// The time role (event time, window bound or plain) of an expression over the input columns.
-    #[deprecated(note = "RENAME role_of expr_time_role")]
-    pub fn role_of(&self, expr: &Expr) -> ColumnTimeRole {
+    pub fn expr_time_role(&self, expr: &Expr) -> ColumnTimeRole {
         match expr.kind {
             ExprKind::Column(index) => self.roles[index],
             _ => ColumnTimeRole::Plain,
         }
     }
 
-    #[deprecated(note = "RENAME with_role find_column_with_role")]
-    pub fn with_role(&self, role: ColumnTimeRole) -> Option<usize> {
+    pub fn find_column_with_role(&self, role: ColumnTimeRole) -> Option<usize> {
         self.roles.iter().position(|candidate| *candidate == role)
     }
 
@@ -184,7 +166,7 @@ impl PendingRelation {
     pub fn keys_include_window_bounds(&self, keys: &[(Expr, Field)]) -> bool {
         [ColumnTimeRole::Start, ColumnTimeRole::End]
             .iter()
-            .all(|role| keys.iter().any(|(key, _)| self.role_of(key) == *role))
+            .all(|role| keys.iter().any(|(key, _)| self.expr_time_role(key) == *role))
     }
 
     /// For the output of an operator whose first columns are those of `input`.
@@ -214,36 +196,32 @@ impl PendingRelation {
 
     /// Rewrites an expression over the output columns into one over the input columns, by inlining the pending
     /// projection.
-    #[deprecated(note = "RENAME over_base inline_projection")]
-    pub fn over_base(&self, expr: Expr) -> Expr {
+    pub fn inline_projection(&self, expr: Expr) -> Expr {
         expr.substitute(&self.columns)
     }
 
     /// Whether to postpone creating a Calc, at the cost of duplicating expensive expressions, because a later condition
     /// such as `rn <= 3` may still limit the ROW_NUMBER() below it. `REPEATED_MAX` bounds the duplication.
-    #[deprecated(note = "RENAME waits_for_bound should_wait_for_row_limit")]
-    fn waits_for_bound(&self, use_counts: &[usize]) -> bool {
-        if !self.numbering.as_ref().is_some_and(PendingRowNumber::waits) {
+    fn should_wait_for_row_limit(&self, use_counts: &[usize]) -> bool {
+        if !self.pending_row_number.as_ref().is_some_and(PendingRowNumber::is_waiting_for_limit) {
             return false;
         }
 
         let repeated_nodes: usize =
-            use_counts.iter().zip(&self.columns).map(|(count, column)| count * parts(column)).sum();
+            use_counts.iter().zip(&self.columns).map(|(count, column)| count * count_expr_nodes(column)).sum();
         repeated_nodes <= REPEATED_MAX
     }
 
     /// The depth of an expression over the output columns once the pending projection is inlined.
-    #[deprecated(note = "RENAME merged_depth depth_after_inlining")]
-    fn merged_depth(&self, expr: &Expr) -> usize {
+    fn depth_after_inlining(&self, expr: &Expr) -> usize {
         match expr.kind {
             ExprKind::Column(index) => self.columns[index].depth(),
-            _ => 1 + expr.children().into_iter().map(|child| self.merged_depth(child)).max().unwrap_or(0),
+            _ => 1 + expr.children().into_iter().map(|child| self.depth_after_inlining(child)).max().unwrap_or(0),
         }
     }
 
     /// Applies a projection: the given expressions over the current output columns become the new output columns.
-    #[deprecated(note = "RENAME project apply_projection")]
-    pub fn project(
+    pub fn apply_projection(
         &mut self,
         exprs: Vec<Expr>,
         names: Vec<Field>,
@@ -252,33 +230,32 @@ impl PendingRelation {
         let mut use_counts = vec![0; self.columns.len()];
         exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| use_counts[column] += 1));
         let repeats_costly_column =
-            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 1 && !is_cheap(column));
-        if repeats_costly_column && !self.waits_for_bound(&use_counts) {
-            self.make_costly(graph)?;
+            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 1 && !is_cheap_to_evaluate(column));
+        if repeats_costly_column && !self.should_wait_for_row_limit(&use_counts) {
+            self.materialize_costly_columns(graph)?;
         }
-        if exprs.iter().any(|expr| self.merged_depth(expr) > DEPTH_MAX) {
-            self.make_costly(graph)?;
+        if exprs.iter().any(|expr| self.depth_after_inlining(expr) > DEPTH_MAX) {
+            self.materialize_costly_columns(graph)?;
         }
-        self.columns = exprs.into_iter().map(|expr| self.over_base(expr)).collect();
+        self.columns = exprs.into_iter().map(|expr| self.inline_projection(expr)).collect();
         self.names = names;
         Ok(())
     }
 
     /// Adds a filter. `predicate` is an expression over the relation's output columns.
-    #[deprecated(note = "RENAME restrict apply_filter")]
-    pub fn restrict(&mut self, predicate: Expr, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+    pub fn apply_filter(&mut self, predicate: Expr, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let mut use_counts = vec![0; self.columns.len()];
         predicate.visit_columns(&mut |column| use_counts[column] += 1);
         let repeats_costly_column =
-            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 0 && !is_cheap(column));
-        if repeats_costly_column && !self.waits_for_bound(&use_counts) {
-            self.make_costly(graph)?;
+            use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 0 && !is_cheap_to_evaluate(column));
+        if repeats_costly_column && !self.should_wait_for_row_limit(&use_counts) {
+            self.materialize_costly_columns(graph)?;
         }
 
-        let predicate = self.over_base(predicate);
+        let predicate = self.inline_projection(predicate);
         let row_number_column = self.base.len() - 1;
-        let remaining = match &mut self.numbering {
-            Some(numbering) => numbering.restrict(predicate, row_number_column),
+        let remaining = match &mut self.pending_row_number {
+            Some(numbering) => numbering.extract_limit(predicate, row_number_column),
             None => Some(predicate),
         };
 
@@ -288,11 +265,10 @@ impl PendingRelation {
 
     /// Creates the operators that were deferred for this relation, such as its filter and projection. Their output has
     /// the relation's columns in order, then any source columns forwarded for the `'late.table'` output.
-    #[deprecated(note = "RENAME make materialize")]
-    pub fn make(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        self.make_assign(graph)?;
-        self.make_numbering(graph)?;
-        self.calculate(graph, false)
+    pub fn materialize(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        self.materialize_pending_window(graph)?;
+        self.materialize_row_number(graph)?;
+        self.materialize_calc(graph, false)
     }
 
     pub fn materialize_projection(
@@ -300,46 +276,48 @@ impl PendingRelation {
         projection: ProjectionBuilder,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        self.project(projection.exprs, projection.names, graph)?;
-        self.make(graph)
+        self.apply_projection(projection.exprs, projection.names, graph)?;
+        self.materialize(graph)
     }
 
     /// Turns a changelog without retractions into plain rows, for operators that take no updates.
-    #[deprecated(note = "RENAME plain drop_needless_row_kind")]
-    pub fn plain(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        self.make_numbering(graph)?;
-        if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
+    pub fn drop_needless_row_kind(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        self.materialize_row_number(graph)?;
+        if self.is_changelog && self.is_insert_only_changelog { self.materialize_calc(graph, true) } else { Ok(()) }
     }
 
     /// Creates the Calc operator for the pending filter and projection, unless they change nothing.
-    #[deprecated(note = "RENAME calculate materialize_calc")]
-    fn calculate(&mut self, graph: &mut OperatorGraph, drops_row_kind: bool) -> Result<(), PlannerError> {
+    fn materialize_calc(&mut self, graph: &mut OperatorGraph, drops_row_kind: bool) -> Result<(), PlannerError> {
         let visible_count = self.columns.len();
         let mut projection =
             ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
-        if let Some(late_columns) = &mut self.carry {
+        if let Some(late_columns) = &mut self.late_row_columns {
             for column in &mut late_columns.columns {
-                *column = projection.place_as(self.base.column(*column), self.base.fields[*column].clone());
+                *column = projection.get_or_add_field(self.base.column(*column), self.base.fields[*column].clone());
             }
         }
 
         let ProjectionBuilder { exprs: columns, names } = projection;
         self.names = names;
 
-        let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.role_of(column)).collect();
-        let schema = schema_of(&columns, &self.names);
-        if self.filter.is_some() || columns != identity(&self.base) || drops_row_kind {
-            self.changelog &= !drops_row_kind;
+        let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.expr_time_role(column)).collect();
+        let schema = projection_schema(&columns, &self.names);
+        if self.filter.is_some() || columns != select_all_columns(&self.base) || drops_row_kind {
+            self.is_changelog &= !drops_row_kind;
             let mut project = columns;
-            if self.changelog {
+            if self.is_changelog {
                 project.push(Expr::column(self.base.len(), DataType::Int8));
             }
             let calc = Calc { filter: self.filter.take(), project };
-            self.ports =
-                vec![graph.add(OperatorKind::Calc(calc), vec![self.ports.clone()], schema.clone(), self.changelog)];
+            self.ports = vec![graph.get_or_add_node(
+                OperatorKind::Calc(calc),
+                vec![self.ports.clone()],
+                schema.clone(),
+                self.is_changelog,
+            )];
         }
 
-        self.columns = identity(&schema);
+        self.columns = select_all_columns(&schema);
         self.columns.truncate(visible_count);
         self.names.truncate(visible_count);
         self.roles = roles;
@@ -349,30 +327,31 @@ impl PendingRelation {
 
     /// Creates a Calc for expensive column expressions, so that they are computed once. A session window TVF gets no
     /// operator yet, because a following GROUP BY may assign the sessions itself.
-    #[deprecated(note = "RENAME make_costly materialize_costly_columns")]
-    pub fn make_costly(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
-        match &self.assign {
+    pub fn materialize_costly_columns(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+        match &self.pending_window {
             Some(PendingWindowAssign { window: WindowKind::Session { .. }, .. }) => {
-                self.share();
+                self.move_costly_columns_to_pending_calc();
                 Ok(())
             }
-            _ => self.make(graph),
+            _ => self.materialize(graph),
         }
     }
 
     /// Creates the operators that apply the deferred filter and compute a column for each of `exprs`, which must not
     /// read the columns of a deferred window TVF. Plain column references keep their input order, so that positions are
     /// the same with and without a Calc.
-    #[deprecated(note = "RENAME make_columns materialize_columns")]
-    pub fn make_columns(
+    pub fn materialize_columns(
         mut self,
         exprs: &[(Expr, Field)],
         graph: &mut OperatorGraph,
     ) -> Result<MaterializedInput, PlannerError> {
-        debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
-        self.drop_assign(graph)?;
-        let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
-        if let Some(late_columns) = &self.carry {
+        debug_assert!(
+            self.pending_window.is_none()
+                || exprs.iter().all(|(expr, _)| reads_only_columns_before(expr, self.upstream_column_count()))
+        );
+        self.discard_pending_window(graph)?;
+        let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| as_column_index(expr)).collect();
+        if let Some(late_columns) = &self.late_row_columns {
             forwarded.extend(&late_columns.columns);
         }
         if forwarded.is_empty() && exprs.is_empty() && !self.base.is_empty() {
@@ -383,32 +362,31 @@ impl PendingRelation {
         let names = forwarded.iter().map(|index| self.base.fields[*index].clone()).collect();
         let mut projection =
             ProjectionBuilder { exprs: forwarded.iter().map(|index| self.base.column(*index)).collect(), names };
-        let positions = exprs.iter().map(|(expr, name)| projection.place_as(expr.clone(), name.clone())).collect();
+        let positions =
+            exprs.iter().map(|(expr, name)| projection.get_or_add_field(expr.clone(), name.clone())).collect();
         self.columns = projection.exprs;
         self.names = projection.names;
-        self.make(graph)?;
+        self.materialize(graph)?;
 
-        let is_insert_only = self.inserts || !self.changelog;
+        let is_insert_only = self.is_insert_only_changelog || !self.is_changelog;
         Ok(MaterializedInput {
             ports: self.ports,
             schema: self.base,
-            inserts: is_insert_only,
-            at: positions,
-            carry: self.carry,
+            is_insert_only,
+            positions,
+            late_row_columns: self.late_row_columns,
         })
     }
 }
 
 /// The schema of an operator with these columns.
-#[deprecated(note = "RENAME schema_of projection_schema")]
-pub fn schema_of(columns: &[Expr], names: &[Field]) -> Schema {
+pub fn projection_schema(columns: &[Expr], names: &[Field]) -> Schema {
     let fields =
         columns.iter().zip(names).map(|(column, name)| Field::new(&name.name, column.ty.clone(), name.nullable));
     Schema::new(fields.collect())
 }
 
 /// The number of nodes of an expression.
-#[deprecated(note = "RENAME parts count_expr_nodes")]
-fn parts(expr: &Expr) -> usize {
-    1 + expr.children().into_iter().map(parts).sum::<usize>()
+fn count_expr_nodes(expr: &Expr) -> usize {
+    1 + expr.children().into_iter().map(count_expr_nodes).sum::<usize>()
 }

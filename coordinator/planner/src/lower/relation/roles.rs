@@ -21,8 +21,7 @@ pub enum ColumnTimeRole {
 pub const WINDOW_ROLES: [ColumnTimeRole; 3] = [ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime];
 
 impl ColumnTimeRole {
-    #[deprecated(note = "RENAME is_time is_time_attribute")]
-    pub const fn is_time(self) -> bool {
+    pub const fn is_time_attribute(self) -> bool {
         matches!(self, ColumnTimeRole::Rowtime | ColumnTimeRole::WindowTime)
     }
 
@@ -37,8 +36,7 @@ impl ColumnTimeRole {
 pub struct RelationWindowing {
     /// The definition of the window TVF.
     pub window: WindowKind,
-    #[deprecated(note = "RENAME processing is_processing_time")]
-    pub processing: bool,
+    pub is_processing_time: bool,
     /// The time zone of the windows. None: UTC, or the time column has no zone.
     pub zone: Option<String>,
 }

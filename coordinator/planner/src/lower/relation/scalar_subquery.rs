@@ -1,8 +1,8 @@
 //! Lowers a scalar subquery, which must have at most one row per key; a second row is an error.
 
-use super::expr::{self, to_type};
+use super::expr::{self, cast_to};
 use super::rel::PendingRelation;
-use super::{RelationLowering, fields};
+use super::{RelationLowering, convert_fields};
 use crate::text::error::PlannerError;
 use datafusion_expr::{Aggregate, Expr as DfExpr};
 use ef_proto::plan::{OperatorKind, SortColumn, TopN};
@@ -10,22 +10,25 @@ use ef_proto::plan::{OperatorKind, SortColumn, TopN};
 impl RelationLowering<'_> {
     /// Adds the operator that fails if a scalar subquery returns more than one row. `value` is the subquery's selected
     /// expression.
-    #[deprecated(note = "RENAME only_row lower_scalar_subquery")]
-    pub fn only_row(&mut self, aggregate: &Aggregate, value: &DfExpr) -> Result<PendingRelation, PlannerError> {
-        let mut relation = self.plan(&aggregate.input)?;
-        let names = fields(&aggregate.schema);
+    pub fn lower_scalar_subquery(
+        &mut self,
+        aggregate: &Aggregate,
+        value: &DfExpr,
+    ) -> Result<PendingRelation, PlannerError> {
+        let mut relation = self.lower_plan(&aggregate.input)?;
+        let names = convert_fields(&aggregate.schema);
         let mut exprs = Vec::with_capacity(names.len());
         for (expr, name) in aggregate.group_expr.iter().chain([value]).zip(&names) {
-            exprs.push(to_type(expr::lower(expr, aggregate.input.schema())?, &name.ty));
+            exprs.push(cast_to(expr::lower_expr(expr, aggregate.input.schema())?, &name.ty));
         }
 
         let keys: Vec<usize> = (0..exprs.len() - 1).collect();
-        relation.carry = None;
-        relation.project(exprs, names, &mut self.graph)?;
-        relation.make(&mut self.graph)?;
+        relation.late_row_columns = None;
+        relation.apply_projection(exprs, names, &mut self.graph)?;
+        relation.materialize(&mut self.graph)?;
 
-        let retracting = relation.changelog;
-        let ttl_ms = self.ttl_ms(&relation);
+        let retracting = relation.is_changelog;
+        let ttl_ms = self.state_ttl_ms(&relation);
         let kind = OperatorKind::TopN(TopN {
             keys,
             // A scalar subquery runs as a Top-N, which requires a sort order. It keeps only one row, so any order will
@@ -39,9 +42,9 @@ impl RelationLowering<'_> {
             ..TopN::default()
         });
 
-        let port = self.graph.add(kind, vec![relation.ports], relation.base.clone(), true);
-        let mut output = PendingRelation::of(vec![port], relation.base, true);
-        output.inserts = !retracting;
+        let port = self.graph.get_or_add_node(kind, vec![relation.ports], relation.base.clone(), true);
+        let mut output = PendingRelation::new(vec![port], relation.base, true);
+        output.is_insert_only_changelog = !retracting;
         output.names = relation.names;
         Ok(output)
     }

@@ -3,7 +3,7 @@
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, WINDOW_ROLES};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
@@ -15,8 +15,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 
 impl PendingRelation {
     /// Creates the operators for pending session windows. Their output has the window columns, then `needed_columns`.
-    #[deprecated(note = "RENAME make_sessions materialize_session_windows")]
-    pub fn make_sessions(
+    pub fn materialize_session_windows(
         &mut self,
         assign: PendingWindowAssign,
         needed_columns: &[usize],
@@ -59,7 +58,7 @@ impl PendingRelation {
         session_fields.push(rows_field);
         session_fields.extend(window_fields);
         let session_schema = Schema::new(session_fields);
-        let sessions = graph.add(kind, vec![input.ports], session_schema.clone(), false);
+        let sessions = graph.get_or_add_node(kind, vec![input.ports], session_schema.clone(), false);
         let rows = unnest_session_rows(sessions, &session_schema, key_count, graph);
 
         // Rows are emitted only when their session closes, so their own event times are behind the watermark. Only
@@ -79,7 +78,7 @@ impl PendingRelation {
         let fields = columns
             .iter()
             .enumerate()
-            .map(|(position, index)| name_stored_field(self.base.fields[*index].clone(), position))
+            .map(|(position, index)| replace_generated_field_name(self.base.fields[*index].clone(), position))
             .collect();
         let values = columns.iter().map(|index| self.base.column(*index)).collect();
         Expr::call(Builtin::MakeRow.name(), values, DataType::Row(fields))
@@ -98,20 +97,20 @@ impl PendingRelation {
             columns.push(column);
         }
 
-        let mut input = PendingRelation::of(self.ports.clone(), self.base.clone(), false);
+        let mut input = PendingRelation::new(self.ports.clone(), self.base.clone(), false);
         input.names = columns.iter().map(|index| self.base.fields[*index].clone()).collect();
         input.names.push(Field::new("row", row.ty.clone(), true));
         input.select_base_columns(columns);
         input.columns.push(row);
 
         if let Some(input_filter) = &assign.input_filter
-            && since(PlannerEdition::Fourth)
+            && is_edition_at_least(PlannerEdition::Fourth)
         {
             self.filter = self.filter.take().and_then(|filter| remove_first_condition(filter, input_filter));
             input.filter = Some(input_filter.clone());
         }
 
-        input.make(graph)?;
+        input.materialize(graph)?;
         Ok(input)
     }
 }
@@ -127,21 +126,20 @@ fn unnest_session_rows(
     let reordered = (array_column + 1..schema.len()).chain([array_column]);
     let calc = Calc { filter: None, project: reordered.clone().map(|index| schema.column(index)).collect() };
     let calc_schema = Schema::new(reordered.map(|index| schema.fields[index].clone()).collect());
-    let calc_port = graph.add(OperatorKind::Calc(calc), vec![vec![sessions]], calc_schema, false);
+    let calc_port = graph.get_or_add_node(OperatorKind::Calc(calc), vec![vec![sessions]], calc_schema, false);
 
     let mut output_schema = Schema::new(schema.fields[array_column + 1..].to_vec());
     output_schema.fields.extend(Unnest::items(&schema.fields[array_column].ty).unwrap_or_default());
     let unnest = Unnest { column: WINDOW_ROLES.len(), outer: false, numbered: false, changelog: false };
-    let port = graph.add(OperatorKind::Unnest(unnest), vec![vec![calc_port]], output_schema.clone(), false);
-    PendingRelation::of(vec![port], output_schema, false)
+    let port = graph.get_or_add_node(OperatorKind::Unnest(unnest), vec![vec![calc_port]], output_schema.clone(), false);
+    PendingRelation::new(vec![port], output_schema, false)
 }
 
 /// Replaces a generated name such as `max(my_view.v)`. It is part of the state's type, which must not depend on a
 /// view's name.
-#[deprecated(note = "RENAME name_stored_field replace_generated_field_name")]
-fn name_stored_field(field: Field, position: usize) -> Field {
+fn replace_generated_field_name(field: Field, position: usize) -> Field {
     let is_generated = field.name.contains('.') || field.name.starts_with("__common_expr");
-    if is_generated && since(PlannerEdition::Fourth) {
+    if is_generated && is_edition_at_least(PlannerEdition::Fourth) {
         Field { name: format!("EXPR${position}"), ..field }
     } else {
         field

@@ -20,8 +20,7 @@ pub struct SideOutputs {
 #[derive(PartialEq)]
 struct LateSideOutput {
     port: OutputPort,
-    #[deprecated(note = "RENAME carry source_columns")]
-    carry: LateRowColumns,
+    source_columns: LateRowColumns,
     /// The columns of the late rows: those of the window aggregate's input.
     schema: Schema,
 }
@@ -29,17 +28,19 @@ struct LateSideOutput {
 impl SideOutputs {
     /// Registers a window aggregate whose input carries a source table's columns, so that its late rows can go to that
     /// table's `'late.table'`.
-    #[deprecated(note = "RENAME late register_late_output")]
-    pub fn late(&mut self, node: NodeId, late_columns: LateRowColumns, schema: Schema) {
-        let late = LateSideOutput { port: OutputPort { node, output: EdgeOutput::Late }, carry: late_columns, schema };
+    pub fn register_late_output(&mut self, node: NodeId, late_columns: LateRowColumns, schema: Schema) {
+        let late = LateSideOutput {
+            port: OutputPort { node, output: EdgeOutput::Late },
+            source_columns: late_columns,
+            schema,
+        };
         if !self.late.iter().any(|existing| existing.port == late.port) {
             self.late.push(late);
         }
     }
 
     /// Connects the side outputs to the tables that the sources name in `'late.table'` and `'error.table'`.
-    #[deprecated(note = "RENAME connect connect_to_side_tables")]
-    pub fn connect(
+    pub fn connect_to_side_tables(
         self,
         sources: &SourceLowering,
         catalog: &SqlCatalog,
@@ -49,23 +50,30 @@ impl SideOutputs {
         // An operator after a UNION is reached from several sources, but has only one error table.
         let mut connected_operators = BTreeSet::new();
 
-        for source in sources.made() {
+        for source in sources.list_side_tables() {
             if let Some(name) = source.late_table {
                 self.connect_late_rows(&source, name, catalog, graph, sinks)?;
             }
 
             let Some(name) = source.error_table else { continue };
             let target = &catalog.tables[name];
-            let ports = side_table::errors(source.port.node, source.table, target, "undecodable rows", graph)?;
-            sinks.add_side(target, ports, source.table.span);
+            let ports = side_table::project_errors_onto_table(
+                source.port.node,
+                source.table,
+                target,
+                "undecodable rows",
+                graph,
+            )?;
+            sinks.add_side_output(target, ports, source.table.span);
 
             if !source.diverts_failed_rows {
                 continue;
             }
-            for node in list_row_operators(graph, source.port) {
+            for node in list_row_wise_operators_after(graph, source.port) {
                 if connected_operators.insert(node) {
-                    let ports = side_table::errors(node, source.table, target, "failed rows", graph)?;
-                    sinks.add_side(target, ports, source.table.span);
+                    let ports =
+                        side_table::project_errors_onto_table(node, source.table, target, "failed rows", graph)?;
+                    sinks.add_side_output(target, ports, source.table.span);
                 }
             }
         }
@@ -81,14 +89,14 @@ impl SideOutputs {
         sinks: &mut SinkLowering,
     ) -> Result<(), PlannerError> {
         let outputs: Vec<&LateSideOutput> =
-            self.late.iter().filter(|late| late.carry.table == source.table.name).collect();
+            self.late.iter().filter(|late| late.source_columns.table == source.table.name).collect();
         if outputs.is_empty() {
             let message = format!(
                 "table `{}`: 'late.table' = '{late_table}', but no GROUP BY over windows reads this table directly, \
                  so no row can be late",
                 source.table.name
             );
-            return Err(PlannerError::new(message, source.table.place_of("late.table")).hint(
+            return Err(PlannerError::new(message, source.table.option_span("late.table")).hint(
                 "accepted: leave 'late.table' out, or aggregate by window_start and window_end before any join, \
                  other GROUP BY or UNION with another table",
             ));
@@ -98,11 +106,12 @@ impl SideOutputs {
         for late in outputs {
             // Pair each column that was forwarded for the `'late.table'` output with its name in the source table.
             let names = graph.nodes[source.port.node.0].schema.fields.iter().map(|field| field.name.clone());
-            let columns: Vec<(String, usize)> = names.zip(late.carry.columns.iter().copied()).collect();
+            let columns: Vec<(String, usize)> = names.zip(late.source_columns.columns.iter().copied()).collect();
 
-            let late_rows = PendingRelation::of(vec![late.port], late.schema.clone(), false);
-            let ports = side_table::project(late_rows, &columns, source.table, target, "late rows", graph)?;
-            sinks.add_side(target, ports, source.table.span);
+            let late_rows = PendingRelation::new(vec![late.port], late.schema.clone(), false);
+            let ports =
+                side_table::project_onto_table_by_name(late_rows, &columns, source.table, target, "late rows", graph)?;
+            sinks.add_side_output(target, ports, source.table.span);
         }
         Ok(())
     }
@@ -110,8 +119,7 @@ impl SideOutputs {
 
 /// The filters, projections and broadcast joins that a source's rows pass before they are aggregated or joined
 /// otherwise.
-#[deprecated(note = "RENAME list_row_operators list_row_wise_operators_after")]
-fn list_row_operators(graph: &OperatorGraph, source: OutputPort) -> Vec<NodeId> {
+fn list_row_wise_operators_after(graph: &OperatorGraph, source: OutputPort) -> Vec<NodeId> {
     let mut reached = vec![source];
     for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.changelog) {
         let handles_rows = match &node.kind {

@@ -1,6 +1,6 @@
 //! Fits the rows of a side output to the table that receives them, by column name.
 
-use super::expr::to_type;
+use super::expr::cast_to;
 use super::rel::PendingRelation;
 use crate::logical::catalog::CatalogTable;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
@@ -9,8 +9,7 @@ use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{EdgeOutput, error_schema};
 
 /// Projects the error output of `node`, which reads or writes `table`, onto the columns of its error table.
-#[deprecated(note = "RENAME errors project_errors_onto_table")]
-pub fn errors(
+pub fn project_errors_onto_table(
     node: NodeId,
     table: &CatalogTable,
     target: &CatalogTable,
@@ -20,13 +19,12 @@ pub fn errors(
     let schema = error_schema();
     let columns: Vec<(String, usize)> =
         schema.fields.iter().enumerate().map(|(index, field)| (field.name.clone(), index)).collect();
-    let relation = PendingRelation::of(vec![OutputPort { node, output: EdgeOutput::Errors }], schema, false);
-    project(relation, &columns, table, target, rows_label, graph)
+    let relation = PendingRelation::new(vec![OutputPort { node, output: EdgeOutput::Errors }], schema, false);
+    project_onto_table_by_name(relation, &columns, table, target, rows_label, graph)
 }
 
 /// Projects `columns` onto the target's columns of the same name; the target's other columns are NULL.
-#[deprecated(note = "RENAME project project_onto_table_by_name")]
-pub fn project(
+pub fn project_onto_table_by_name(
     mut relation: PendingRelation,
     columns: &[(String, usize)],
     source: &CatalogTable,
@@ -42,7 +40,7 @@ pub fn project(
         project.push(match namesake {
             Some((_, index)) => {
                 has_common_column = true;
-                to_type(relation.base.column(*index), &field.ty)
+                cast_to(relation.base.column(*index), &field.ty)
             }
             None => Expr::literal(LiteralValue::Null, field.ty.clone()),
         });
@@ -58,7 +56,7 @@ pub fn project(
         return Err(PlannerError::new(message, target.span).hint(format!("accepted: any of {}", names.join(", "))));
     }
 
-    relation.project(project, schema.fields, graph)?;
-    relation.make(graph)?;
+    relation.apply_projection(project, schema.fields, graph)?;
+    relation.materialize(graph)?;
     Ok(relation.ports)
 }

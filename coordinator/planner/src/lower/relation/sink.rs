@@ -1,17 +1,17 @@
 //! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed. A sink's
 //! rejected rows are one more input of its `'error.table'`.
 
-use super::model_guard::guard;
+use super::model_guard::build_model_guard;
 use super::rel::PendingRelation;
 use super::side_table;
 use crate::bind::bound::{BoundInsert, InsertTarget};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::config::PlannerSettings;
-use crate::lower::graph::columns::identity;
+use crate::lower::graph::columns::select_all_columns;
 use crate::lower::graph::materialize::{UpsertMaterialize, has_volatile_columns};
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
-use crate::text::error::{PlannerError, SqlSpan, near};
+use crate::text::error::{PlannerError, SqlSpan, suggest_similar_name};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
 use ef_proto::plan::{Calc, Guard, OperatorKind, Sink};
 use ef_proto::schema::{DataType, Schema};
@@ -36,9 +36,7 @@ struct PendingSinkInput {
     schema: Schema,
     changelog: bool,
     /// Whether the input is a changelog without retractions; see [`PendingRelation::is_insert_only_changelog`].
-
-    #[deprecated(note = "RENAME inserts is_insert_only_changelog")]
-    inserts: bool,
+    is_insert_only_changelog: bool,
 }
 
 /// The sink operator for a target table, and how its inputs must be adapted.
@@ -55,15 +53,14 @@ struct ResolvedSink {
 }
 
 impl SinkLowering {
-    #[deprecated(note = "RENAME add add_insert")]
-    pub fn add(
+    pub fn add_insert(
         &mut self,
         insert: &BoundInsert,
         mut relation: PendingRelation,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        relation.carry = None;
-        relation.make(graph)?;
+        relation.late_row_columns = None;
+        relation.materialize(graph)?;
         if let Some(field) = relation.base.fields.iter().find(|field| field.ty == DataType::Interval) {
             let message = format!("column `{}` is an INTERVAL, which cannot be written to a table", field.name);
             return Err(
@@ -74,22 +71,21 @@ impl SinkLowering {
         let input = PendingSinkInput {
             ports: relation.ports,
             schema: relation.base,
-            changelog: relation.changelog,
-            inserts: relation.inserts,
+            changelog: relation.is_changelog,
+            is_insert_only_changelog: relation.is_insert_only_changelog,
         };
-        self.target(insert.target.clone(), insert.span).inputs.push(input);
+        self.get_or_add_sink(insert.target.clone(), insert.span).inputs.push(input);
         Ok(())
     }
 
     /// Adds a side output whose rows already have the table's columns.
-    #[deprecated(note = "RENAME add_side add_side_output")]
-    pub fn add_side(&mut self, table: &CatalogTable, ports: Vec<OutputPort>, span: SqlSpan) {
-        let input = PendingSinkInput { ports, schema: table.sink_schema(), changelog: false, inserts: false };
-        self.target(InsertTarget::Table(table.name.clone()), span).inputs.push(input);
+    pub fn add_side_output(&mut self, table: &CatalogTable, ports: Vec<OutputPort>, span: SqlSpan) {
+        let input =
+            PendingSinkInput { ports, schema: table.sink_schema(), changelog: false, is_insert_only_changelog: false };
+        self.get_or_add_sink(InsertTarget::Table(table.name.clone()), span).inputs.push(input);
     }
 
-    #[deprecated(note = "RENAME target get_or_add_sink")]
-    fn target(&mut self, target: InsertTarget, span: SqlSpan) -> &mut PendingSink {
+    fn get_or_add_sink(&mut self, target: InsertTarget, span: SqlSpan) -> &mut PendingSink {
         let index = self.targets.iter().position(|sink| sink.target == target).unwrap_or_else(|| {
             self.targets.push(PendingSink { target, span, inputs: Vec::new() });
             self.targets.len() - 1
@@ -98,26 +94,25 @@ impl SinkLowering {
     }
 
     /// Adds the sink operators and returns each with its table's common options.
-    #[deprecated(note = "RENAME finish add_sink_operators")]
-    pub fn finish(
+    pub fn add_sink_operators(
         mut self,
         catalog: &SqlCatalog,
         settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<Vec<(NodeId, CommonTableOptions)>, PlannerError> {
-        let mut links = self.error_table_links(catalog)?;
+        let mut links = self.register_error_tables(catalog)?;
         let mut sinks = Vec::with_capacity(self.targets.len());
         // The sink of an error table is made after the sinks that feed it.
         while let Some(index) =
-            self.targets.iter().position(|sink| !links.iter().any(|(_, error_table)| sink.writes(error_table)))
+            self.targets.iter().position(|sink| !links.iter().any(|(_, error_table)| sink.writes_table(error_table)))
         {
             let sink = self.targets.remove(index);
-            let link = links.iter().position(|(table, _)| sink.writes(table)).map(|index| links.remove(index));
-            let (node, common) = sink.make(catalog, settings, graph)?;
+            let link = links.iter().position(|(table, _)| sink.writes_table(table)).map(|index| links.remove(index));
+            let (node, common) = sink.add_to_graph(catalog, settings, graph)?;
             if let Some((table, error_table)) = link {
-                self.add_side(
+                self.add_side_output(
                     error_table,
-                    side_table::errors(node, table, error_table, "rejected rows", graph)?,
+                    side_table::project_errors_onto_table(node, table, error_table, "rejected rows", graph)?,
                     table.span,
                 );
             }
@@ -127,13 +122,12 @@ impl SinkLowering {
         let Some((table, error_table)) = links.first() else { return Ok(sinks) };
         let message =
             format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", table.name, error_table.name);
-        Err(PlannerError::new(message, table.place_of(ERROR_TABLE))
+        Err(PlannerError::new(message, table.option_span(ERROR_TABLE))
             .hint("accepted: an error table whose own 'error.table' does not lead back to this table"))
     }
 
     /// Pairs each written table that has an error table with that table, which becomes a written table too.
-    #[deprecated(note = "RENAME error_table_links register_error_tables")]
-    fn error_table_links<'a>(
+    fn register_error_tables<'a>(
         &mut self,
         catalog: &'a SqlCatalog,
     ) -> Result<Vec<(&'a CatalogTable, &'a CatalogTable)>, PlannerError> {
@@ -143,33 +137,31 @@ impl SinkLowering {
             next += 1;
             let InsertTarget::Table(name) = &sink.target else { continue };
             // With other connectors, the option applies only to reading the table.
-            let Some(table) = catalog.tables.get(name).filter(|declared| rejects_rows(declared)) else { continue };
+            let Some(table) = catalog.tables.get(name).filter(|declared| can_reject_rows(declared)) else { continue };
             let Some(name) = table.options.get(ERROR_TABLE) else { continue };
 
             let Some(error_table) = catalog.tables.get(name) else {
                 let message = format!("table `{}`: side table `{name}` does not exist", table.name);
-                let hint = near(name, catalog.tables.keys().map(String::as_str));
-                return Err(PlannerError::new(message, table.place_of(ERROR_TABLE)).hint(hint));
+                let hint = suggest_similar_name(name, catalog.tables.keys().map(String::as_str));
+                return Err(PlannerError::new(message, table.option_span(ERROR_TABLE)).hint(hint));
             };
 
-            self.target(InsertTarget::Table(error_table.name.clone()), table.span);
+            self.get_or_add_sink(InsertTarget::Table(error_table.name.clone()), table.span);
             links.push((table.as_ref(), error_table.as_ref()));
         }
         Ok(links)
     }
 }
 
-#[deprecated(note = "RENAME rejects_rows can_reject_rows")]
-fn rejects_rows(table: &CatalogTable) -> bool {
+fn can_reject_rows(table: &CatalogTable) -> bool {
     let format = table.options.get("format").map(String::as_str);
-    ef_connectors::find_connector(table.connector()).is_ok_and(|connector| connector.rejects_rows(format))
+    ef_connectors::find_connector(table.connector_name()).is_ok_and(|connector| connector.rejects_rows(format))
 }
 
 /// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
-#[deprecated(note = "RENAME plain drop_row_kind")]
-fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
-    let kind = OperatorKind::Calc(Calc { filter: None, project: identity(schema) });
-    vec![graph.add(kind, vec![ports], schema.clone(), false)]
+fn drop_row_kind(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
+    let kind = OperatorKind::Calc(Calc { filter: None, project: select_all_columns(schema) });
+    vec![graph.get_or_add_node(kind, vec![ports], schema.clone(), false)]
 }
 
 /// Reduces a changelog to the last row of each primary key.
@@ -181,13 +173,13 @@ fn deduplicate_by_primary_key(
 ) -> Vec<OutputPort> {
     // A deduplication retracts rows by all their columns. These rows get a materializer instead.
     let may_materialize = settings.upsert_materialize != UpsertMaterialize::None;
-    if may_materialize && has_volatile_columns(graph, &input.ports) && since(PlannerEdition::Fourth) {
+    if may_materialize && has_volatile_columns(graph, &input.ports) && is_edition_at_least(PlannerEdition::Fourth) {
         return input.ports;
     }
 
     let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
-    let deduplication = OperatorKind::TopN(upsert::last_of_each(primary_key, ttl_ms));
-    vec![graph.add(deduplication, vec![input.ports], input.schema, true)]
+    let deduplication = OperatorKind::TopN(upsert::keep_last_row_per_key(primary_key, ttl_ms));
+    vec![graph.get_or_add_node(deduplication, vec![input.ports], input.schema, true)]
 }
 
 /// The table's options, and those that its `PARTITIONED BY` and the session's time zone imply.
@@ -199,7 +191,7 @@ fn collect_sink_options(name: &str, table: &CatalogTable, catalog: &SqlCatalog) 
             deferred.options.insert(format!("{}{index}", ef_proto::connector::PARTITION_KEYS), column.clone());
         }
     }
-    if let Some(option) = ef_connectors::time_zone_option(table.connector())
+    if let Some(option) = ef_connectors::time_zone_option(table.connector_name())
         && let Some(zone) = &catalog.zone
     {
         deferred.options.entry(option.into()).or_insert_with(|| zone.clone());
@@ -208,23 +200,21 @@ fn collect_sink_options(name: &str, table: &CatalogTable, catalog: &SqlCatalog) 
 }
 
 impl PendingSink {
-    #[deprecated(note = "RENAME writes writes_table")]
-    fn writes(&self, table: &CatalogTable) -> bool {
+    fn writes_table(&self, table: &CatalogTable) -> bool {
         matches!(&self.target, InsertTarget::Table(name) if *name == table.name)
     }
 
-    #[deprecated(note = "RENAME make add_to_graph")]
-    fn make(
+    fn add_to_graph(
         self,
         catalog: &SqlCatalog,
         settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<(NodeId, CommonTableOptions), PlannerError> {
         let is_changelog = self.inputs.iter().any(|input| input.changelog);
-        let has_updates = self.inputs.iter().any(|input| input.changelog && !input.inserts);
-        let resolved = match self.resolve(is_changelog, catalog, graph) {
+        let has_updates = self.inputs.iter().any(|input| input.changelog && !input.is_insert_only_changelog);
+        let resolved = match self.resolve_connector(is_changelog, catalog, graph) {
             // A changelog without updates can also be written to an append-only table.
-            Err(_) if is_changelog && !has_updates => self.resolve(false, catalog, graph)?,
+            Err(_) if is_changelog && !has_updates => self.resolve_connector(false, catalog, graph)?,
             resolved => resolved?,
         };
         let ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred } = resolved;
@@ -241,32 +231,33 @@ impl PendingSink {
             }
 
             ports.extend(if takes_row_kind && !input.changelog {
-                graph.with_op(input.ports, &input.schema)
+                graph.add_insert_row_kind(input.ports, &input.schema)
             } else if !takes_row_kind && input.changelog {
-                plain(graph, input.ports, &input.schema)
+                drop_row_kind(graph, input.ports, &input.schema)
             } else if needs_deduplication {
                 deduplicate_by_primary_key(input, &sink.keys, settings, graph)
             } else {
                 input.ports
             });
         }
-        if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector() == Guard::CONNECTOR) {
-            let awaits_labels = labels::awaits_horizon(graph);
-            let guard = guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
-            ports = vec![graph.add(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind)];
+        if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector_name() == Guard::CONNECTOR)
+        {
+            let awaits_labels = labels::mark_nodes_after_horizon_joins(graph);
+            let guard = build_model_guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
+            ports =
+                vec![graph.get_or_add_node(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind)];
         }
 
         let schema = if takes_row_kind { schema.with_op() } else { schema };
-        let port = graph.add(OperatorKind::Sink(sink), vec![ports], schema, takes_row_kind);
+        let port = graph.get_or_add_node(OperatorKind::Sink(sink), vec![ports], schema, takes_row_kind);
         if let Some(deferred) = deferred {
-            graph.give(port, deferred);
+            graph.record_deferred_options(port, deferred);
         }
         Ok((port.node, common))
     }
 
     /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
-    #[deprecated(note = "RENAME resolve resolve_connector")]
-    fn resolve(
+    fn resolve_connector(
         &self,
         changelog: bool,
         catalog: &SqlCatalog,
@@ -322,12 +313,12 @@ impl PendingSink {
         // A sink with a changelog format needs the row kind column even if its input is insert-only.
         let takes_row_kind = changelog || format.as_ref().is_some_and(TableFormat::writes_changelog);
         let keys = match connector.takes_changelog() {
-            SinkChangelogMode::Refused if changelog => return Err(self.refused(name)),
+            SinkChangelogMode::Refused if changelog => return Err(self.append_only_table_error(name)),
             SinkChangelogMode::Refused | SinkChangelogMode::Raw => Vec::new(),
             SinkChangelogMode::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
         };
         let deduplicated_inputs = if changelog {
-            self.check_updates(name, &keys, &schema, catalog, graph)?
+            self.mark_inputs_needing_deduplication(name, &keys, &schema, catalog, graph)?
         } else {
             vec![false; self.inputs.len()]
         };
@@ -335,8 +326,7 @@ impl PendingSink {
         Ok(ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred: Some(deferred) })
     }
 
-    #[deprecated(note = "RENAME refused append_only_table_error")]
-    fn refused(&self, table: &str) -> PlannerError {
+    fn append_only_table_error(&self, table: &str) -> PlannerError {
         let message = format!("table `{table}` takes only inserted rows, but this query updates rows");
         PlannerError::new(message, self.span).hint(
             "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a \
@@ -346,8 +336,7 @@ impl PendingSink {
 
     /// Checks that the sink's primary key identifies one row of the query. Returns, for each input, whether it must be
     /// deduplicated first, which is the case for a Top-N whose row number is not part of the key.
-    #[deprecated(note = "RENAME check_updates mark_inputs_needing_deduplication")]
-    fn check_updates(
+    fn mark_inputs_needing_deduplication(
         &self,
         table: &str,
         keys: &[usize],
@@ -363,15 +352,17 @@ impl PendingSink {
         let primary_key_of_table =
             |name: &str| catalog.tables.get(name).map(|table| table.primary_key.clone()).unwrap_or_default();
         for (index, input) in self.inputs.iter().enumerate().filter(|(_, input)| input.changelog) {
-            for origin in input.ports.iter().flat_map(|port| upsert::updated_by(graph, *port, &primary_key_of_table)) {
-                if origin.loses_only_row_number(keys) {
+            for origin in
+                input.ports.iter().flat_map(|port| upsert::find_update_keys(graph, *port, &primary_key_of_table))
+            {
+                if origin.is_only_row_number_uncovered(keys) {
                     deduplicated_inputs[index] = true;
                     continue;
                 }
 
                 // An insert-only branch of a union updates no rows.
                 let updates_rows = graph.nodes[origin.path[0].0].changelog;
-                let uncovered_keys = origin.lost(keys);
+                let uncovered_keys = origin.list_uncovered_keys(keys);
                 if updates_rows && !uncovered_keys.is_empty() {
                     let primary_key: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
                     return Err(self.insufficient_primary_key_error(table, &primary_key, &uncovered_keys));

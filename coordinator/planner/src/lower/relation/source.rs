@@ -4,16 +4,16 @@ mod operator;
 mod scan;
 mod usage;
 
-use super::versions::keeps_versions;
+use super::versions::passes_row_versions_through;
 use crate::bind::bound::BoundInsert;
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::contract::options::JobPartSpec;
 use crate::logical::catalog::{CatalogTable, PlannerTable, SqlCatalog};
 use crate::logical::lookup::LookupSource;
 use crate::logical::temporal::TemporalNode;
 use crate::lower::config::PlannerSettings;
 use crate::lower::graph::{NodeId, OutputPort};
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::{LogicalPlan, TableScan};
@@ -74,7 +74,7 @@ impl SourceLowering {
             tables: BTreeMap::new(),
             site: part.map(|part| part.site.clone()).unwrap_or_default(),
             ttl_ms: settings.state_ttl_ms.filter(|ms| *ms > 0),
-            events_duplicate: settings.events_duplicate && since(PlannerEdition::Second),
+            events_duplicate: settings.events_duplicate && is_edition_at_least(PlannerEdition::Second),
             normalizers: BTreeSet::new(),
         };
         sources.record_table_scans(inserts)?;
@@ -96,15 +96,15 @@ impl SourceLowering {
             let traversal = insert.plan.apply_with_subqueries(|plan| {
                 if let LogicalPlan::TableScan(scan) = plan
                     && scan.source.downcast_ref::<LookupSource>().is_none()
-                    && let Err(error) = self.uses(scan)
+                    && let Err(error) = self.record_scanned_columns(scan)
                 {
                     first_error.get_or_insert(error);
                     return Ok(TreeNodeRecursion::Stop);
                 }
-                versioned_tables.extend(versioned_table(plan));
+                versioned_tables.extend(find_versioned_table_name(plan));
                 Ok(TreeNodeRecursion::Continue)
             });
-            traversal.map_err(datafusion)?;
+            traversal.map_err(to_planner_error)?;
         }
 
         if let Some(error) = first_error {
@@ -112,19 +112,18 @@ impl SourceLowering {
         }
 
         for usage in self.tables.values_mut() {
-            usage.versioned = versioned_tables.contains(&usage.table.name);
+            usage.is_versioned = versioned_tables.contains(&usage.table.name);
         }
         Ok(())
     }
 
-    #[deprecated(note = "RENAME uses record_scanned_columns")]
-    fn uses(&mut self, scan: &TableScan) -> Result<(), PlannerError> {
-        let table = table_of(scan)?;
-        let connector = table.connector();
+    fn record_scanned_columns(&mut self, scan: &TableScan) -> Result<(), PlannerError> {
+        let table = scanned_catalog_table(scan)?;
+        let connector = table.connector_name();
         if connector_supports(connector, TableUse::LookedUp) && !connector_supports(connector, TableUse::Read) {
             let message = format!("table `{}` with 'connector' = '{connector}' cannot be read as a stream", table.name);
             let hint = "accepted: JOIN it FOR SYSTEM_TIME AS OF o.proc_time ON …, or INSERT INTO it";
-            return Err(PlannerError::new(message, table.place_of("connector")).hint(hint));
+            return Err(PlannerError::new(message, table.option_span("connector")).hint(hint));
         }
 
         let usage = self.tables.entry(table.name.clone()).or_insert_with(|| SourceTableUsage {
@@ -132,9 +131,9 @@ impl SourceLowering {
             common: CommonTableOptions::default(),
             progress: WatermarkProgress::default(),
             port: None,
-            versioned: false,
-            deferred: BTreeMap::new(),
-            deletes: false,
+            is_versioned: false,
+            deferred_columns: BTreeMap::new(),
+            has_deletion_marker: false,
             table: table.clone(),
         });
 
@@ -146,43 +145,36 @@ impl SourceLowering {
     }
 
     /// The placement constraint of each source created so far.
-    #[deprecated(note = "RENAME constraints placement_constraints")]
-    pub fn constraints(&self) -> BTreeMap<NodeId, PlacementConstraint> {
+    pub fn placement_constraints(&self) -> BTreeMap<NodeId, PlacementConstraint> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.constraint.clone()))).collect()
     }
 
     /// For each source, its `'site.key'` column and the columns that hold the site's name.
-    #[deprecated(note = "RENAME site_keys site_key_columns")]
-    pub fn site_keys(&self) -> BTreeMap<NodeId, Vec<String>> {
+    pub fn site_key_columns(&self) -> BTreeMap<NodeId, Vec<String>> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.list_site_key_columns()))).collect()
     }
 
     /// The `'scan.parallelism'` of each source that sets it.
-    #[deprecated(note = "RENAME parallelisms declared_parallelisms")]
-    pub fn parallelisms(&self) -> impl Iterator<Item = (NodeId, u32)> {
+    pub fn declared_parallelisms(&self) -> impl Iterator<Item = (NodeId, u32)> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.parallelism?)))
     }
 
-    #[deprecated(note = "RENAME residency residency_rules")]
-    pub fn residency(&self) -> BTreeMap<NodeId, DataResidency> {
+    pub fn residency_rules(&self) -> BTreeMap<NodeId, DataResidency> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.residency.clone()))).collect()
     }
 
     /// The `'offline.max-hold'` of each source that sets it.
-    #[deprecated(note = "RENAME max_holds_ms offline_max_holds_ms")]
-    pub fn max_holds_ms(&self) -> BTreeMap<NodeId, u64> {
+    pub fn offline_max_holds_ms(&self) -> BTreeMap<NodeId, u64> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.max_hold_ms?))).collect()
     }
 
     /// The `'watermark.max-behind'` of each source table that sets it.
-    #[deprecated(note = "RENAME max_behinds_ms watermark_max_behinds_ms")]
-    pub fn max_behinds_ms(&self) -> BTreeMap<NodeId, u64> {
+    pub fn watermark_max_behinds_ms(&self) -> BTreeMap<NodeId, u64> {
         self.tables.values().filter_map(|usage| Some((usage.port?.node, usage.common.max_behind_ms?))).collect()
     }
 
     /// The sources created so far.
-    #[deprecated(note = "RENAME made list_side_tables")]
-    pub fn made(&self) -> impl Iterator<Item = SourceSideTables<'_>> {
+    pub fn list_side_tables(&self) -> impl Iterator<Item = SourceSideTables<'_>> {
         self.tables.values().filter_map(|usage| {
             Some(SourceSideTables {
                 table: &usage.table,
@@ -196,21 +188,19 @@ impl SourceLowering {
 }
 
 /// If `plan` is a temporal join that reads a table directly, returns the name of that versioned table.
-#[deprecated(note = "RENAME versioned_table find_versioned_table_name")]
-fn versioned_table(plan: &LogicalPlan) -> Option<String> {
+fn find_versioned_table_name(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
-    while keeps_versions(plan) {
+    while passes_row_versions_through(plan) {
         match plan {
-            LogicalPlan::TableScan(scan) => return table_of(scan).ok().map(|table| table.name.clone()),
+            LogicalPlan::TableScan(scan) => return scanned_catalog_table(scan).ok().map(|table| table.name.clone()),
             _ => plan = plan.inputs().first()?,
         }
     }
     None
 }
 
-#[deprecated(note = "RENAME table_of scanned_catalog_table")]
-fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
+fn scanned_catalog_table(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
     match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
         None => {

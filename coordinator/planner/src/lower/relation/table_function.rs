@@ -2,27 +2,27 @@
 
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
-use super::{RelationLowering, expr, federated, fields};
-use crate::contract::edition::{PlannerEdition, since};
+use super::{RelationLowering, convert_fields, expr, federated};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::nodes::OperatorNode;
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::plan::OperatorKind;
 use ef_proto::schema::Field;
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME operator lower_table_function")]
-    pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_table_function(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
         let mut input = self.lower_table_function_input(node)?;
-        let args = node.arg_indices().map_err(datafusion)?;
-        let time_arg = node.operator.time_arg();
+        let args = node.arg_indices().map_err(to_planner_error)?;
+        let time_arg = node.operator.event_time_argument();
         if time_arg.is_some() {
             // This table function assigns a new event time. Rows that are late by the new time do not belong in the
             // source's `'late.table'`, so stop forwarding the source columns for that output.
-            input.carry = None;
+            input.late_row_columns = None;
             if !self.graph.has_event_time(&input.ports) {
-                let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
+                let message =
+                    format!("{}: an input table is unbounded and has no watermark", node.operator.function_name());
                 return Err(PlannerError::new(message, node.span)
                     .hint("accepted: a WATERMARK FOR the time column of the input table"));
             }
@@ -31,7 +31,7 @@ impl RelationLowering<'_> {
         let visible_count = input.columns.len();
         let arg_columns = self.cast_table_function_args(&mut input, node, args)?;
 
-        let output_fields = fields(&node.schema);
+        let output_fields = convert_fields(&node.schema);
         let mut schema = input.base.clone();
         schema.fields.extend(output_fields.iter().skip(visible_count).cloned());
         if let Some(time_arg) = time_arg {
@@ -44,10 +44,10 @@ impl RelationLowering<'_> {
         }
 
         // A federated learner becomes a branch of its own, and the query's rows are scored with its newest version.
-        let federated_scoring = node.operator.federated_scoring(&arg_columns);
-        let kind = match (federated_scoring, node.operator.make(arg_columns, self.ttl_ms(&input))) {
+        let federated_scoring = node.operator.build_federated_scoring_operator(&arg_columns);
+        let kind = match (federated_scoring, node.operator.build_operator(arg_columns, self.state_ttl_ms(&input))) {
             (Some(score), OperatorKind::Learn(learn)) => {
-                federated::add_learner(&mut self.graph, learn, input.ports.clone(), &self.sources.site);
+                federated::add_federated_learner(&mut self.graph, learn, input.ports.clone(), &self.sources.site);
                 OperatorKind::Score(score)
             }
             (_, kind) => kind,
@@ -56,31 +56,31 @@ impl RelationLowering<'_> {
         // The versions of periods and training windows must not depend on the order of arrival.
         if let OperatorKind::Learn(learn) = &kind
             && let Some(column) = learn.time
-            && since(PlannerEdition::Fourth)
+            && is_edition_at_least(PlannerEdition::Fourth)
         {
             self.add_time_sort(&mut input, column, Vec::new());
         }
 
-        let port = self.graph.add(kind, vec![input.ports.clone()], schema.clone(), false);
+        let port = self.graph.get_or_add_node(kind, vec![input.ports.clone()], schema.clone(), false);
         let result_columns = input.base.len()..schema.len();
-        let mut output = PendingRelation::of(vec![port], schema, false);
+        let mut output = PendingRelation::new(vec![port], schema, false);
         output.inherit_time_attributes(&input);
         output.select_base_columns((0..visible_count).chain(result_columns));
         output.names = output_fields;
-        output.carry = input.carry;
+        output.late_row_columns = input.late_row_columns;
         Ok(output)
     }
 
     fn lower_table_function_input(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
         let outer_needs_labels = self.needs_labels;
-        self.needs_labels = match node.kind() {
+        self.needs_labels = match node.operator_for_comparison() {
             // A reward arrives with its row, and the action must not wait.
             OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
             // The other readers of a shared call must not wait.
             _ => outer_needs_labels && node.shared.is_none(),
         };
 
-        let input = self.final_rows(&node.input, node.operator.function(), node.span);
+        let input = self.lower_requiring_insert_only(&node.input, node.operator.function_name(), node.span);
         self.needs_labels = outer_needs_labels;
         input
     }
@@ -93,13 +93,13 @@ impl RelationLowering<'_> {
         node: &OperatorNode,
         mut arg_columns: Vec<usize>,
     ) -> Result<Vec<usize>, PlannerError> {
-        let mut projection = ProjectionBuilder::of(input);
+        let mut projection = ProjectionBuilder::from_relation(input);
         for (position, column) in arg_columns.iter_mut().enumerate() {
             if let Some(declared) = node.operator.arg_type(position)
                 && *declared != input.columns[*column].ty
             {
                 let argument = Expr::column(*column, input.columns[*column].ty.clone());
-                projection.exprs.push(expr::to_type(argument, declared));
+                projection.exprs.push(expr::cast_to(argument, declared));
                 projection.names.push(Field::new(&input.names[*column].name, declared.clone(), true));
                 *column = projection.exprs.len() - 1;
             }

@@ -4,16 +4,16 @@
 mod call;
 mod grouping;
 
-use super::aggregate::fits_session;
-use super::aggregate_call::{LoweredAggregateCall, call_of};
+use super::aggregate::keys_match_session_partitioning;
+use super::aggregate_call::{LoweredAggregateCall, lower_aggregate_call};
 use super::rel::{MaterializedInput, PendingRelation, PendingWindowAssign, ProjectionBuilder};
 use super::roles::WINDOW_ROLES;
-use super::{RelationLowering, fields, takes_no_changelog};
-use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::time_series::time_series_call;
-use crate::lower::graph::columns::{below, column_of};
+use super::{RelationLowering, convert_fields, updating_input_error};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::functions::time_series::as_time_series_call;
+use crate::lower::graph::columns::{as_column_index, reads_only_columns_before};
 use crate::text::error::PlannerError;
-use call::{LoweredTimeSeriesCall, wanted_of};
+use call::{LoweredTimeSeriesCall, lower_time_series_call};
 use datafusion_expr::Aggregate as DfAggregate;
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{AggregateFunction, Figures, OperatorKind, TimeDomain, TimeSeriesCall, TimeSeriesPart};
@@ -30,31 +30,32 @@ struct TimeSeriesGroupBy {
 impl RelationLowering<'_> {
     /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the upstream operator's columns. The
     /// output has the keys, then the aggregate results.
-    #[deprecated(note = "RENAME figures lower_time_series_aggregate")]
-    pub fn figures(
+    pub fn lower_time_series_aggregate(
         &mut self,
         relation: PendingRelation,
         keys: Vec<(Expr, Field)>,
         aggregate: &DfAggregate,
     ) -> Result<PendingRelation, PlannerError> {
         let schema = aggregate.input.schema();
-        let output_fields = fields(&aggregate.schema);
+        let output_fields = convert_fields(&aggregate.schema);
         let key_count = keys.len();
 
         let mut group_by = TimeSeriesGroupBy { keys, regular_calls: Vec::new(), series_calls: Vec::new() };
         for (call, field) in aggregate.aggr_expr.iter().zip(&output_fields[key_count..]) {
-            match time_series_call(call) {
-                Some((spec, params)) => group_by.series_calls.push(wanted_of(spec, params, &relation, schema)?),
-                None => group_by.regular_calls.push(call_of(call, field, &relation, schema)?),
+            match as_time_series_call(call) {
+                Some((spec, params)) => {
+                    group_by.series_calls.push(lower_time_series_call(spec, params, &relation, schema)?)
+                }
+                None => group_by.regular_calls.push(lower_aggregate_call(call, field, &relation, schema)?),
             }
         }
 
         group_by.check_windows_are_supported(&relation)?;
         group_by.check_time_arguments(&relation)?;
-        if since(PlannerEdition::Third) {
+        if is_edition_at_least(PlannerEdition::Third) {
             let series_keys = group_by.list_non_window_keys(&relation);
             for call in &group_by.series_calls {
-                grouping::check(&self.graph, &relation.ports, &series_keys, call)?;
+                grouping::check_time_series_keys(&self.graph, &relation.ports, &series_keys, call)?;
             }
         }
 
@@ -62,14 +63,14 @@ impl RelationLowering<'_> {
         let mut next_regular = key_count;
         let mut next_sum = key_count + group_by.regular_calls.len();
         let partial_values = self.add_time_series_operator(relation, &mut group_by)?;
-        let mut output = self.grouped(partial_values, group_by.keys, group_by.regular_calls)?;
+        let mut output = self.add_aggregate(partial_values, group_by.keys, group_by.regular_calls)?;
 
-        let columns = ProjectionBuilder::of(&output).exprs;
+        let columns = ProjectionBuilder::from_relation(&output).exprs;
         let mut results = columns[..key_count].to_vec();
         for call in &aggregate.aggr_expr {
-            if let Some((spec, _)) = time_series_call(call) {
+            if let Some((spec, _)) = as_time_series_call(call) {
                 let sum_count = spec.measure.parts().len();
-                results.push(result(&columns[next_sum..next_sum + sum_count]));
+                results.push(build_result_from_sums(&columns[next_sum..next_sum + sum_count]));
                 next_sum += sum_count;
             } else {
                 results.push(columns[next_regular].clone());
@@ -77,7 +78,7 @@ impl RelationLowering<'_> {
             }
         }
 
-        output.project(results, output_fields, &mut self.graph)?;
+        output.apply_projection(results, output_fields, &mut self.graph)?;
         Ok(output)
     }
 
@@ -88,31 +89,31 @@ impl RelationLowering<'_> {
         relation: PendingRelation,
         group_by: &mut TimeSeriesGroupBy,
     ) -> Result<PendingRelation, PlannerError> {
-        let upstream_count = relation.delivered();
+        let upstream_count = relation.upstream_column_count();
         let mut input_exprs = group_by.list_non_window_keys(&relation);
         let key_count = input_exprs.len();
         input_exprs.extend(group_by.list_call_inputs());
-        let input = relation.clone().make_columns(&input_exprs, &mut self.graph)?;
+        let input = relation.clone().materialize_columns(&input_exprs, &mut self.graph)?;
 
-        let mut key_columns = input.at[..key_count].to_vec();
+        let mut key_columns = input.positions[..key_count].to_vec();
         key_columns.sort_unstable();
         key_columns.dedup();
-        let time = input.at[key_count];
-        let value_columns = &input.at[key_count + 1..];
-        let has_slices = relation.assign.as_ref().is_some_and(|assign| assign.window.grid().is_some());
+        let time = input.positions[key_count];
+        let value_columns = &input.positions[key_count + 1..];
+        let has_slices = relation.pending_window.as_ref().is_some_and(|assign| assign.window.grid().is_some());
         let operator = Figures {
             keys: key_columns.clone(),
             time,
-            window: relation.assign.as_ref().map(|assign| assign.window.clone()),
-            zone: relation.assign.as_ref().and_then(|assign| assign.zone.clone()),
+            window: relation.pending_window.as_ref().map(|assign| assign.window.clone()),
+            zone: relation.pending_window.as_ref().and_then(|assign| assign.zone.clone()),
             figures: group_by
                 .series_calls
                 .iter()
                 .zip(value_columns)
                 .map(|(call, value)| TimeSeriesCall { value: *value, ..call.spec.clone() })
                 .collect(),
-            passes: !has_slices || !group_by.regular_calls.is_empty() || input.carry.is_some(),
-            ttl_ms: self.ttl_ms(&relation),
+            passes: !has_slices || !group_by.regular_calls.is_empty() || input.late_row_columns.is_some(),
+            ttl_ms: self.state_ttl_ms(&relation),
         };
 
         // The output has the input's columns, a flag that distinguishes input rows, and the partial values.
@@ -132,28 +133,29 @@ impl RelationLowering<'_> {
 
         let first_window_column = schema.len();
         for (key, _) in &mut group_by.keys {
-            *key = if below(key, upstream_count) {
+            *key = if reads_only_columns_before(key, upstream_count) {
                 find_materialized_column(key, &input_exprs, &input)
             } else {
                 key.clone().map_columns(&|index| index + first_window_column - upstream_count)
             };
         }
 
-        let port = self.graph.add(OperatorKind::Figures(operator), vec![input.ports], schema.clone(), false);
+        let port =
+            self.graph.get_or_add_node(OperatorKind::Figures(operator), vec![input.ports], schema.clone(), false);
         schema.fields.extend_from_slice(&relation.base.fields[upstream_count..]);
-        let mut output = PendingRelation::of(vec![port], schema, false);
-        output.carry = input.carry;
+        let mut output = PendingRelation::new(vec![port], schema, false);
+        output.late_row_columns = input.late_row_columns;
         output.ttl_ms = relation.ttl_ms;
 
         // The window TVF stays pending, for the aggregate that follows.
-        if let Some(assign) = relation.assign {
+        if let Some(assign) = relation.pending_window {
             output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
             output.windowing = relation.windowing;
-            output.assign = Some(PendingWindowAssign {
+            output.pending_window = Some(PendingWindowAssign {
                 time: TimeDomain::Event { column: time },
                 partition_by: key_columns,
                 input_filter: None,
-                shared: vec![],
+                pending_calcs: vec![],
                 ..assign
             });
         }
@@ -164,13 +166,17 @@ impl RelationLowering<'_> {
 /// The column of `input` that holds `expr`, which is one of `input_exprs`.
 fn find_materialized_column(expr: &Expr, input_exprs: &[(Expr, Field)], input: &MaterializedInput) -> Expr {
     let index = input_exprs.iter().position(|(other, _)| other == expr).expect("it is among the inputs");
-    Expr::column(input.at[index], expr.ty.clone())
+    Expr::column(input.positions[index], expr.ty.clone())
 }
 
 impl TimeSeriesGroupBy {
     /// The keys that identify a series.
     fn list_non_window_keys(&self, relation: &PendingRelation) -> Vec<(Expr, Field)> {
-        self.keys.iter().filter(|(key, _)| below(key, relation.delivered())).cloned().collect()
+        self.keys
+            .iter()
+            .filter(|(key, _)| reads_only_columns_before(key, relation.upstream_column_count()))
+            .cloned()
+            .collect()
     }
 
     /// The time, the value of each time-series call, and the arguments and filters of the regular calls.
@@ -203,11 +209,11 @@ impl TimeSeriesGroupBy {
                 schema.fields.push(field.clone());
                 self.regular_calls.push(LoweredAggregateCall {
                     function,
-                    own: None,
+                    user_function: None,
                     arg,
                     filter: None,
                     distinct: false,
-                    out: field,
+                    output_field: field,
                 });
             }
         }
@@ -217,15 +223,15 @@ impl TimeSeriesGroupBy {
     fn check_windows_are_supported(&self, relation: &PendingRelation) -> Result<(), PlannerError> {
         let name = self.series_calls[0].spec.measure.sql();
         let span = self.series_calls[0].span;
-        if relation.changelog {
-            return Err(takes_no_changelog(name, span));
+        if relation.is_changelog {
+            return Err(updating_input_error(name, span));
         }
 
         let groups_by_window = relation.keys_include_window_bounds(&self.keys);
-        let is_supported = match &relation.assign {
+        let is_supported = match &relation.pending_window {
             Some(assign) => {
                 groups_by_window
-                    && fits_session(assign, &self.list_non_window_keys(relation))
+                    && keys_match_session_partitioning(assign, &self.list_non_window_keys(relation))
                     && !self.computes_from_window_columns(relation)
             }
             None => !groups_by_window,
@@ -241,19 +247,27 @@ impl TimeSeriesGroupBy {
     }
 
     fn computes_from_window_columns(&self, relation: &PendingRelation) -> bool {
-        let computed_keys = self.keys.iter().map(|(key, _)| key).filter(|key| column_of(key).is_none());
+        let computed_keys = self.keys.iter().map(|(key, _)| key).filter(|key| as_column_index(key).is_none());
         let args = self.regular_calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
         let values = self.series_calls.iter().map(|call| &call.value);
 
-        computed_keys.chain(args).chain(values).chain(&relation.filter).any(|expr| !below(expr, relation.delivered()))
+        computed_keys
+            .chain(args)
+            .chain(values)
+            .chain(&relation.filter)
+            .any(|expr| !reads_only_columns_before(expr, relation.upstream_column_count()))
     }
 
     /// Checks that all calls are ordered by the same event time column, which is that of the windows if there are any.
     fn check_time_arguments(&self, relation: &PendingRelation) -> Result<(), PlannerError> {
         for call in &self.series_calls {
-            let is_event_time = match &relation.assign {
-                Some(assign) => column_of(&call.time).is_some_and(|column| assign.time == TimeDomain::Event { column }),
-                None => relation.role_of(&call.time).is_time() && call.time == self.series_calls[0].time,
+            let is_event_time = match &relation.pending_window {
+                Some(assign) => {
+                    as_column_index(&call.time).is_some_and(|column| assign.time == TimeDomain::Event { column })
+                }
+                None => {
+                    relation.expr_time_role(&call.time).is_time_attribute() && call.time == self.series_calls[0].time
+                }
             };
 
             if !is_event_time {
@@ -268,8 +282,7 @@ impl TimeSeriesGroupBy {
 
 /// The result of a time-series aggregate from the sums of its partial values, given in the order of
 /// [`TimeSeriesFunction::parts`].
-#[deprecated(note = "RENAME result build_result_from_sums")]
-fn result(sums: &[Expr]) -> Expr {
+fn build_result_from_sums(sums: &[Expr]) -> Expr {
     let [amount, time, value @ ..] = sums else { return sums[0].clone() };
     let zero = Expr::literal(LiteralValue::Float(0.0), DataType::Float64);
     let has_duration = Expr::binary(BinaryOp::Gt, time.clone(), zero, DataType::Boolean);

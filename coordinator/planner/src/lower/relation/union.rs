@@ -2,17 +2,16 @@
 
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
-use super::{RelationLowering, expr, fields};
+use super::{RelationLowering, convert_fields, expr};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{LogicalPlan, Union};
 use ef_proto::schema::Field;
 
 impl RelationLowering<'_> {
     /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
-    #[deprecated(note = "RENAME union lower_union")]
-    pub fn union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
         // The union's schema is older than the outer joins that replace subqueries, which make columns nullable.
-        let mut output_fields = fields(&union.schema);
+        let mut output_fields = convert_fields(&union.schema);
         for input in &union.inputs {
             for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
                 field.nullable |= input_field.is_nullable();
@@ -24,14 +23,14 @@ impl RelationLowering<'_> {
             branches.push(self.lower_union_branch(input, &output_fields)?);
         }
 
-        let is_changelog = branches.iter().any(|branch| branch.changelog);
-        let is_insert_only = branches.iter().all(|branch| branch.inserts || !branch.changelog);
+        let is_changelog = branches.iter().any(|branch| branch.is_changelog);
+        let is_insert_only = branches.iter().all(|branch| branch.is_insert_only_changelog || !branch.is_changelog);
         for branch in &mut branches {
-            if is_changelog && !branch.changelog {
-                branch.ports = self.graph.with_op(std::mem::take(&mut branch.ports), &branch.base);
-                branch.changelog = true;
+            if is_changelog && !branch.is_changelog {
+                branch.ports = self.graph.add_insert_row_kind(std::mem::take(&mut branch.ports), &branch.base);
+                branch.is_changelog = true;
             }
-            branch.inserts = is_insert_only;
+            branch.is_insert_only_changelog = is_insert_only;
         }
 
         branches
@@ -46,21 +45,21 @@ impl RelationLowering<'_> {
         input: &LogicalPlan,
         output_fields: &[Field],
     ) -> Result<PendingRelation, PlannerError> {
-        let mut branch = self.plan(input)?;
-        let casts = ProjectionBuilder::of(&branch)
+        let mut branch = self.lower_plan(input)?;
+        let casts = ProjectionBuilder::from_relation(&branch)
             .exprs
             .into_iter()
             .zip(output_fields)
-            .map(|(column, field)| expr::to_type(column, &field.ty))
+            .map(|(column, field)| expr::cast_to(column, &field.ty))
             .collect();
-        branch.project(casts, output_fields.to_vec(), &mut self.graph)?;
-        branch.make(&mut self.graph)?;
+        branch.apply_projection(casts, output_fields.to_vec(), &mut self.graph)?;
+        branch.materialize(&mut self.graph)?;
 
         // Drop the source columns that were carried along for the `'late.table'` output, because their positions differ
         // between the UNION's inputs.
         if branch.base.len() > output_fields.len() {
-            branch.carry = None;
-            branch.make(&mut self.graph)?;
+            branch.late_row_columns = None;
+            branch.materialize(&mut self.graph)?;
         }
         Ok(branch)
     }
@@ -69,8 +68,8 @@ impl RelationLowering<'_> {
 /// Keeps only the time attributes, windows and late-row columns on which both branches agree.
 fn merge_union_branches(mut merged: PendingRelation, branch: PendingRelation) -> PendingRelation {
     merged.ports.extend(branch.ports);
-    if merged.carry != branch.carry {
-        merged.carry = None;
+    if merged.late_row_columns != branch.late_row_columns {
+        merged.late_row_columns = None;
     }
 
     let has_same_windows = merged.windowing == branch.windowing;

@@ -7,7 +7,7 @@ use super::RelationLowering;
 use super::aggregate_call::LoweredAggregateCall;
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
-use crate::lower::graph::columns::{build_equality, identity, row_kind_literal};
+use crate::lower::graph::columns::{build_equality, row_kind_literal, select_all_columns};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{AggregateFunction, Calc, OperatorKind, Unnest};
@@ -15,23 +15,22 @@ use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
 impl RelationLowering<'_> {
     /// Replaces the row kind by a column of +1 and -1, after the visible ones.
-    #[deprecated(note = "RENAME add_sign replace_row_kind_with_sign")]
-    pub fn add_sign(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
-        relation.carry = None;
-        relation.make(&mut self.graph)?;
+    pub fn replace_row_kind_with_sign(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
+        relation.late_row_columns = None;
+        relation.materialize(&mut self.graph)?;
 
         let row_kind = Expr::column(relation.base.len(), DataType::Int8);
         let plus_one = Expr::literal(LiteralValue::Int(1), DataType::Int64);
         let minus_one = Expr::literal(LiteralValue::Int(-1), DataType::Int64);
         let retractions = [RowKind::UpdateBefore, RowKind::Delete]
             .map(|kind| (build_equality(row_kind.clone(), row_kind_literal(kind)), minus_one.clone()));
-        let mut project = identity(&relation.base);
+        let mut project = select_all_columns(&relation.base);
         project.push(Expr::case(retractions.into(), Some(plus_one), DataType::Int64));
 
         relation.base.fields.push(Field::new("sign", DataType::Int64, false));
         relation.roles.push(ColumnTimeRole::Plain);
-        relation.changelog = false;
-        relation.ports = vec![self.graph.add(
+        relation.is_changelog = false;
+        relation.ports = vec![self.graph.get_or_add_node(
             OperatorKind::Calc(Calc { filter: None, project }),
             vec![relation.ports.clone()],
             relation.base.clone(),
@@ -42,26 +41,28 @@ impl RelationLowering<'_> {
 
     /// Keeps the rows that are not retracted when their window closes. `relation` is a window TVF after
     /// [`Self::replace_row_kind_with_sign`].
-    #[deprecated(note = "RENAME cancel_retractions drop_retracted_rows_per_window")]
-    pub fn cancel_retractions(&mut self, relation: PendingRelation) -> Result<PendingRelation, PlannerError> {
+    pub fn drop_retracted_rows_per_window(
+        &mut self,
+        relation: PendingRelation,
+    ) -> Result<PendingRelation, PlannerError> {
         let sum = LoweredAggregateCall {
             function: AggregateFunction::Sum,
-            own: None,
-            arg: Some(relation.base.column(relation.delivered() - 1)),
+            user_function: None,
+            arg: Some(relation.base.column(relation.upstream_column_count() - 1)),
             filter: None,
             distinct: false,
-            out: Field::new("copies", DataType::Int64, true),
+            output_field: Field::new("copies", DataType::Int64, true),
         };
         let keys = relation.named_columns();
-        let mut counted = self.grouped(relation, keys, vec![sum])?;
-        counted.make(&mut self.graph)?;
+        let mut counted = self.add_aggregate(relation, keys, vec![sum])?;
+        counted.materialize(&mut self.graph)?;
 
         let column = counted.base.len() - 1;
         let schema = Schema::new(counted.base.fields[..column].to_vec());
         let repeat = OperatorKind::Unnest(Unnest { column, outer: false, numbered: false, changelog: false });
-        let port = self.graph.add(repeat, vec![counted.ports], schema.clone(), false);
+        let port = self.graph.get_or_add_node(repeat, vec![counted.ports], schema.clone(), false);
 
-        let mut remaining = PendingRelation::of(vec![port], schema, false);
+        let mut remaining = PendingRelation::new(vec![port], schema, false);
         remaining.roles.copy_from_slice(&counted.roles[..column]);
         remaining.windowing = counted.windowing;
         Ok(remaining)

@@ -2,7 +2,7 @@
 //! computed from the number.
 
 use super::rel::PendingRelation;
-use super::{RelationLowering, expr, fields};
+use super::{RelationLowering, convert_fields, expr};
 use crate::lower::graph::VALUES_TABLE;
 use crate::lower::graph::columns::build_equality;
 use crate::text::error::PlannerError;
@@ -18,8 +18,7 @@ const INT: DataType = DataType::Int64;
 
 impl RelationLowering<'_> {
     /// A source that generates `row_count` rows, numbered from 0. The query cannot see the number column.
-    #[deprecated(note = "RENAME numbered_rows add_sequence_source")]
-    pub fn numbered_rows(&mut self, row_count: u64) -> PendingRelation {
+    pub fn add_sequence_source(&mut self, row_count: u64) -> PendingRelation {
         let schema = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {
             table: VALUES_TABLE.into(),
@@ -36,23 +35,22 @@ impl RelationLowering<'_> {
             watermark: None,
         };
 
-        let port = self.graph.add(OperatorKind::Source(source), vec![], schema.clone(), false);
-        let mut relation = PendingRelation::of(vec![port], schema, false);
+        let port = self.graph.get_or_add_node(OperatorKind::Source(source), vec![], schema.clone(), false);
+        let mut relation = PendingRelation::new(vec![port], schema, false);
         relation.columns.clear();
         relation.names.clear();
         relation
     }
 
-    #[deprecated(note = "RENAME values lower_values")]
-    pub fn values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {
         let no_columns = DFSchema::empty();
-        let mut relation = self.numbered_rows(values.values.len() as u64);
-        relation.names = fields(&values.schema);
+        let mut relation = self.add_sequence_source(values.values.len() as u64);
+        relation.names = convert_fields(&values.schema);
 
         for (column, field) in relation.names.iter().enumerate() {
             let mut column_values = Vec::with_capacity(values.values.len());
             for row in &values.values {
-                column_values.push(expr::to_type(expr::lower(&row[column], &no_columns)?, &field.ty));
+                column_values.push(expr::cast_to(expr::lower_expr(&row[column], &no_columns)?, &field.ty));
             }
             relation.columns.push(select_value_by_row_number(column_values, &field.ty));
         }

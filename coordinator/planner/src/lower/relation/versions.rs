@@ -4,15 +4,13 @@ use datafusion_expr::{Filter, LogicalPlan, Projection};
 use ef_proto::schema::DataType;
 
 /// Whether the node passes changes of its input rows through as changes of its output rows.
-#[deprecated(note = "RENAME keeps_versions passes_row_versions_through")]
-pub fn keeps_versions(plan: &LogicalPlan) -> bool {
+pub fn passes_row_versions_through(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))
 }
 
 /// Whether a filter or projection has an expression over a STRING or BYTES column.
-#[deprecated(note = "RENAME computes_from_text computes_from_string_or_bytes")]
-pub fn computes_from_text(plan: &LogicalPlan) -> bool {
+pub fn computes_from_string_or_bytes(plan: &LogicalPlan) -> bool {
     let (LogicalPlan::Filter(Filter { input, .. }) | LogicalPlan::Projection(Projection { input, .. })) = plan else {
         return false;
     };

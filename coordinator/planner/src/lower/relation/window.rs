@@ -2,40 +2,39 @@
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow, WINDOW_ROLES};
-use super::{RelationLowering, fields, takes_no_changelog};
+use super::{RelationLowering, convert_fields, updating_input_error};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
-use crate::lower::graph::columns::column_of;
-use crate::text::diagnose::datafusion;
+use crate::lower::graph::columns::as_column_index;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{TimeDomain, WindowKind};
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME window lower_window_tvf")]
-    pub fn window(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_window_tvf(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
         let accepts_updates = std::mem::take(&mut self.updating_window) == UpdatingWindow::Accepted;
-        let mut relation = self.rows(&tvf.input)?;
-        let time_column = tvf.time_index().map_err(datafusion)?;
-        let role = relation.role(time_column);
+        let mut relation = self.lower_preferring_insert_only(&tvf.input)?;
+        let time_column = tvf.time_index().map_err(to_planner_error)?;
+        let role = relation.column_time_role(time_column);
 
         // A window uses processing time if its time column does, or if its input rows come from processing-time
         // windows.
         let uses_processing_time = matches!(tvf.time, TimeAttribute::Processing(_))
             || (role == ColumnTimeRole::WindowTime
-                && relation.windowing.as_ref().is_some_and(|windowing| windowing.processing));
+                && relation.windowing.as_ref().is_some_and(|windowing| windowing.is_processing_time));
 
-        let is_updating = relation.changelog;
+        let is_updating = relation.is_changelog;
         if is_updating {
             // Only by event time does a retraction reach the window of its row. It cannot split a session again.
             let is_session = matches!(tvf.window, WindowKind::Session { .. });
-            if !accepts_updates || uses_processing_time || !role.is_time() || is_session {
-                return Err(takes_no_changelog(name, tvf.span));
+            if !accepts_updates || uses_processing_time || !role.is_time_attribute() || is_session {
+                return Err(updating_input_error(name, tvf.span));
             }
-            self.add_sign(&mut relation)?;
+            self.replace_row_kind_with_sign(&mut relation)?;
         }
 
-        if !uses_processing_time && !role.is_time() {
+        if !uses_processing_time && !role.is_time_attribute() {
             let message = format!("{name}: `{}` is not a time attribute here", tvf.time.column().name);
             let hint = "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the \
                         table or window";
@@ -44,11 +43,11 @@ impl RelationLowering<'_> {
 
         // Compute the window's time column and PARTITION BY keys now if they are still expressions, because the window
         // operator needs column indices.
-        let keys = tvf.partition_indices().map_err(datafusion)?;
+        let keys = tvf.partition_indices().map_err(to_planner_error)?;
         let reads_computed_column =
-            keys.iter().chain([&time_column]).any(|column| column_of(&relation.columns[*column]).is_none());
-        if relation.assign.is_some() || reads_computed_column {
-            relation.make(&mut self.graph)?;
+            keys.iter().chain([&time_column]).any(|column| as_column_index(&relation.columns[*column]).is_none());
+        if relation.pending_window.is_some() || reads_computed_column {
+            relation.materialize(&mut self.graph)?;
         }
 
         let time = if uses_processing_time {
@@ -61,14 +60,14 @@ impl RelationLowering<'_> {
 
         if is_updating {
             self.updating_window = UpdatingWindow::Found;
-            return self.cancel_retractions(relation);
+            return self.drop_retracted_rows_per_window(relation);
         }
         Ok(relation)
     }
 }
 
 fn base_column_index(relation: &PendingRelation, output_column: usize) -> usize {
-    column_of(&relation.columns[output_column]).expect("made a column above")
+    as_column_index(&relation.columns[output_column]).expect("made a column above")
 }
 
 /// Appends the window columns, and records how they will be computed.
@@ -78,7 +77,7 @@ fn attach_pending_window(relation: &mut PendingRelation, tvf: &WindowTvf, time: 
         *role = ColumnTimeRole::Plain;
     }
 
-    relation.names = fields(&tvf.schema);
+    relation.names = convert_fields(&tvf.schema);
     let window_fields = &relation.names[relation.names.len() - WINDOW_ROLES.len()..];
     for (field, role) in window_fields.iter().zip(WINDOW_ROLES) {
         relation.columns.push(Expr::column(relation.base.len(), field.ty.clone()));
@@ -88,15 +87,15 @@ fn attach_pending_window(relation: &mut PendingRelation, tvf: &WindowTvf, time: 
 
     relation.windowing = Some(RelationWindowing {
         window: tvf.window.clone(),
-        processing: time == TimeDomain::Processing,
+        is_processing_time: time == TimeDomain::Processing,
         zone: tvf.zone.clone(),
     });
-    relation.assign = Some(PendingWindowAssign {
+    relation.pending_window = Some(PendingWindowAssign {
         window: tvf.window.clone(),
         time,
         zone: tvf.zone.clone(),
         partition_by,
         input_filter: relation.filter.clone(),
-        shared: vec![],
+        pending_calcs: vec![],
     });
 }

@@ -8,7 +8,7 @@
 use super::config::PlannerSettings;
 use super::graph::materialize::ChangeAnalysis;
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, VALUES_TABLE, id, phases, upsert};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
@@ -21,8 +21,7 @@ use std::collections::BTreeMap;
 
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
 /// node. `overrides` sets the parallelism of individual operators; an impossible override is an error.
-#[deprecated(note = "RENAME spread parallelize_graph")]
-pub fn spread(
+pub fn parallelize_graph(
     graph: &OperatorGraph,
     ids: &[OperatorId],
     constraints: &[PlacementConstraint],
@@ -37,8 +36,8 @@ pub fn spread(
         overrides,
         operators: Vec::new(),
         edges: Vec::new(),
-        subtasks: Vec::new(),
-        shared: mark_broadcast_only_nodes(graph),
+        parallelisms: Vec::new(),
+        is_broadcast_only: mark_broadcast_only_nodes(graph),
         changes: ChangeAnalysis::new(graph),
     };
 
@@ -58,11 +57,9 @@ struct ParallelPlanBuilder<'a> {
     operators: Vec<PlanOperator>,
     edges: Vec<PlanEdge>,
     /// The parallelism of each operator visited so far.
-    #[deprecated(note = "RENAME subtasks parallelisms")]
-    subtasks: Vec<u32>,
+    parallelisms: Vec<u32>,
     /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
-    #[deprecated(note = "RENAME shared is_broadcast_only")]
-    shared: Vec<bool>,
+    is_broadcast_only: Vec<bool>,
     changes: ChangeAnalysis,
 }
 
@@ -89,20 +86,21 @@ impl ParallelPlanBuilder<'_> {
     fn add_node(&mut self, NodeId(index): NodeId) -> Result<(), PlannerError> {
         let graph = self.graph;
         let node = &graph.nodes[index];
-        let input_parallelism = node.inputs.iter().flatten().map(|port| self.subtasks[port.node.0]).max().unwrap_or(1);
-        let parallelism = self.parallelism(index, input_parallelism)?;
-        self.subtasks.push(parallelism);
+        let input_parallelism =
+            node.inputs.iter().flatten().map(|port| self.parallelisms[port.node.0]).max().unwrap_or(1);
+        let parallelism = self.choose_parallelism(index, input_parallelism)?;
+        self.parallelisms.push(parallelism);
 
         let id = self.ids[index];
         if let OperatorKind::WindowAggregate(aggregate) = &node.kind
             && input_parallelism > 1
-            && phases::splits(aggregate)
+            && phases::can_run_in_two_phases(aggregate)
         {
-            self.two_phases(index, aggregate, input_parallelism, parallelism);
+            self.add_two_phase_aggregate(index, aggregate, input_parallelism, parallelism);
             return Ok(());
         }
 
-        let materialized_ports = self.add_materializer(index, parallelism);
+        let materialized_ports = self.add_upsert_materializer(index, parallelism);
         let constraint = self.constraints[index].clone();
         self.operators.push(PlanOperator {
             id,
@@ -115,13 +113,15 @@ impl ParallelPlanBuilder<'_> {
 
         for (input, requirement) in node.kind.about().facts().inputs.into_iter().enumerate() {
             let distribution = match &node.kind {
-                OperatorKind::Sink(sink) if !sink.keys.is_empty() && !self.stays(node, &sink.keys, parallelism) => {
+                OperatorKind::Sink(sink)
+                    if !sink.keys.is_empty() && !self.is_input_partitioned_by(node, &sink.keys, parallelism) =>
+                {
                     InputDistribution::ByKey(sink.keys.clone())
                 }
                 _ => requirement.rows,
             };
             for port in node.inputs[input].iter().filter(|port| !materialized_ports.contains(port)) {
-                self.connect(*port, id, input, parallelism, &distribution);
+                self.add_edge(*port, id, input, parallelism, &distribution);
             }
         }
         Ok(())
@@ -129,26 +129,30 @@ impl ParallelPlanBuilder<'_> {
 
     /// Puts a materializer before an upsert sink that needs one, and returns the inputs that pass through it. It is
     /// added only now, so that it changes neither operator ids nor the division among tiers.
-    #[deprecated(note = "RENAME add_materializer add_upsert_materializer")]
-    fn add_materializer(&mut self, index: usize, parallelism: u32) -> Vec<OutputPort> {
+    fn add_upsert_materializer(&mut self, index: usize, parallelism: u32) -> Vec<OutputPort> {
         let node = &self.graph.nodes[index];
         let OperatorKind::Sink(sink) = &node.kind else { return Vec::new() };
         let mode = self.settings.upsert_materialize;
-        let Some((ports, volatile)) = self.changes.select_inputs(self.graph, &node.inputs[0], &sink.keys, mode) else {
+        let Some((ports, volatile)) =
+            self.changes.select_inputs_to_materialize(self.graph, &node.inputs[0], &sink.keys, mode)
+        else {
             return Vec::new();
         };
-        if node.kind.is_bridge() || !since(PlannerEdition::Fourth) {
+        if node.kind.is_bridge() || !is_edition_at_least(PlannerEdition::Fourth) {
             return Vec::new();
         }
 
         // Without the old row, a retraction that follows an equal new row would delete the key.
-        let lifetime_ms = self.changes.find_lifetime_ms(&ports);
+        let lifetime_ms = self.changes.row_lifetime_ms(&ports);
         let ttl_ms =
             self.settings.state_ttl_ms.map(|ttl_ms| ttl_ms.max(lifetime_ms)).filter(|ttl_ms| *ttl_ms != u64::MAX);
 
-        let id = id::derived(self.ids[index], &format!("materializer by {:?}", sink.keys));
-        let kind =
-            OperatorKind::TopN(TopN { materializes: true, volatile, ..upsert::last_of_each(&sink.keys, ttl_ms) });
+        let id = id::derive_id(self.ids[index], &format!("materializer by {:?}", sink.keys));
+        let kind = OperatorKind::TopN(TopN {
+            materializes: true,
+            volatile,
+            ..upsert::keep_last_row_per_key(&sink.keys, ttl_ms)
+        });
         // The sink enforces NOT NULL itself.
         let mut schema = node.schema.clone();
         schema.fields.iter_mut().rev().skip(1).for_each(|field| field.nullable = true);
@@ -163,7 +167,7 @@ impl ParallelPlanBuilder<'_> {
         });
 
         for port in &ports {
-            self.connect(*port, id, 0, parallelism, &InputDistribution::ByKey(sink.keys.clone()));
+            self.add_edge(*port, id, 0, parallelism, &InputDistribution::ByKey(sink.keys.clone()));
         }
         self.edges.push(PlanEdge {
             from: id,
@@ -177,26 +181,24 @@ impl ParallelPlanBuilder<'_> {
     }
 
     /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
-    #[deprecated(note = "RENAME stays is_input_partitioned_by")]
-    fn stays(&self, sink: &GraphNode, keys: &[usize], parallelism: u32) -> bool {
+    fn is_input_partitioned_by(&self, sink: &GraphNode, keys: &[usize], parallelism: u32) -> bool {
         let [port] = sink.inputs[0].as_slice() else { return false };
-        let origins = upsert::origins(self.graph, *port).unwrap_or_default();
+        let origins = upsert::find_partitioning_origins(self.graph, *port).unwrap_or_default();
         let [origin] = origins.as_slice() else { return false };
 
-        origin.is_partitioned_by(keys) && origin.path.iter().all(|node| self.subtasks[node.0] == parallelism)
+        origin.is_partitioned_by(keys) && origin.path.iter().all(|node| self.parallelisms[node.0] == parallelism)
     }
 
-    #[deprecated(note = "RENAME parallelism choose_parallelism")]
-    fn parallelism(&self, index: usize, input_parallelism: u32) -> Result<u32, PlannerError> {
+    fn choose_parallelism(&self, index: usize, input_parallelism: u32) -> Result<u32, PlannerError> {
         if let Some(&requested) = self.overrides.get(&self.ids[index]) {
             self.check_parallelism_override(index, requested, input_parallelism)?;
             return Ok(requested);
         }
 
         let kind = &self.graph.nodes[index].kind;
-        if lone(kind).is_some() || self.shared[index] || reads_files_in_order(kind) {
+        if reason_for_single_subtask(kind).is_some() || self.is_broadcast_only[index] || reads_files_in_order(kind) {
             Ok(1)
-        } else if follows(kind) {
+        } else if inherits_input_parallelism(kind) {
             Ok(input_parallelism)
         } else {
             Ok(self.settings.parallelism)
@@ -212,7 +214,7 @@ impl ParallelPlanBuilder<'_> {
         let node = &self.graph.nodes[index];
         let max = u32::from(self.settings.max_parallelism);
         let would_reorder_updates = requested != input_parallelism
-            && follows(&node.kind)
+            && inherits_input_parallelism(&node.kind)
             && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
             && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
 
@@ -220,7 +222,7 @@ impl ParallelPlanBuilder<'_> {
             (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
         } else if requested == 1 {
             return Ok(());
-        } else if let Some(reason) = lone(&node.kind) {
+        } else if let Some(reason) = reason_for_single_subtask(&node.kind) {
             (reason.to_string(), "1".to_string())
         } else if would_reorder_updates {
             let reason = format!(
@@ -243,7 +245,7 @@ impl ParallelPlanBuilder<'_> {
         let Some(id) = self.overrides.keys().find(|id| !self.ids.contains(id)) else { return Ok(()) };
 
         let nodes = self.graph.nodes.iter().zip(self.ids);
-        if let Some((node, owner)) = nodes.clone().find(|(_, owner)| local_phase(**owner) == *id) {
+        if let Some((node, owner)) = nodes.clone().find(|(_, owner)| derive_local_phase_id(**owner) == *id) {
             let name = node.label();
             let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
             return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
@@ -259,8 +261,7 @@ impl ParallelPlanBuilder<'_> {
         self.graph.nodes[port.node.0].changelog && port.output == EdgeOutput::Main
     }
 
-    #[deprecated(note = "RENAME connect add_edge")]
-    fn connect(
+    fn add_edge(
         &mut self,
         port: OutputPort,
         to: OperatorId,
@@ -269,18 +270,23 @@ impl ParallelPlanBuilder<'_> {
         distribution: &InputDistribution,
     ) {
         let changelog = self.is_changelog(port);
-        let exchange = exchange(self.subtasks[port.node.0], parallelism, distribution, changelog);
+        let exchange = choose_exchange_strategy(self.parallelisms[port.node.0], parallelism, distribution, changelog);
         self.edges.push(PlanEdge { from: self.ids[port.node.0], output: port.output, to, input, exchange, changelog });
     }
 
     /// Splits a window aggregate into a local phase in the input's subtasks and a global phase partitioned by key.
-    #[deprecated(note = "RENAME two_phases add_two_phase_aggregate")]
-    fn two_phases(&mut self, index: usize, aggregate: &WindowAggregate, input_parallelism: u32, parallelism: u32) {
+    fn add_two_phase_aggregate(
+        &mut self,
+        index: usize,
+        aggregate: &WindowAggregate,
+        input_parallelism: u32,
+        parallelism: u32,
+    ) {
         let id: OperatorId = self.ids[index];
         let node: &GraphNode = &self.graph.nodes[index];
         let phases::SplitAggregate { partial: kind, partial_schema: schema, global } =
-            phases::split(aggregate, &node.schema, AggregationPhase::Local);
-        let local_id = local_phase(id);
+            phases::split_into_phases(aggregate, &node.schema, AggregationPhase::Local);
+        let local_id = derive_local_phase_id(id);
         let constraint = self.constraints[index].clone();
 
         self.operators.push(PlanOperator {
@@ -293,7 +299,7 @@ impl ParallelPlanBuilder<'_> {
         });
 
         for port in &node.inputs[0] {
-            self.connect(*port, local_id, 0, input_parallelism, &InputDistribution::Any);
+            self.add_edge(*port, local_id, 0, input_parallelism, &InputDistribution::Any);
         }
 
         let name = global.about().label(&node.schema);
@@ -307,7 +313,7 @@ impl ParallelPlanBuilder<'_> {
         });
 
         let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
-        let exchange = exchange(input_parallelism, parallelism, &keys, false);
+        let exchange = choose_exchange_strategy(input_parallelism, parallelism, &keys, false);
         self.edges.push(PlanEdge {
             from: local_id,
             output: EdgeOutput::Main,
@@ -319,14 +325,12 @@ impl ParallelPlanBuilder<'_> {
     }
 }
 
-#[deprecated(note = "RENAME local_phase derive_local_phase_id")]
-fn local_phase(aggregate_id: OperatorId) -> OperatorId {
-    id::derived(aggregate_id, "local phase")
+fn derive_local_phase_id(aggregate_id: OperatorId) -> OperatorId {
+    id::derive_id(aggregate_id, "local phase")
 }
 
 /// The reason why an operator must have exactly one subtask, if it must.
-#[deprecated(note = "RENAME lone reason_for_single_subtask")]
-fn lone(kind: &OperatorKind) -> Option<&'static str> {
+fn reason_for_single_subtask(kind: &OperatorKind) -> Option<&'static str> {
     match kind {
         OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout => {
             Some("standard output is written by one subtask")
@@ -355,14 +359,12 @@ fn reads_files_in_order(kind: &OperatorKind) -> bool {
 }
 
 /// Whether the operator inherits the parallelism of its input.
-#[deprecated(note = "RENAME follows inherits_input_parallelism")]
-fn follows(kind: &OperatorKind) -> bool {
+fn inherits_input_parallelism(kind: &OperatorKind) -> bool {
     let inputs = kind.about().facts().inputs;
     !inputs.is_empty() && !inputs.iter().any(|input| matches!(input.rows, InputDistribution::ByKey(_)))
 }
 
-#[deprecated(note = "RENAME exchange choose_exchange_strategy")]
-fn exchange(
+fn choose_exchange_strategy(
     sender_count: u32,
     receiver_count: u32,
     distribution: &InputDistribution,

@@ -191,7 +191,7 @@ fn bridge_continues_when_another_table_gets_its_rows() {
     ];
     for (old, new, continued) in cases {
         let [was, is] = [bridges(&old), bridges(&new)];
-        let found = bridges::continued(&was, &is);
+        let found = bridges::map_new_bridge_ids_to_old(&was, &is);
         assert_eq!(found.len(), continued, "{old}\n{new}");
         assert!(found.iter().all(|(new, old)| is.contains_key(new) && was.contains_key(old)), "{found:?}");
     }

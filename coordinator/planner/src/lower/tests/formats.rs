@@ -151,11 +151,17 @@ fn positional_columns_are_not_pruned() {
 struct Files;
 
 impl ModelInspector for Files {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
+    fn inspect_model(
+        &self,
+        _: &str,
+        _: &Schema,
+        _: &Schema,
+        _: &BTreeMap<String, String>,
+    ) -> Result<ModelSpec, String> {
         Err("no models in these tests".into())
     }
 
-    fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
+    fn read_protobuf_descriptor(&self, path: &str, message: &str) -> Result<String, String> {
         match (path, message) {
             ("orders.desc", "shop.Order") => Ok("Cg==".into()),
             _ => Err(format!("no message '{message}'")),

@@ -1,7 +1,7 @@
 //! Tests which operators of a new revision inherit state from the previous one, and which parts of it.
 
 use super::*;
-use crate::{PlannedJob, heirs, plan_part};
+use crate::{PlannedJob, list_state_inheritances, plan_part};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
 use rand::rngs::SmallRng;
@@ -27,7 +27,7 @@ fn planned_text(sql: &str) -> PlannedJob {
 /// | fresh | gone`. A `*` marks a changed WHERE.
 fn change(old: &str, new: &str) -> Vec<String> {
     let (old, mut new) = (planned_text(old), planned_text(new));
-    let mut heirs = heirs(&old, &new);
+    let mut heirs = list_state_inheritances(&old, &new);
     let held = old.plan.operators.iter().map(|op| op.id).chain(heirs.iter().map(|heir| heir.new)).collect();
     let severed = new.plan.severed(&held);
     heirs.retain(|heir| !severed.contains(&heir.new));

@@ -2,8 +2,8 @@
 
 use super::compose;
 use super::compose::wrong_arguments_error;
-use crate::contract::edition::{PlannerEdition, since};
-use crate::functions::date_patterns::{needs_zoned_plan, timestamp_unit_for_pattern};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::functions::date_patterns::{needs_time_zone_handling, timestamp_unit_for_pattern};
 use crate::logical::opaque::{self, OpaqueOperation as Opaque};
 use crate::text::build::{
     as_integer_literal, as_string_literal, binary_op, call_builtin, call_by_name, cast_to, number_literal,
@@ -31,15 +31,19 @@ pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) 
         ("TO_TIMESTAMP_LTZ", [text, pattern, zone @ ..])
             if let Some(letters) = as_string_literal(pattern)
                 && zone.len() < 2
-                && zone.iter().all(|zone| as_string_literal(zone).is_some() || !since(PlannerEdition::Third))
-                && !needs_zoned_plan(Some(letters), |letter| letter == 'X')
+                && zone
+                    .iter()
+                    .all(|zone| as_string_literal(zone).is_some() || !is_edition_at_least(PlannerEdition::Third))
+                && !needs_time_zone_handling(Some(letters), |letter| letter == 'X')
                 && timestamp_unit_for_pattern(letters) == TimestampUnit::Milli =>
         {
             let zone = zone.first().cloned().unwrap_or_else(|| string_literal("UTC"));
             let local_time = call_builtin(Builtin::ToTimestamp, vec![text.clone(), pattern.clone()], span);
             call_builtin(Builtin::ToInstant, vec![local_time, zone], span)
         }
-        ("TO_TIMESTAMP", [_, pattern]) if needs_zoned_plan(as_string_literal(pattern), |letter| letter == 'X') => {
+        ("TO_TIMESTAMP", [_, pattern])
+            if needs_time_zone_handling(as_string_literal(pattern), |letter| letter == 'X') =>
+        {
             call_builtin(Builtin::ToLocalTimestamp, args.to_vec(), span)
         }
         // The built-in functions take the session's time zone as a third argument, which only the planner may add.
@@ -107,15 +111,15 @@ pub(super) fn expand_scalar_call(name: &str, args: &[Expr], span: TokenSpan) -> 
         },
         ("IF", _) => return Err(wrong_arguments_error(name, "IF(condition, value, value)", span)),
         ("REPLACE", [_, old, _])
-            if as_string_literal(old).is_none_or(str::is_empty) && since(PlannerEdition::Third) =>
+            if as_string_literal(old).is_none_or(str::is_empty) && is_edition_at_least(PlannerEdition::Third) =>
         {
             call_builtin(Builtin::Replace, args.to_vec(), span)
         }
-        ("NULLIF", [_, _]) if since(PlannerEdition::Second) => {
+        ("NULLIF", [_, _]) if is_edition_at_least(PlannerEdition::Second) => {
             opaque::build_opaque_call(&Opaque::NullIf, args.to_vec(), to_sql_span(span))
         }
         ("NULLIF", [] | [_] | [_, _, _, ..]) => return Err(wrong_arguments_error(name, "NULLIF(value, value)", span)),
-        ("STARTSWITH", [_, _]) if since(PlannerEdition::Second) => {
+        ("STARTSWITH", [_, _]) if is_edition_at_least(PlannerEdition::Second) => {
             opaque::build_opaque_call(&Opaque::StartsWith, args.to_vec(), to_sql_span(span))
         }
         ("STARTSWITH", [] | [_] | [_, _, _, ..]) => {

@@ -6,12 +6,12 @@ use super::over::sort_nulls_lowest_by_default;
 use super::over::{normalize_frame_bounds, rewrite_rank_as_counts};
 use super::{compose, time_series};
 use crate::functions::LIBRARY;
-use crate::functions::names::{datafusion_function_name, known_names};
+use crate::functions::names::{datafusion_function_name, known_function_names};
 use crate::logical::udf::{self, UserFunctionMap};
 use crate::text::build::{
     binary_op, build_call, call_by_name, is_non_null_literal, parenthesize, string_literal, unnamed_arguments,
 };
-use crate::text::error::{PlannerError, near};
+use crate::text::error::{PlannerError, suggest_similar_name};
 use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
@@ -188,10 +188,10 @@ fn resolve_internal_name(
         return Ok(datafusion_name);
     }
 
-    let mut known = known_names();
+    let mut known = known_function_names();
     known.extend(user_functions.values().map(|function| function.name.to_uppercase()));
     Err(PlannerError::new(format!("function `{written_name}` does not exist"), to_sql_span(span))
-        .hint(near(&name, known.iter().map(String::as_str))))
+        .hint(suggest_similar_name(&name, known.iter().map(String::as_str))))
 }
 
 fn rename_function(function: &mut Function, name: &str, span: TokenSpan) {

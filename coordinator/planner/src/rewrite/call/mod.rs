@@ -8,7 +8,7 @@ mod over;
 pub mod time_series;
 
 use super::similar;
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::opaque::{self, OpaqueOperation as Opaque};
 use crate::logical::udf::UserFunctionMap;
 use crate::text::build::{
@@ -47,7 +47,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
             }
         }
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: number }
-            if as_integer_literal(number) == Some(INT_MIN) && since(PlannerEdition::Second) =>
+            if as_integer_literal(number) == Some(INT_MIN) && is_edition_at_least(PlannerEdition::Second) =>
         {
             cast_to(expr.clone(), &DataType::Int32)
         }
@@ -99,7 +99,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
             if let (Expr::Tuple(left_row), Expr::Tuple(right_row)) = (left.as_ref(), right.as_ref())
                 && left_row.len() == right_row.len()
-                && since(PlannerEdition::Second) =>
+                && is_edition_at_least(PlannerEdition::Second) =>
         {
             limits::check_chain_length(left_row.len(), to_sql_span(span))?;
             let equalities =
@@ -190,7 +190,7 @@ fn as_not_in_list(expr: &Expr) -> Option<(&Expr, &[Expr])> {
 pub fn strip_cast_from_ordinal(sort_key: &mut OrderByExpr) {
     if let Expr::Cast { expr, .. } = &sort_key.expr
         && let Expr::Value(ValueWithSpan { value: Value::Number(..), .. }) = expr.as_ref()
-        && since(PlannerEdition::Second)
+        && is_edition_at_least(PlannerEdition::Second)
     {
         sort_key.expr = expr.as_ref().clone();
     }

@@ -275,7 +275,7 @@ impl ScriptedCluster {
                 let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
                 events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
             }
-            LeaderEffect::Tell { link, told } => link.tell(told),
+            LeaderEffect::Tell { link, told } => link.send_job_list(told),
             LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } => {}
         }
     }
@@ -627,7 +627,7 @@ fn part(cut: &JobPartSpec) -> TierSplit {
         ..PlacementConstraint::default()
     };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();
-    let version = if cut.is_top() { VERSION.into() } else { String::new() };
+    let version = if cut.is_top_tier() { VERSION.into() } else { String::new() };
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());
     let (tiers, origins, labels) = (cut.tiers.clone(), BTreeMap::new(), BTreeMap::new());
     TierSplit {

@@ -4,7 +4,7 @@ use super::LiteralArguments;
 use super::time_strings::{self, has_offset};
 use crate::expr::decimal;
 use crate::expr::value::{ColumnOrConstant, Kernel, build, from_longs, longs};
-use crate::time::civil::{self, MILLIS_PER_DAY, moment};
+use crate::time::civil::{self, MILLIS_PER_DAY, to_seconds_and_nanos};
 use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
 use arrow_buffer::IntervalMonthDayNano;
@@ -98,7 +98,7 @@ pub(super) fn kernel(
         Builtin::UnixTimestamp if types[0] == DataType::String => time_strings::unix_timestamp(&types, literals)?,
         Builtin::UnixTimestamp => Box::new(move |args, rows| {
             let times = longs(&args[0], &types[0])?;
-            build::<Int64Type>(rows, &ty, |row| Ok(times.get(row).map(|t| moment(t, &types[0]).0)))
+            build::<Int64Type>(rows, &ty, |row| Ok(times.get(row).map(|t| to_seconds_and_nanos(t, &types[0]).0)))
         }),
         Builtin::Extract => {
             let part = part(literals.text(0).ok_or("the time unit must be a literal")?)?;
@@ -113,7 +113,9 @@ pub(super) fn kernel(
 
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
-                build::<Int64Type>(rows, &ty, |row| Ok(times.get(row).map(|t| extract(part, moment(t, &types[1])))))
+                build::<Int64Type>(rows, &ty, |row| {
+                    Ok(times.get(row).map(|t| extract(part, to_seconds_and_nanos(t, &types[1]))))
+                })
             })
         }
         Builtin::FloorTime | Builtin::CeilTime => {
@@ -181,7 +183,9 @@ pub(super) fn kernel(
                 let b = longs(&args[2], &types[2])?;
                 build::<Int32Type>(rows, &ty, |row| {
                     let Some((a, b)) = a.get(row).zip(b.get(row)) else { return Ok(None) };
-                    let count = difference(part, moment(a, &types[1]), moment(b, &types[2])).unwrap_or(0);
+                    let count =
+                        difference(part, to_seconds_and_nanos(a, &types[1]), to_seconds_and_nanos(b, &types[2]))
+                            .unwrap_or(0);
                     // Like Java's cast, keep the lowest bits on overflow.
                     Ok(Some(count as i32))
                 })

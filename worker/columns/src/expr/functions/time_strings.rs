@@ -107,7 +107,7 @@ pub(super) fn to_timestamp(
                 }
                 _ => time.seconds,
             };
-            Ok(civil::ticks(seconds, time.nanos, unit))
+            Ok(civil::ticks_from_seconds(seconds, time.nanos, unit))
         };
         from_longs(rows, &ty, &mut parse as &mut dyn FnMut(usize) -> Result<Option<i64>, String>)
     }))
@@ -216,9 +216,9 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
         let times = if texts.is_none() { Some(longs(&args[0], &types[0])?) } else { None };
         let time_of = |row| match (&texts, &times) {
             (Some(texts), _) => civil::parse_timestamp(texts.get(row)?.trim().as_bytes(), TimestampUnit::Milli)
-                .map(|millis| civil::split(millis, TimestampUnit::Milli)),
+                .map(|millis| civil::split_ticks(millis, TimestampUnit::Milli)),
             (_, Some(seconds)) if function == Builtin::FromUnixtime => Some((seconds.get(row)?, 0)),
-            (_, times) => Some(civil::moment(times.as_ref()?.get(row)?, &types[0])),
+            (_, times) => Some(civil::to_seconds_and_nanos(times.as_ref()?.get(row)?, &types[0])),
         };
 
         let mut patterns = patterns.of_batch(args);

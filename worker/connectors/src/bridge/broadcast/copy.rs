@@ -30,25 +30,22 @@ impl SiteTableCopy {
     }
 
     /// The request for the changes after this copy.
-    #[deprecated(note = "RENAME subscribe build_subscribe_request")]
-    pub fn subscribe(&self, stream: &str, site: &str) -> Subscribe {
+    pub fn build_subscribe_request(&self, stream: &str, site: &str) -> Subscribe {
         Subscribe { stream: stream.into(), site: site.into(), version: self.version, checksum: self.checksum }
     }
 
     /// The copy after an update. `None`: the update does not fit this copy, so the site must ask for the whole table.
-    #[deprecated(note = "RENAME updated with_update_applied")]
-    pub fn updated(&self, update: &TableUpdate) -> Result<Option<SiteTableCopy>> {
+    pub fn with_update_applied(&self, update: &TableUpdate) -> Result<Option<SiteTableCopy>> {
         let mut next = if update.is_whole { SiteTableCopy::default() } else { self.clone() };
         next.version = update.version;
         if !update.changes.is_empty() {
             next.changed_ms = update.changed_ms;
-            next.apply(stored::decode(&update.changes)?.rows);
+            next.apply_changes(stored::decode(&update.changes)?.rows);
         }
         Ok((next.checksum == update.checksum).then_some(next))
     }
 
-    #[deprecated(note = "RENAME apply apply_changes")]
-    fn apply(&mut self, changes: Vec<StoredTableRow>) {
+    fn apply_changes(&mut self, changes: Vec<StoredTableRow>) {
         for StoredTableRow { key, row, .. } in changes {
             if let Some(old_row) = self.rows.get(&key) {
                 self.checksum = self.checksum.wrapping_sub(row_hash(&key, old_row));
@@ -75,7 +72,7 @@ impl SiteTableCopy {
     pub fn decode(bytes: &[u8]) -> Result<SiteTableCopy> {
         let StoredTable { version, changed_ms, rows } = stored::decode(bytes)?;
         let mut copy = SiteTableCopy { version, changed_ms, ..SiteTableCopy::default() };
-        copy.apply(rows);
+        copy.apply_changes(rows);
         Ok(copy)
     }
 }

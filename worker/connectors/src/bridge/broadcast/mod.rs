@@ -23,7 +23,7 @@ mod tests;
 mod versions;
 
 pub use copy::SiteTableCopy;
-pub use serve::{TableInputs, TablePublication, updates};
+pub use serve::{TableInputs, TablePublication, stream_table_updates};
 pub use sink::BroadcastSink;
 pub use source::TableCopySource;
 pub use subscriber::ReceivedCopies;

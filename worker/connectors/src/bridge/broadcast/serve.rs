@@ -46,8 +46,7 @@ struct Subscription {
 }
 
 impl Subscription {
-    #[deprecated(note = "RENAME next wait_for_next_update")]
-    async fn next(&mut self) -> Result<TableUpdate, Status> {
+    async fn wait_for_next_update(&mut self) -> Result<TableUpdate, Status> {
         loop {
             let TableOffer { table, is_stale } = self.offer.borrow_and_update().clone();
             if let Some(table) = table {
@@ -55,7 +54,7 @@ impl Subscription {
                 let update = if is_stale && table.version() < self.copy.version {
                     TableUpdate { version: self.copy.version, checksum: self.copy.checksum, ..TableUpdate::default() }
                 } else {
-                    table.update_for(&self.copy).map_err(Status::failed_precondition)?
+                    table.build_update_for(&self.copy).map_err(Status::failed_precondition)?
                 };
 
                 let is_due = self.was_stale != Some(is_stale) || update.checksum != self.copy.checksum;
@@ -75,11 +74,14 @@ impl Subscription {
 }
 
 /// The updates for a site whose copy `copy` describes. They end with an error.
-#[deprecated(note = "RENAME updates stream_table_updates")]
-pub fn updates(offer: watch::Receiver<TableOffer>, copy: Subscribe, requests: Streaming<Up>) -> BoxStream<Down> {
+pub fn stream_table_updates(
+    offer: watch::Receiver<TableOffer>,
+    copy: Subscribe,
+    requests: Streaming<Up>,
+) -> BoxStream<Down> {
     let subscription = Subscription { offer, copy, was_stale: None, _requests: requests };
     Box::pin(futures::stream::try_unfold(subscription, |mut subscription| async move {
-        let update = subscription.next().await?;
+        let update = subscription.wait_for_next_update().await?;
         Ok(Some((Down { answer: Some(Answer::Table(update)) }, subscription)))
     }))
 }

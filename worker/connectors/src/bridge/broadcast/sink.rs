@@ -87,7 +87,7 @@ impl BroadcastSink {
         context: &SubtaskContext,
         restore: &SinkRestore<'_>,
     ) -> Result<BroadcastSink> {
-        let options = stored::options(spec)?;
+        let options = stored::decode_options(spec)?;
         let (mut table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
             (None, _) => (PublishedTable::default(), options.completion == TableCompletion::AtOnce),
             (Some([VERSION, is_complete]), Some(state)) => {
@@ -110,7 +110,9 @@ impl BroadcastSink {
         let offer =
             watch::Sender::new(TableOffer { table: is_committed.then(|| Arc::new(table.clone())), is_stale: true });
         let inputs = Arc::new(OnceLock::new());
-        context.bridges.publish(&spec.identity, TablePublication { offer: offer.subscribe(), inputs: inputs.clone() });
+        context
+            .bridges
+            .publish_table(&spec.identity, TablePublication { offer: offer.subscribe(), inputs: inputs.clone() });
 
         Ok(BroadcastSink {
             name: sink.table.clone(),
@@ -208,7 +210,7 @@ impl Sink for BroadcastSink {
         }
 
         self.silent_at_ms = self.now_ms + SILENT_MS;
-        if self.table.bytes() > TABLE_BYTES_MAX {
+        if self.table.size_bytes() > TABLE_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "table `{}` has more than {} MiB, which is the limit for a table that is copied to sites; select fewer \
                  columns or rows, or join it in the cloud",
@@ -230,7 +232,7 @@ impl Sink for BroadcastSink {
         let mut sources = self.inputs.get().into_iter().flat_map(|inputs| &inputs.sources);
         if !sources.all(|source| source.is_connected.load(Ordering::Relaxed)) {
             self.disconnected_ms = now_ms;
-            self.silent_at_ms = now_ms + if self.table.bytes() == 0 { EMPTY_MS } else { SILENT_MS };
+            self.silent_at_ms = now_ms + if self.table.size_bytes() == 0 { EMPTY_MS } else { SILENT_MS };
         }
         self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silent_at_ms;
 
@@ -303,6 +305,6 @@ impl Sink for BroadcastSink {
 
 impl Drop for BroadcastSink {
     fn drop(&mut self) {
-        self.bridges.withdraw(&self.stream, &self.inputs);
+        self.bridges.withdraw_table(&self.stream, &self.inputs);
     }
 }

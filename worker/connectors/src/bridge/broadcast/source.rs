@@ -88,11 +88,11 @@ impl TableCopySource {
         let row_format =
             RowFormat::of(columns).invalid(|| format!("the columns of table `{table}` cannot be copied"))?;
 
-        let Some(parent) = context.bridges.up().cloned() else {
+        let Some(parent) = context.bridges.parent_endpoint().cloned() else {
             return Err(Error::invalid(format!("table `{table}` is copied from a parent, and this worker has none")));
         };
         let subscriber =
-            TableSubscriber { table, stream: spec.identity.clone(), site: stored::options(spec)?.site, parent };
+            TableSubscriber { table, stream: spec.identity.clone(), site: stored::decode_options(spec)?.site, parent };
         let (received, is_first_subscription) = context.bridges.copies.subscribe(subscriber, restored_copy.clone())?;
         let versions = CopyVersions::new(restored_copy, lock(&received).copy.clone());
 
@@ -110,13 +110,12 @@ impl TableCopySource {
             other_sources: Vec::new(),
             stall_reporter: context.stall_reasons.reporter(),
             is_first_subscription,
-            is_last_run: context.last.clone(),
+            is_last_run: context.is_last_run.clone(),
         })
     }
 
     /// A deletion that stands for all earlier rows, then the rows of the copy.
-    #[deprecated(note = "RENAME batch build_changelog_batch")]
-    fn batch(&self, copy: &SiteTableCopy) -> Result<RecordBatch> {
+    fn build_changelog_batch(&self, copy: &SiteTableCopy) -> Result<RecordBatch> {
         const FAILED: &str = "cannot build the rows of a table's copy";
 
         let mut columns: Vec<ArrayRef> = Vec::new();
@@ -173,8 +172,8 @@ impl Source for TableCopySource {
             status.current_until_ms = (!is_current).then_some(self.current_until_ms);
         }
 
-        if let Some(copy) = self.versions.take_next(copy) {
-            let batch = self.batch(&copy)?;
+        if let Some(copy) = self.versions.take_version_to_emit(copy) {
+            let batch = self.build_changelog_batch(&copy)?;
             let bytes = self.encoded.insert(copy.encode()).len() as u64;
             self.current_until_ms = self.current_until_ms.max(copy.changed_ms());
             self.wants_checkpoint = true;
@@ -239,6 +238,6 @@ impl Source for TableCopySource {
 
 impl Drop for TableCopySource {
     fn drop(&mut self) {
-        lock(&self.received).release(self.is_last_run.load(Ordering::Acquire));
+        lock(&self.received).record_run_end(self.is_last_run.load(Ordering::Acquire));
     }
 }

@@ -36,7 +36,6 @@ pub fn decode(bytes: &[u8]) -> Result<StoredTable> {
     StoredTable::decode(decompressed.as_slice()).corrupt(error_message)
 }
 
-#[deprecated(note = "RENAME options decode_options")]
-pub fn options(spec: &ConnectorSpec) -> Result<BroadcastOptions> {
+pub fn decode_options(spec: &ConnectorSpec) -> Result<BroadcastOptions> {
     BroadcastOptions::of_spec(spec).ok_or_else(|| Error::invalid("the options of a broadcast table cannot be decoded"))
 }

@@ -41,8 +41,7 @@ pub struct ReceivedCopy {
 
 impl ReceivedCopy {
     /// Records that a run of the job has ended. `is_last`: no other will follow.
-    #[deprecated(note = "RENAME release record_run_end")]
-    pub fn release(&mut self, is_last: bool) {
+    pub fn record_run_end(&mut self, is_last: bool) {
         self.unused_checks = if is_last { UNUSED_CHECKS_MAX } else { 0 };
     }
 }
@@ -68,7 +67,7 @@ impl ReceivedCopies {
         let stream = subscriber.stream.clone();
         let stall_reason = copy.is_none().then(|| format!("{AWAITING_FIRST_COPY}: the parent has not sent it yet"));
         let received = Arc::new(Mutex::new(ReceivedCopy { copy, stall_reason, ..ReceivedCopy::default() }));
-        subscriber.start(received.clone(), self.clone())?;
+        subscriber.spawn_thread(received.clone(), self.clone())?;
         subscriptions.push((stream, received.clone()));
         Ok((received, true))
     }
@@ -102,8 +101,7 @@ pub struct TableSubscriber {
 }
 
 impl TableSubscriber {
-    #[deprecated(note = "RENAME start spawn_thread")]
-    fn start(self, received: SharedCopy, subscriptions: ReceivedCopies) -> Result<()> {
+    fn spawn_thread(self, received: SharedCopy, subscriptions: ReceivedCopies) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -127,7 +125,7 @@ impl TableSubscriber {
         let mut wants_whole = false;
         for attempt in 0.. {
             let urls = self.parent.urls.urls();
-            let Err(status) = self.follow(&urls[attempt % urls.len()], received, &mut wants_whole).await;
+            let Err(status) = self.receive_updates(&urls[attempt % urls.len()], received, &mut wants_whole).await;
             let reason = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);
 
             let was_current = {
@@ -150,8 +148,7 @@ impl TableSubscriber {
     }
 
     /// Runs one subscription until it fails. `wants_whole`: the site's copy is no base for the publisher's changes.
-    #[deprecated(note = "RENAME follow receive_updates")]
-    async fn follow(
+    async fn receive_updates(
         &self,
         url: &str,
         received: &SharedCopy,
@@ -162,7 +159,7 @@ impl TableSubscriber {
 
         // The call ends when its sender is dropped.
         let (request_sender, requests) = mpsc::channel(1);
-        let subscribe = Up { body: Some(Body::Subscribe(copy.subscribe(&self.stream, &self.site))) };
+        let subscribe = Up { body: Some(Body::Subscribe(copy.build_subscribe_request(&self.stream, &self.site))) };
         request_sender.try_send(subscribe).expect("the channel has capacity for one message");
 
         let mut client = BridgeClient::new(channel).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
@@ -172,7 +169,7 @@ impl TableSubscriber {
                 return Err(Status::unavailable("the parent has ended the subscription"));
             };
 
-            let updated = copy.updated(&update)?;
+            let updated = copy.with_update_applied(&update)?;
             *wants_whole = updated.is_none();
             copy =
                 Arc::new(updated.ok_or_else(|| Status::aborted("its changes do not fit the copy; fetching it whole"))?);

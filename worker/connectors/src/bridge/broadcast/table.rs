@@ -51,14 +51,13 @@ impl PublishedTable {
     }
 
     /// The size of all rows.
-    #[deprecated(note = "RENAME bytes size_bytes")]
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.bytes
     }
 
     /// Sets the row of a key. `site`: the site that gets the row, or `""` for all.
     pub fn upsert(&mut self, site: &str, key: Bytes, row: Bytes, now_ms: i64) {
-        if self.partitions.get(site).and_then(|partition| partition.row(&key)) == Some(&row) {
+        if self.partitions.get(site).and_then(|partition| partition.get_row(&key)) == Some(&row) {
             return;
         }
         if self.sites.get(&key).is_some_and(|previous| **previous != *site) {
@@ -67,7 +66,7 @@ impl PublishedTable {
 
         self.version += 1;
         self.changed_ms = now_ms;
-        self.record(site, self.version, key, Some(row));
+        self.record_change(site, self.version, key, Some(row));
     }
 
     pub fn delete(&mut self, key: Bytes, now_ms: i64) {
@@ -75,18 +74,17 @@ impl PublishedTable {
 
         self.version += 1;
         self.changed_ms = now_ms;
-        self.record(&site, self.version, key, None);
+        self.record_change(&site, self.version, key, None);
     }
 
-    #[deprecated(note = "RENAME record record_change")]
-    fn record(&mut self, site: &str, version: u64, key: Bytes, row: Option<Bytes>) {
+    fn record_change(&mut self, site: &str, version: u64, key: Bytes, row: Option<Bytes>) {
         let site = self.partitions.get_key_value(site).map_or_else(|| site.into(), |(known, _)| known.clone());
         if row.is_some() {
             self.sites.insert(key.clone(), site.clone());
         }
         let partition = self.partitions.entry(site).or_default();
         self.bytes -= partition.row_bytes;
-        partition.record(version, key, row);
+        partition.record_change(version, key, row);
         self.bytes += partition.row_bytes;
     }
 
@@ -96,7 +94,7 @@ impl PublishedTable {
             PublishedTable { version: self.version, changed_ms: self.changed_ms, ..PublishedTable::default() };
         for (site, partition) in &self.partitions {
             for (version, (key, row)) in &partition.log {
-                table.record(site, *version, key.clone(), row.as_deref().map(&convert).transpose()?);
+                table.record_change(site, *version, key.clone(), row.as_deref().map(&convert).transpose()?);
             }
         }
         Ok(table)
@@ -127,8 +125,7 @@ impl PublishedTable {
     }
 
     /// The update that brings a site's copy to this version. The error is the reason why the site can have none.
-    #[deprecated(note = "RENAME update_for build_update_for")]
-    pub fn update_for(&self, copy: &Subscribe) -> std::result::Result<TableUpdate, String> {
+    pub fn build_update_for(&self, copy: &Subscribe) -> std::result::Result<TableUpdate, String> {
         let partitions = self.partitions_for_site(&copy.site);
         let bytes: usize = partitions.iter().map(|partition| partition.row_bytes).sum();
         if bytes > COPY_BYTES_MAX {
@@ -181,21 +178,19 @@ impl PublishedTable {
         let StoredTable { version, changed_ms, rows } = stored::decode(bytes)?;
         let mut table = PublishedTable { version, changed_ms, ..PublishedTable::default() };
         for StoredTableRow { key, row, version, site } in rows {
-            table.record(&site, version, key, row);
+            table.record_change(&site, version, key, row);
         }
         Ok(table)
     }
 }
 
 impl Partition {
-    #[deprecated(note = "RENAME row get_row")]
-    fn row(&self, key: &Bytes) -> Option<&Bytes> {
+    fn get_row(&self, key: &Bytes) -> Option<&Bytes> {
         let (_, row) = self.log.get(self.versions.get(key)?)?;
         row.as_ref()
     }
 
-    #[deprecated(note = "RENAME record record_change")]
-    fn record(&mut self, version: u64, key: Bytes, row: Option<Bytes>) {
+    fn record_change(&mut self, version: u64, key: Bytes, row: Option<Bytes>) {
         match self.versions.insert(key.clone(), version).and_then(|previous| self.log.remove(&previous)) {
             Some((_, Some(previous))) => {
                 self.checksum = self.checksum.wrapping_sub(row_hash(&key, &previous));

@@ -14,8 +14,8 @@ fn bytes(text: impl ToString) -> Bytes {
 
 /// Brings a copy up to date as the subscriber does. Returns the bytes of rows that were sent.
 fn follow(table: &PublishedTable, site: &str, copy: &mut SiteTableCopy) -> usize {
-    let update = table.update_for(&copy.subscribe("s", site)).unwrap();
-    let Some(next) = copy.updated(&update).unwrap() else {
+    let update = table.build_update_for(&copy.build_subscribe_request("s", site)).unwrap();
+    let Some(next) = copy.with_update_applied(&update).unwrap() else {
         *copy = SiteTableCopy::default();
         return update.changes.len() + follow(table, site, copy);
     };
@@ -88,7 +88,7 @@ fn deleted_keys_do_not_accumulate() {
 fn copy_over_the_limit_is_refused_for_its_site_alone() {
     let mut table = PublishedTable::default();
     (0..9).for_each(|key| table.upsert("north", bytes(key), vec![0; 1 << 20].into(), 0));
-    let update = |site| table.update_for(&SiteTableCopy::default().subscribe("s", site));
+    let update = |site| table.build_update_for(&SiteTableCopy::default().build_subscribe_request("s", site));
     assert!(update("north").unwrap_err().contains("9.0 MiB of rows for this site, and a copy is limited to 8 MiB"));
     assert!(update("south").is_ok());
 }

@@ -27,8 +27,7 @@ impl CopyVersions {
     }
 
     /// Returns the version to emit now, if there is one.
-    #[deprecated(note = "RENAME take_next take_version_to_emit")]
-    pub fn take_next(&mut self, received: Option<Arc<SiteTableCopy>>) -> Option<Arc<SiteTableCopy>> {
+    pub fn take_version_to_emit(&mut self, received: Option<Arc<SiteTableCopy>>) -> Option<Arc<SiteTableCopy>> {
         if let Some(copy) = received
             && self.should_switch_to(&copy)
         {

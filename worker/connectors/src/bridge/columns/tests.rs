@@ -49,7 +49,7 @@ fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {
 
 fn written(batch: &RecordBatch) -> Vec<u8> {
     let mut bytes = Vec::new();
-    write(batch, &mut bytes).expect("written");
+    encode_batch(batch, &mut bytes).expect("written");
     bytes
 }
 
@@ -60,7 +60,7 @@ fn every_type_reads_back() {
         let whole = batch(&mut rng, rows + 5);
         for batch in [whole.slice(0, rows), whole.slice(5, rows)] {
             let bytes = written(&batch);
-            let read = read(&batch.schema(), &bytes).expect("it reads back");
+            let read = decode_batch(&batch.schema(), &bytes).expect("it reads back");
             // Compare the debug output, because NaN is not equal to itself.
             assert_eq!(format!("{read:?}"), format!("{batch:?}"), "{rows} rows");
         }
@@ -72,7 +72,7 @@ fn rows_without_columns_are_counted() {
     let options = RecordBatchOptions::new().with_row_count(Some(12));
     let schema = Arc::new(Schema::empty());
     let batch = RecordBatch::try_new_with_options(schema.clone(), vec![], &options).expect("rows");
-    assert_eq!(read(&schema, &written(&batch)).map(|read| read.num_rows()), Ok(12));
+    assert_eq!(decode_batch(&schema, &written(&batch)).map(|read| read.num_rows()), Ok(12));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn damaged_bytes_are_an_error_and_no_panic() {
     let batch = batch(&mut rng, 40);
     let (schema, whole) = (batch.schema(), written(&batch));
     for end in 0..whole.len() {
-        assert!(read(&schema, &whole[..end]).is_err(), "cut at {end}");
+        assert!(decode_batch(&schema, &whole[..end]).is_err(), "cut at {end}");
     }
     for _ in 0..20_000 {
         let mut bytes = whole.clone();
@@ -90,7 +90,7 @@ fn damaged_bytes_are_an_error_and_no_panic() {
             bytes[at] = rng.random();
         }
         // Damaged input may give wrong values or an error.
-        if let Ok(read) = read(&schema, &bytes) {
+        if let Ok(read) = decode_batch(&schema, &bytes) {
             assert!(read.num_rows() <= ROWS_MAX);
         }
     }

@@ -1,7 +1,9 @@
 //! The parent site's read position in the log of one child site, and how it moves when the site connects with another
 //! version of that log, as after a restore. No I/O.
 
-use crate::bridge::history::{LogReadPosition, agreed, follows, is_related, remember};
+use crate::bridge::history::{
+    LogReadPosition, continues_history, find_divergence_point, merge_histories, shares_job_start,
+};
 use ef_proto::wire::generated::bridge::Start;
 use serde::{Deserialize, Serialize};
 
@@ -39,37 +41,34 @@ pub enum LogRewrite {
 impl SiteCursor {
     /// The first unread record in one version of the child site's log. `history`: the job starts that wrote this
     /// version.
-    #[deprecated(note = "RENAME next_of first_unread_record")]
-    pub fn next_of(&self, history: &[Start]) -> u64 {
-        let current = agreed(history, &self.read.starts, self.read.next);
-        self.given_up.iter().filter_map(|old| old.common(history)).fold(current, u64::max)
+    pub fn first_unread_record(&self, history: &[Start]) -> u64 {
+        let current = find_divergence_point(history, &self.read.starts, self.read.next);
+        self.given_up.iter().filter_map(|old| old.find_common_end(history)).fold(current, u64::max)
     }
 
     /// Whether the log that the job starts `history` have written descends from the same disk as the log being read. A
     /// site forgets acknowledged starts, so the common start may be left only in an old read position.
-    #[deprecated(note = "RENAME is_copy is_copy_of_same_log")]
-    pub(super) fn is_copy(&self, history: &[Start]) -> bool {
-        is_related(history, &self.read.starts)
+    pub(super) fn is_copy_of_same_log(&self, history: &[Start]) -> bool {
+        shares_job_start(history, &self.read.starts)
             || self
                 .given_up
                 .iter()
-                .any(|old| is_related(history, &old.starts) && is_related(&old.starts, &self.read.starts))
+                .any(|old| shares_job_start(history, &old.starts) && shares_job_start(&old.starts, &self.read.starts))
     }
 
     /// Switches the read position to the version of the child site's log that the job starts `history` have written.
     /// Its records from `end` on are new.
-    #[deprecated(note = "RENAME turn_to switch_to_history")]
-    pub(super) fn turn_to(&mut self, history: Vec<Start>, end: u64) {
-        let next = self.next_of(&history).min(end);
+    pub(super) fn switch_to_history(&mut self, history: Vec<Start>, end: u64) {
+        let next = self.first_unread_record(&history).min(end);
 
         // A copy of the site's disk that continues where it was last read repeats nothing.
         let continues = self.given_up.iter().any(|old| resumes_at_position(&history, end, old));
 
         // Remember the position in the previous version of the log, even if the new version continues at the same
         // record: two copies of a site's disk can take turns connecting.
-        let is_rewritten = agreed(&history, &self.read.starts, self.read.next).min(end) < self.read.next;
-        let is_copy = self.is_copy(&history);
-        if is_rewritten || (is_copy && !follows(&history, &self.read.starts)) {
+        let is_rewritten = find_divergence_point(&history, &self.read.starts, self.read.next).min(end) < self.read.next;
+        let is_copy = self.is_copy_of_same_log(&history);
+        if is_rewritten || (is_copy && !continues_history(&history, &self.read.starts)) {
             self.given_up.push(self.read.clone());
         }
         if is_rewritten && !continues {
@@ -77,21 +76,21 @@ impl SiteCursor {
         }
 
         // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
-        if !is_related(&history, &self.read.starts)
-            && let Some(old) = self.given_up.iter().rfind(|old| is_related(&history, &old.starts))
+        if !shares_job_start(&history, &self.read.starts)
+            && let Some(old) = self.given_up.iter().rfind(|old| shares_job_start(&history, &old.starts))
         {
             self.read.starts = old.starts.clone();
         }
 
         self.given_up.retain(|old| !resumes_at_position(&history, end, old));
         self.given_up.drain(..self.given_up.len().saturating_sub(OLD_POSITIONS_MAX));
-        remember(&mut self.read.starts, history);
+        merge_histories(&mut self.read.starts, history);
         self.read.next = next;
     }
 }
 
 /// Whether the log with this history, whose records from `end` on are new, continues exactly at `position`.
 fn resumes_at_position(history: &[Start], end: u64, position: &LogReadPosition) -> bool {
-    follows(history, &position.starts)
-        && position.common(history).is_some_and(|common_end| common_end.min(end) == position.next)
+    continues_history(history, &position.starts)
+        && position.find_common_end(history).is_some_and(|common_end| common_end.min(end) == position.next)
 }

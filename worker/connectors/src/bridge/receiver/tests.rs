@@ -22,7 +22,7 @@ fn acknowledgement_is_sent_once() {
         generation = receiver.cursors().next().expect("it is known").1.generation;
     }
     let acked = |(session, actions): &(u64, Vec<Action>)| {
-        let acks = actions.iter().filter(|action| matches!(action, Action::Say { answer: Answer::Acked(_), .. }));
+        let acks = actions.iter().filter(|action| matches!(action, Action::Reply { answer: Answer::Acked(_), .. }));
         (*session, acks.count())
     };
     let acked: Vec<_> = said.iter().map(acked).filter(|(_, acks)| *acks > 0).collect();
@@ -35,7 +35,7 @@ fn site_retains_rows_for_the_oldest_checkpoint() {
         let read = LogReadPosition { starts: vec![start], next: 0 };
         let cursor = SiteCursor { generation: 1, read, given_up: vec![], lost: 0, rewrite: None };
         let cursors = BTreeMap::from([("plant-a".to_string(), cursor)]);
-        let mut receiver = BridgeReceiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
+        let mut receiver = BridgeReceiver::new(cursors, BridgeGapPolicy::Fail, 1).with_retained_checkpoints(retained);
         let hello = Hello { site: "plant-a".into(), starts: vec![start], generation: 1, end: 10, ..Hello::default() };
         receiver.step(Event::Hello { session: 1, hello });
         // Writes one record per checkpoint, and measures how far the acknowledged position trails the last record.
@@ -43,10 +43,10 @@ fn site_retains_rows_for_the_oldest_checkpoint() {
         for record in 0..10 {
             let chunk = ReceivedChunk { first: record, end: record + 1, bytes: Bytes::from_static(b"row") };
             receiver.step(Event::Chunk { session: 1, chunk });
-            receiver.take("plant-a").expect("it has come");
+            receiver.take_chunk("plant-a").expect("it has come");
             receiver.step(Event::Snapshot(Epoch(record + 1)));
             for action in receiver.step(Event::Completed(Epoch(record + 1))) {
-                let Action::Say { answer: Answer::Acked(Acked { next, .. }), .. } = action else { continue };
+                let Action::Reply { answer: Answer::Acked(Acked { next, .. }), .. } = action else { continue };
                 kept = Some(record + 1 - next);
             }
         }

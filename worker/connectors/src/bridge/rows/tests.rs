@@ -44,7 +44,7 @@ fn packed(time: SiteEventTime, form: ChunkEncoding) -> Bytes {
         Arc::new(Int64Array::from(vec![1, 2, 3])),
     ];
     let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("rows");
-    ChunkEncoder::new(&schema, form).expect("types that travel").pack(&batch, time).expect("packed").into()
+    ChunkEncoder::new(&schema, form).expect("types that travel").encode_rows(&batch, time).expect("packed").into()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn columns_are_found_by_name_and_new_ones_are_null() {
     ];
     let mut unpacker = ChunkDecoder::new(&source(fields));
     for form in FORMS {
-        let (rows, time) = unpacker.unpack("plant-a", packed(SiteEventTime::default(), form), 1).expect("read");
+        let (rows, time) = unpacker.decode_chunk("plant-a", packed(SiteEventTime::default(), form), 1).expect("read");
         assert_eq!(time, SiteEventTime::default());
         assert_eq!(rows.column(0).as_primitive::<arrow_array::types::Int64Type>().values(), &[2, 3]);
         assert_eq!((rows.column(1).null_count(), rows.column(2).null_count()), (2, 1));
@@ -70,7 +70,7 @@ fn other_types_and_missing_columns_are_refused_by_name() {
     let refused = |field: Field| {
         let site = Field::new("site", DataType::String, true);
         ChunkDecoder::new(&source(vec![field, site]))
-            .unpack("a", packed(SiteEventTime::default(), ChunkEncoding::Columns), 0)
+            .decode_chunk("a", packed(SiteEventTime::default(), ChunkEncoding::Columns), 0)
             .expect_err("refused")
             .message
     };
@@ -90,7 +90,7 @@ fn rows_of_an_older_revision_keep_their_computed_columns() {
     let body = Bytes::from(
         ChunkEncoder::new(&sent, ChunkEncoding::Columns)
             .expect("types")
-            .pack(&batch, SiteEventTime::default())
+            .encode_rows(&batch, SiteEventTime::default())
             .expect("packed"),
     );
     let unpack = |fields: Vec<Field>| {
@@ -99,7 +99,7 @@ fn rows_of_an_older_revision_keep_their_computed_columns() {
         if let SourceConnector::Bridge(bridge) = &mut source.connector {
             bridge.listen.clear();
         }
-        ChunkDecoder::new(&source).unpack("plant-a", body.clone(), 0).map(|(rows, _)| rows)
+        ChunkDecoder::new(&source).decode_chunk("plant-a", body.clone(), 0).map(|(rows, _)| rows)
     };
     let rows = unpack(vec![
         column("2f", "o.f", DataType::Float64, false),
@@ -122,7 +122,7 @@ fn foreign_bytes_are_an_error_not_a_panic() {
     for form in FORMS {
         let whole = packed(SiteEventTime::default(), form);
         for end in 0..whole.len() {
-            assert!(unpacker.unpack("a", whole.slice(..end), 0).is_err(), "{form:?} cut at {end}");
+            assert!(unpacker.decode_chunk("a", whole.slice(..end), 0).is_err(), "{form:?} cut at {end}");
         }
     }
 }
@@ -137,10 +137,10 @@ fn event_time_follows_rows_or_is_sent_alone() {
         let (time, mut packer) =
             (SiteEventTime { watermark, idle }, ChunkEncoder::new(&schema, form).expect("it travels"));
         let mut read = |bytes: Bytes, skip| {
-            assert_eq!(is_silent(1, &bytes), skip == 0);
-            unpacker.unpack("a", bytes, skip).map(|(rows, time)| (rows.num_rows(), time))
+            assert_eq!(is_rowless_chunk(1, &bytes), skip == 0);
+            unpacker.decode_chunk("a", bytes, skip).map(|(rows, time)| (rows.num_rows(), time))
         };
         assert_eq!(read(packed(time, form), 1), Ok((2, time)));
-        assert_eq!(read(packer.pack_time(time).expect("packed").into(), 0), Ok((0, time)));
+        assert_eq!(read(packer.encode_event_time(time).expect("packed").into(), 0), Ok((0, time)));
     }
 }

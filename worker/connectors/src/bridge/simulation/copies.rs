@@ -61,10 +61,10 @@ impl Turns {
             while let Some(event) = events.pop_front() {
                 for action in site.sender.step(event) {
                     match action {
-                        sender::Action::Say(hello) => {
+                        sender::Action::SendHello(hello) => {
                             answers.extend(self.receiver.step(receiver::Event::Hello { session, hello }));
                         }
-                        sender::Action::Keep { generation, starts } => {
+                        sender::Action::PersistIdentity { generation, starts } => {
                             (site.generation, site.starts) = (generation, starts);
                         }
                         sender::Action::Send(first) => {
@@ -79,7 +79,7 @@ impl Turns {
                 }
             }
 
-            while let Some((chunk, _, taken)) = self.receiver.take("a") {
+            while let Some((chunk, _, taken)) = self.receiver.take_chunk("a") {
                 *self.read.entry(super::rows(&chunk).next().expect("one row")).or_default() += 1;
                 answers.push(taken);
             }
@@ -89,7 +89,7 @@ impl Turns {
             answers.extend(self.receiver.step(receiver::Event::Completed(Epoch(self.epoch))));
             for answer in answers {
                 match answer {
-                    Action::Say { session: of, answer } if of == session => {
+                    Action::Reply { session: of, answer } if of == session => {
                         events.push_back(sender::Event::Answered(answer));
                     }
                     other => panic!("copy {at}: {other:?}"),
@@ -97,8 +97,8 @@ impl Turns {
             }
         }
 
-        site.sender.step(sender::Event::Lost);
-        self.receiver.step(receiver::Event::Lost { session });
+        site.sender.step(sender::Event::Disconnected);
+        self.receiver.step(receiver::Event::Disconnected { session });
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 /// The first record that the parent's job would request from the site if it were restored with this state.
 fn next(site: &SimulatedBridgeSite, state: &State) -> Option<u64> {
-    Some(state.cursors.get("a")?.next_of(&site.starts))
+    Some(state.cursors.get("a")?.first_unread_record(&site.starts))
 }
 
 impl World {
@@ -40,7 +40,7 @@ impl World {
 
         self.generation = generation;
         let lost = self.state.lost.iter().filter(|row| **row & SILENT == 0).count() as u64;
-        match self.receiver.lost() {
+        match self.receiver.count_lost_rows() {
             counted if counted == lost => Ok(()),
             counted => Err(format!("{lost} rows are lost, but {counted} are counted as lost")),
         }
@@ -49,7 +49,7 @@ impl World {
     /// Checks that records declared lost were dropped by their site after one of its checkpoints covered them, and that
     /// their rows are counted once.
     pub(super) fn lose(&mut self, at: usize, action: &Action) -> Checked {
-        let Action::Lost { from, to, rows, .. } = action else { return Ok(()) };
+        let Action::ReportLostRows { from, to, rows, .. } = action else { return Ok(()) };
         let site = &self.sites[at];
         if *to > site.dropped {
             return Err(format!(

@@ -1,6 +1,6 @@
 //! The simulated site: a log on its disk, and the job that writes it.
 
-use crate::bridge::history::begin;
+use crate::bridge::history::append_job_start;
 use crate::bridge::receiver;
 use crate::bridge::sender::BridgeSender;
 use ef_proto::wire::generated::bridge::down::Answer;
@@ -75,7 +75,7 @@ impl SimulatedBridgeSite {
         // Deleted records stay deleted: the log continues from the checkpoint without them.
         (self.first, self.dropped) = (self.first.min(end), self.dropped.min(end));
         self.cut(end);
-        begin(&mut self.starts, random_id, end);
+        append_job_start(&mut self.starts, random_id, end);
         self.sender = BridgeSender::new("s", "a", self.generation, self.starts.clone(), end);
     }
 

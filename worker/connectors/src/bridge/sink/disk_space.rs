@@ -16,8 +16,7 @@ const SHORTAGE_LOG_PAUSE_MS: u64 = 60_000;
 impl BridgeSink {
     /// Appends a chunk of `records` log records. `rows` of them are rows; the others hold a watermark or the end of the
     /// input.
-    #[deprecated(note = "RENAME append append_chunk")]
-    pub(super) fn append(&mut self, records: u32, rows: u64, body: &[u8]) -> Result<()> {
+    pub(super) fn append_chunk(&mut self, records: u32, rows: u64, body: &[u8]) -> Result<()> {
         if body.len() as u64 > CHUNK_BYTES_MAX {
             let subject = if records == 1 { "a row" } else { "some rows" };
             let limit_mib = CHUNK_BYTES_MAX >> 20;
@@ -28,7 +27,7 @@ impl BridgeSink {
             )));
         }
 
-        let first_record = self.journal.next();
+        let first_record = self.journal.next_record();
         let chunk = seal(first_record, records, body);
         self.write_chunk_when_space_allows(&chunk, first_record)?;
         self.stall_reporter.clear();
@@ -36,10 +35,10 @@ impl BridgeSink {
         let bytes = chunk.len() as u64;
         self.written_bytes += bytes;
         self.bytes_since_barrier += bytes;
-        self.disk_budget.uplink(bytes);
-        self.disk_budget.changed(&mut self.log_bytes, self.journal.bytes());
-        self.backlog.written(first_record, rows, bytes, self.now_ms);
-        self.write_rate.written(rows, bytes, self.now_ms);
+        self.disk_budget.record_uplink_bytes(bytes);
+        self.disk_budget.record_log_size(&mut self.log_bytes, self.journal.size_bytes());
+        self.backlog.record_written_chunk(first_record, rows, bytes, self.now_ms);
+        self.write_rate.record_write(rows, bytes, self.now_ms);
         Ok(())
     }
 
@@ -55,7 +54,7 @@ impl BridgeSink {
                     JournalWriteResult::Ok => return Ok(()),
                     JournalWriteResult::Full => ExhaustedSpace::Log,
                     JournalWriteResult::Failed(error) => {
-                        let has_lost_records = self.journal.next() != first_record;
+                        let has_lost_records = self.journal.next_record() != first_record;
                         if error.kind() != ErrorKind::StorageFull || has_lost_records {
                             return Err(error).unavailable(|| format!("{}: its log", self.name));
                         }
@@ -65,23 +64,23 @@ impl BridgeSink {
             };
 
             // Deleting acknowledged records may free enough space.
-            let released = self.progress.released();
+            let released = self.progress.released_end();
             let log_bytes_before = self.log_bytes;
-            self.floor(released);
+            self.delete_released_records(released);
             if self.log_bytes < log_bytes_before {
                 continue;
             }
 
-            match self.remedy(exhausted, bytes, released) {
-                ShortageRemedy::DropOldest => self.drop_oldest()?,
-                ShortageRemedy::TakeKept => {
+            match self.choose_shortage_remedy(exhausted, bytes, released) {
+                ShortageRemedy::DropOldest => self.drop_oldest_log_file()?,
+                ShortageRemedy::UseReserve => {
                     // Sync first, so that a failed write loses no earlier record.
                     self.sync_log()?;
                     uses_reserve = true;
                 }
                 ShortageRemedy::Wait => {
                     self.report_shortage(exhausted);
-                    self.progress.wait(released)?;
+                    self.progress.wait_for_release(released)?;
                 }
                 ShortageRemedy::Fail => {
                     let option = if self.is_split_job { "offline.max-size" } else { "log.max-size" };
@@ -102,7 +101,7 @@ impl BridgeSink {
 
     /// The bytes that the disk budget lets the log write now.
     pub(super) fn measure_free_bytes(&self) -> u64 {
-        self.disk_budget.left(DiskUse::Uplink, self.log_bytes)
+        self.disk_budget.available_bytes(DiskUse::Uplink, self.log_bytes)
     }
 
     /// Measures the free space, and updates what depends on it.
@@ -111,50 +110,54 @@ impl BridgeSink {
 
         // Delete old rows to free space even while no new row arrives, because other users of the disk need the space.
         while self.free_bytes == 0
-            && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest
+            && self.choose_shortage_remedy(ExhaustedSpace::Share, 0, self.progress.released_end())
+                == ShortageRemedy::DropOldest
         {
-            self.drop_oldest()?;
+            self.drop_oldest_log_file()?;
             self.free_bytes = self.measure_free_bytes();
         }
 
-        self.bytes_since_barrier_max = self.disk_budget.between_checkpoints().min(self.limit_bytes / 4);
+        self.bytes_since_barrier_max = self.disk_budget.max_bytes_between_checkpoints().min(self.limit_bytes / 4);
 
-        let (_, bytes_per_hour) = self.write_rate.per_hour(self.now_ms);
+        let (_, bytes_per_hour) = self.write_rate.rows_and_bytes_per_hour(self.now_ms);
         let remaining_bytes = u128::from(self.limit_bytes.saturating_sub(self.log_bytes));
         if let Some(until_full_ms) = (remaining_bytes * 3_600_000).checked_div(bytes_per_hour.into()) {
-            self.disk_budget.log_lasts(until_full_ms as u64);
+            self.disk_budget.record_time_until_full(until_full_ms as u64);
         }
         Ok(())
     }
 
     /// Decides what to do about a lack of disk space. `bytes`: size of the next write. `released`: the position up to
     /// which the parent site has acknowledged the log.
-    #[deprecated(note = "RENAME remedy choose_shortage_remedy")]
-    pub(super) fn remedy(&self, exhausted: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
-        let committed = self.progress.committed();
+    pub(super) fn choose_shortage_remedy(
+        &self,
+        exhausted: ExhaustedSpace,
+        bytes: u64,
+        released: u64,
+    ) -> ShortageRemedy {
+        let committed = self.progress.committed_end();
         let shortage = LogShortage {
-            drops: self.dropped.is_some(),
-            has_old: self.journal.old(committed).is_some(),
-            sends: released < committed,
-            is_kept: self.is_at_barrier && self.disk_budget.left(DiskUse::Input, 0) >= bytes,
+            may_drop_rows: self.dropped.is_some(),
+            has_droppable_file: self.journal.oldest_file_end(committed).is_some(),
+            is_sending: released < committed,
+            may_use_reserve: self.is_at_barrier && self.disk_budget.available_bytes(DiskUse::Input, 0) >= bytes,
         };
-        shortage.remedy(exhausted)
+        shortage.choose_remedy(exhausted)
     }
 
     /// Deletes the oldest file of the log, although the parent site does not have its rows.
-    #[deprecated(note = "RENAME drop_oldest drop_oldest_log_file")]
-    pub(super) fn drop_oldest(&mut self) -> Result<()> {
+    pub(super) fn drop_oldest_log_file(&mut self) -> Result<()> {
         // The log never deletes its last durable file, which records the current record number; so sync the newest file
         // first.
         self.sync_log()?;
 
-        let released = self.progress.released();
-        let first_unsent = self.journal.first().max(released);
-        let file_end = self.journal.old(self.progress.committed());
+        let released = self.progress.released_end();
+        let first_unsent = self.journal.first_record().max(released);
+        let file_end = self.journal.oldest_file_end(self.progress.committed_end());
         let (dropped, end) = self.dropped.as_mut().zip(file_end).expect("the remedy of a log that has such a file");
 
         let rows_before = dropped.rows;
-        dropped.add(&mut JournalReader::new(self.directory.join("log")), first_unsent, end, released);
+        dropped.count_dropped_range(&mut JournalReader::new(self.directory.join("log")), first_unsent, end, released);
         if let Err(error) = dropped.write(&self.directory) {
             tracing::warn!(
                 "{}: the count of the sink's dropped rows cannot be saved now, and will be saved later: {error}",
@@ -171,18 +174,20 @@ impl BridgeSink {
             );
         }
 
-        self.progress.drops(end, dropped.silent());
+        self.progress.announce_dropped_records(end, dropped.rowless_spans());
         self.journal
-            .floor(end)
+            .delete_before(end)
             .unavailable(|| format!("{}: the oldest file of the sink's log cannot be deleted", self.name))?;
-        self.floor(end);
+        self.delete_released_records(end);
         Ok(())
     }
 
     /// Reports that space has run out. Shortages in quick succession are logged only once.
     pub(super) fn report_shortage(&mut self, exhausted: ExhaustedSpace) {
         let (kind, reason) = match exhausted {
-            ExhaustedSpace::Share | ExhaustedSpace::Disk => (SubtaskStallKind::Disk, self.disk_budget.shortage()),
+            ExhaustedSpace::Share | ExhaustedSpace::Disk => {
+                (SubtaskStallKind::Disk, self.disk_budget.describe_shortage())
+            }
             ExhaustedSpace::Log if self.is_split_job => {
                 (SubtaskStallKind::Room, "the sink's log is full ('offline.max-size')".into())
             }
@@ -196,14 +201,13 @@ impl BridgeSink {
         }
     }
 
-    #[deprecated(note = "RENAME floor delete_released_records")]
-    pub(super) fn floor(&mut self, released: u64) {
+    pub(super) fn delete_released_records(&mut self, released: u64) {
         // Delete the log files that the parent site has acknowledged. If that fails, the next call retries.
-        if let Err(error) = self.journal.floor(released) {
+        if let Err(error) = self.journal.delete_before(released) {
             tracing::warn!("{}: a file of the sink's log cannot be deleted: {error}", self.name);
         }
-        self.disk_budget.changed(&mut self.log_bytes, self.journal.bytes());
-        self.progress.begins_at(self.journal.first());
-        self.backlog.released(released);
+        self.disk_budget.record_log_size(&mut self.log_bytes, self.journal.size_bytes());
+        self.progress.set_first_record(self.journal.first_record());
+        self.backlog.release_records_before(released);
     }
 }

@@ -3,9 +3,9 @@
 use super::{BridgeInputEnd, BridgeSink, Position, VERSION};
 use crate::bridge::bridges::ParentEndpoint;
 use crate::bridge::dropped::DroppedRecords;
-use crate::bridge::history::begin;
+use crate::bridge::history::append_job_start;
 use crate::bridge::identity::StreamIdentity;
-use crate::bridge::open_log::{go_back, random_id};
+use crate::bridge::open_log::{open_and_rewind_log, random_id};
 use crate::bridge::progress::SharedProgress;
 use crate::bridge::rate::HourlyWriteRate;
 use crate::bridge::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime};
@@ -43,11 +43,11 @@ impl BridgeSink {
         ef_store::create_directory(directory).unavailable(|| name.clone())?;
         let local_identity = StreamIdentity::read(directory)?;
         if let Some(identity) = &local_identity {
-            identity.check(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
+            identity.check_matches_options(options).map_err(|error| error.with_message(format!("{name}: {error}")))?;
         } else {
             // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with
             // that site.
-            position.take_if(|position| position.identity.check(options).is_err());
+            position.take_if(|position| position.identity.check_matches_options(options).is_err());
         }
 
         let parent = find_parent_endpoint(&name, options, context)?;
@@ -63,32 +63,33 @@ impl BridgeSink {
         let since_ms = position.as_ref().map_or(0, |position| position.since_ms);
         let sent_rows = position.map(|position| position.sent_rows).unwrap_or_default();
 
-        let disk_budget = &context.room;
+        let disk_budget = &context.disk_budget;
         let limits = JournalLimits { limit: options.log_bytes, file_bytes: disk_budget.file_bytes(options.log_bytes) };
-        let journal = go_back(&name, &log_path, limits, restored_log_id, end)?;
-        let log_bytes = journal.bytes();
+        let journal = open_and_rewind_log(&name, &log_path, limits, restored_log_id, end)?;
+        let log_bytes = journal.size_bytes();
 
         // Store the log's identity, which lists this job start, before any record number is reused for other rows.
-        begin(&mut identity.starts, random_id(), end);
+        append_job_start(&mut identity.starts, random_id(), end);
         identity.write(directory)?;
 
         let sender =
             BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
-        let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
+        let progress =
+            Arc::new(SharedProgress::new(end, released, journal.first_record(), dropped.rowless_spans(), identity));
 
         let now_ms = context.now_ms.max(0) as u64;
-        let first_waiting = released.max(journal.first());
+        let first_waiting = released.max(journal.first_record());
         let mut backlog = BacklogTracker::default();
         if first_waiting < end {
             let written_ms = if since_ms == 0 { now_ms } else { since_ms };
-            backlog.written(first_waiting, end - first_waiting, log_bytes, written_ms);
+            backlog.record_written_chunk(first_waiting, end - first_waiting, log_bytes, written_ms);
         }
 
         let uplink = BridgeUplink {
             name: name.clone(),
             parent,
-            rate_limit: context.bridges.share(options.rate_limit, options.urgent),
+            rate_limit: context.bridges.join_rate_limit(options.rate_limit, options.urgent),
             progress: progress.clone(),
             stall_reporter: context.stall_reasons.reporter(),
             sender,
@@ -105,7 +106,7 @@ impl BridgeSink {
             name,
             directory: directory.clone(),
             is_split_job,
-            is_last_run: context.last.clone(),
+            is_last_run: context.is_last_run.clone(),
             journal,
             encoder: ChunkEncoder::new(schema, encoding)?,
             buffered: Vec::new(),
@@ -122,9 +123,9 @@ impl BridgeSink {
             limit_bytes: options.log_bytes,
             disk_budget: disk_budget.clone(),
             log_bytes,
-            free_bytes: disk_budget.left(DiskUse::Uplink, log_bytes),
+            free_bytes: disk_budget.available_bytes(DiskUse::Uplink, log_bytes),
             bytes_since_barrier: 0,
-            bytes_since_barrier_max: disk_budget.between_checkpoints().min(options.log_bytes / 4),
+            bytes_since_barrier_max: disk_budget.max_bytes_between_checkpoints().min(options.log_bytes / 4),
             has_requested_checkpoint: false,
             last_shortage_ms: None,
             is_at_barrier: false,
@@ -147,10 +148,10 @@ fn decode_restored_position(name: &str, restore: &SinkRestore<'_>) -> Result<Opt
 
 fn find_parent_endpoint(name: &str, options: &Options, context: &SubtaskContext) -> Result<ParentEndpoint> {
     if !options.address.is_empty() {
-        return Ok(ParentEndpoint::at(&options.address));
+        return Ok(ParentEndpoint::from_address(&options.address));
     }
 
-    match context.bridges.up() {
+    match context.bridges.parent_endpoint() {
         Some(parent) if !parent.urls.urls().is_empty() => Ok(parent.clone()),
         _ => Err(Error::invalid(format!(
             "{name}: this process has no coordinator of its own through which to send rows to the parent site"
@@ -181,7 +182,7 @@ fn take_over_restored_log(
     // The job may meanwhile have run on another machine and continued its log there, which makes the local log
     // outdated.
     let has_continued_elsewhere = matches!(takeover, LogTakeover::Missing)
-        && restored.check(options).is_ok()
+        && restored.check_matches_options(options).is_ok()
         && restored.starts.last().is_some_and(|last| !local.starts.contains(last));
     Ok(if has_continued_elsewhere { restored.clone() } else { local })
 }

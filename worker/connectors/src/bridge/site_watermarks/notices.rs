@@ -9,8 +9,7 @@ const REPORTED_MAX: usize = 100;
 
 impl SiteWatermarks {
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
-    #[deprecated(note = "RENAME absent list_absent_sites")]
-    pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
+    pub fn list_absent_sites(&self, now_ms: i64) -> Vec<SiteAbsence> {
         let absences =
             self.partitions.iter().filter_map(|(site, partition)| self.describe_absence(site, partition, now_ms));
         let late_rows =
@@ -32,7 +31,7 @@ impl SiteWatermarks {
 
         let is_behind = partition.state.behind;
         let late_join = partition.late_join.filter(|join| is_recent(join.detected_ms, now_ms));
-        let since_ms = match (late_join, self.offline_sites.of(site)) {
+        let since_ms = match (late_join, self.offline_sites.offline_time(site)) {
             (Some(join), _) => join.event_time_ms,
             (None, Some(offline)) if is_behind || offline.waited_ms >= LONG_MS as u64 => offline.since_ms,
             (None, _) => return None,
@@ -47,14 +46,12 @@ impl SiteWatermarks {
     }
 
     /// The site that holds back event time: the one that is furthest behind.
-    #[deprecated(note = "RENAME waits_for find_slowest_site")]
-    pub fn waits_for(&self) -> Option<LaggingSite> {
+    pub fn find_slowest_site(&self) -> Option<LaggingSite> {
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
-        let (site, slowest) = self
-            .partitions
-            .iter()
-            .filter(|(_, partition)| partition.is_awaited() && !partition.is_idle())
-            .min_by_key(|(site, partition)| (partition.state.watermark, self.offline_sites.of(site).is_none()))?;
+        let (site, slowest) =
+            self.partitions.iter().filter(|(_, partition)| partition.is_awaited() && !partition.is_idle()).min_by_key(
+                |(site, partition)| (partition.state.watermark, self.offline_sites.offline_time(site).is_none()),
+            )?;
 
         let highest_watermark = self.partitions.values().filter_map(|partition| partition.state.watermark).max();
         let behind_ms = match (highest_watermark, slowest.state.watermark) {
@@ -63,7 +60,7 @@ impl SiteWatermarks {
         };
         Some(LaggingSite {
             site: site.clone(),
-            away_since_ms: self.offline_sites.of(site).map(|offline| offline.since_ms.max(0) as u64),
+            away_since_ms: self.offline_sites.offline_time(site).map(|offline| offline.since_ms.max(0) as u64),
             behind_ms,
             age_ms: slowest.age_ms,
         })

@@ -138,7 +138,7 @@ impl SitePartition {
 
         // Detects a site whose event time will never catch up with the other sites, because its clock is wrong or its
         // rows always arrive late.
-        let has_lasting_lag = is_sample_due && lag_ms >= earlier.lag_ms && offline_sites.may_wait(lag_ms);
+        let has_lasting_lag = is_sample_due && lag_ms >= earlier.lag_ms && offline_sites.is_within_max_wait(lag_ms);
         if is_near || has_lasting_lag {
             self.state.behind = false;
         }

@@ -66,18 +66,19 @@ impl World {
         while let Some(polled) = self.partitions.next_event() {
             let change = match polled {
                 PollResult::Opened(partition) => {
-                    self.task.open_at(partition, self.partitions.restored_watermark(partition).unwrap_or(i64::MIN));
+                    self.task
+                        .open_channel_at(partition, self.partitions.restored_watermark(partition).unwrap_or(i64::MIN));
                     WatermarkChange::None
                 }
-                PollResult::Watermark(partition, watermark) => self.task.advance(partition, watermark),
-                PollResult::Quiet(partition) => self.task.idle(partition),
-                PollResult::Closed(partition) => self.task.close(partition),
-                PollResult::Idle | PollResult::Apart => self.task.rest(),
+                PollResult::Watermark(partition, watermark) => self.task.advance_channel(partition, watermark),
+                PollResult::Quiet(partition) => self.task.mark_channel_idle(partition),
+                PollResult::Closed(partition) => self.task.close_channel(partition),
+                PollResult::Idle | PollResult::Apart => self.task.mark_task_idle(),
                 other => panic!("{other:?}"),
             };
             self.reported.push(change);
         }
-        assert_eq!(self.task.current(), self.partitions.merger.current());
+        assert_eq!(self.task.merged_watermark(), self.partitions.merger.merged_watermark());
     }
 
     /// Feeds rows of a site with this event time, and returns the merged event time, both in hours.
@@ -87,19 +88,19 @@ impl World {
 
     fn reads(&mut self, site: &str, hours: f64, has_backlog: bool) -> Option<f64> {
         let time = SiteEventTime { watermark: Some((hours * HOUR as f64) as i64), idle: false };
-        self.partitions.hear(site, time, has_backlog, self.now_ms, self.others_ms);
+        self.partitions.record_event_time(site, time, has_backlog, self.now_ms, self.others_ms);
         self.reached()
     }
 
     fn reached(&mut self) -> Option<f64> {
         self.report();
-        self.task.current().map(hours)
+        self.task.merged_watermark().map(hours)
     }
 
     fn pass(&mut self, ms: i64) -> Option<f64> {
         for _ in 0..ms / 1000 {
             self.now_ms += 1000;
-            self.partitions.look(self.now_ms, self.others_connected, |site| SiteLinkStatus {
+            self.partitions.check_site_links(self.now_ms, self.others_connected, |site| SiteLinkStatus {
                 is_connected: !self.away.contains(&site),
                 has_backlog: self.backlogs.contains(&site),
                 is_gone: self.deleted.contains(&site),
@@ -109,7 +110,7 @@ impl World {
     }
 
     fn restart(self) -> World {
-        let kept: BTreeMap<&String, SiteTimeSnapshot> = self.partitions.kept().collect();
+        let kept: BTreeMap<&String, SiteTimeSnapshot> = self.partitions.snapshot_sites().collect();
         let text = serde_json::to_string(&kept).expect("it is written");
         let kept = serde_json::from_str(&text).expect("it reads");
         let mut world = World::new(self.max_hold_ms, Some(kept), self.now_ms);
@@ -158,7 +159,10 @@ fn timed_out_site_counts_again_only_after_catching_up() {
     world.away = vec!["a"];
     assert_eq!([world.reports("b", 5.0), world.pass(HOUR - 1000)], [Some(1.0); 2], "it is waited for");
     assert_eq!(world.pass(1000), Some(5.0));
-    assert_eq!(world.partitions.absent(world.now_ms).iter().map(|absence| absence.let_go).collect::<Vec<_>>(), [true]);
+    assert_eq!(
+        world.partitions.list_absent_sites(world.now_ms).iter().map(|absence| absence.let_go).collect::<Vec<_>>(),
+        [true]
+    );
     let mut world = world.restart();
     world.away.clear();
     assert_eq!([world.pass(1000), world.reports("a", 2.0), world.reports("b", 6.0)], [Some(5.0), Some(5.0), Some(6.0)]);
@@ -192,7 +196,7 @@ fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
     world.reports("b", 9.0);
     world.pass(HOUR);
     // A site joins the job, and will send nothing.
-    world.partitions.meet("silent", world.now_ms);
+    world.partitions.register_site("silent", world.now_ms);
     assert_eq!(
         [world.reports("a", 10.0), world.reports("b", 10.0)],
         [Some(9.0); 2],
@@ -200,14 +204,14 @@ fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
     );
     assert_eq!(world.pass(NEAR_MS), Some(10.0));
     // A site joins the job with a day's backlog of old rows.
-    world.partitions.meet("old", world.now_ms);
+    world.partitions.register_site("old", world.now_ms);
     assert_eq!(world.reports("old", 1.0), Some(10.0));
     assert_eq!([world.reports("a", 11.0), world.reports("b", 11.0)], [Some(10.0), Some(11.0)]);
-    let reported = world.partitions.absent(world.now_ms);
+    let reported = world.partitions.list_absent_sites(world.now_ms);
     assert!(reported.len() == 1 && reported[0].site == "old" && reported[0].joined, "{reported:?}");
     assert_eq!(reported[0].since_ms, 10 * HOUR);
     // A site joins the job with current rows.
-    world.partitions.meet("new", world.now_ms);
+    world.partitions.register_site("new", world.now_ms);
     assert_eq!([world.reports("a", 12.0), world.reports("b", 12.0)], [Some(11.0); 2], "its first rows are waited for");
     assert_eq!(world.reports("new", 12.0), Some(12.0));
     // The job restarts.
@@ -230,9 +234,9 @@ fn idle_site_whose_link_is_cut_may_have_new_rows() {
     world.reports("a", 1.0);
     world.reports("b", 1.0);
     let idle = SiteEventTime { watermark: Some(HOUR), idle: true };
-    world.partitions.hear("a", idle, true, 0, None);
+    world.partitions.record_event_time("a", idle, true, 0, None);
     assert_eq!(world.reports("b", 2.0), Some(1.0), "more has come from there");
-    world.partitions.hear("a", idle, false, 0, None);
+    world.partitions.record_event_time("a", idle, false, 0, None);
     assert_eq!(world.reached(), Some(2.0));
     world.away = vec!["a"];
     world.pass(1000);
@@ -273,19 +277,19 @@ impl Union {
             for change in input.reported.drain(..) {
                 match change {
                     WatermarkChange::None => {}
-                    WatermarkChange::Advanced(watermark) => drop(self.all.advance(channel, watermark)),
+                    WatermarkChange::Advanced(watermark) => drop(self.all.advance_channel(channel, watermark)),
                     WatermarkChange::Idle(reached) => {
                         if let Some(watermark) = reached {
-                            self.all.advance(channel, watermark);
+                            self.all.advance_channel(channel, watermark);
                         }
-                        self.all.idle(channel);
+                        self.all.mark_channel_idle(channel);
                     }
                 }
             }
         }
         let [a, b] = &mut self.inputs;
-        (a.others_ms, b.others_ms) = (b.task.current(), a.task.current());
-        self.all.current().map(hours)
+        (a.others_ms, b.others_ms) = (b.task.merged_watermark(), a.task.merged_watermark());
+        self.all.merged_watermark().map(hours)
     }
 
     fn reports(&mut self, input: usize, site: &str, hours: f64) -> Option<f64> {
@@ -329,7 +333,7 @@ fn input_whose_only_site_is_deleted_at_once_is_idle_at_once() {
     assert_eq!(union.pass(1000), Some(1.0), "also in the first minute of the job");
     let mut union = union.restart();
     for input in &mut union.inputs {
-        input.partitions.settle_at(NEAR_MS, input.now_ms);
+        input.partitions.restore_startup_deadline(NEAR_MS, input.now_ms);
     }
     assert_eq!(
         [union.reports(0, "a", 2.0), union.pass(1000)],
@@ -350,12 +354,12 @@ fn late_rows_of_a_returning_site_are_counted_until_it_catches_up() {
     assert_eq!(union.reports(0, "a", others), Some(others));
     (union.inputs[1].away, union.inputs[1].deleted) = (vec![], vec![]);
     let now_ms = union.inputs[1].now_ms;
-    union.inputs[1].partitions.meet("b", now_ms);
+    union.inputs[1].partitions.register_site("b", now_ms);
     for (hours, rows) in [(1.0 + 1.0 / 256.0, 3), (1.0 + 1.0 / 128.0, 4), (others, 5), (1.0 + 1.0 / 32.0, 6)] {
-        union.inputs[1].partitions.read("b", rows);
+        union.inputs[1].partitions.record_rows_read("b", rows);
         union.reports(1, "b", hours);
     }
-    let reported = union.inputs[1].partitions.absent(now_ms);
+    let reported = union.inputs[1].partitions.list_absent_sites(now_ms);
     assert_eq!(reported.iter().map(|absence| (&*absence.site, absence.late_rows)).collect::<Vec<_>>(), [("b", 12)]);
 }
 
@@ -373,7 +377,7 @@ fn site_that_joins_an_idle_input_is_awaited_for_a_minute() {
     union.reports(0, "a", 1.0);
     assert_eq!(union.pass(NEAR_MS), Some(1.0));
     let now_ms = union.inputs[1].now_ms;
-    union.inputs[1].partitions.meet("b", now_ms);
+    union.inputs[1].partitions.register_site("b", now_ms);
     assert_eq!([union.reached(), union.reports(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
     // A restart of the job resets the one-minute wait for a joining site.
     union.pass(NEAR_MS / 2);
@@ -489,7 +493,7 @@ fn site_that_event_time_waits_for_is_named() {
     let mut world = World::new(None, None, 0);
     world.reports("a", 5.0);
     let waits = |world: &World| {
-        let found = world.partitions.waits_for().expect("somebody is last");
+        let found = world.partitions.find_slowest_site().expect("somebody is last");
         (found.site, found.away_since_ms, found.behind_ms)
     };
     assert_eq!(waits(&world), ("b".into(), None, 0), "it has not said where it is");

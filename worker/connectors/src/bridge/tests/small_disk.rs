@@ -30,7 +30,7 @@ fn small(directory: &Path, others: &Arc<AtomicU64>) -> (DiskBudget, Arc<AtomicU6
 fn open(site: &str, drops_oldest: bool, at: &Rendezvous, directory: &Path, room: &DiskBudget) -> BridgeSink {
     let options = connector::BridgeSinkOptions { drops_oldest, log_bytes: 1 << 30, ..options(site, &at.address) };
     let durable = Some(directory.join(site));
-    let place = SubtaskContext { durable, room: room.clone(), bridges: at.bridges.clone(), ..place() };
+    let place = SubtaskContext { durable, disk_budget: room.clone(), bridges: at.bridges.clone(), ..place() };
     BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens")
 }
 
@@ -92,7 +92,7 @@ fn alarm_finds_space_beside_a_backlog_that_may_drop() {
     // When other files take more of the disk, the sink must delete old rows even though no new row arrives.
     others.store(6 * MB, Ordering::Relaxed);
     raw.on_clock(5000).expect("no failure");
-    assert!(room.left(DiskUse::Uplink, u64::MAX) > 0);
+    assert!(room.available_bytes(DiskUse::Uplink, u64::MAX) > 0);
     assert!(raw.backlog().expect("it has a log").dropped_rows > backlogs[0].dropped_rows);
     write(&mut alarms, 151, 150..151);
 }
@@ -144,8 +144,12 @@ fn sink_reports_a_full_disk_until_there_is_space() {
     let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
-    let place =
-        SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
+    let place = SubtaskContext {
+        durable: Some(directory.path().join("a")),
+        disk_budget: room,
+        bridges: at.bridges.clone(),
+        ..place()
+    };
     let options = connector::BridgeSinkOptions { log_bytes: 1 << 30, ..options("a", &at.address) };
     let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
@@ -178,7 +182,7 @@ fn dropped_rows_are_counted_once() {
     let (own, end) = (directory.path().join("a"), 2 * ROWS as u64);
     for _ in 0..2 {
         let mut dropped = DroppedRecords::read(&own, end).expect("it reads");
-        dropped.add(&mut JournalReader::new(own.join("log")), 0, end, 0);
+        dropped.count_dropped_range(&mut JournalReader::new(own.join("log")), 0, end, 0);
         dropped.write(&own).expect("there is room");
         assert_eq!(dropped.rows, end);
     }
@@ -198,8 +202,12 @@ fn sink_without_a_backlog_does_not_wait_for_space() {
     let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
-    let place =
-        SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
+    let place = SubtaskContext {
+        durable: Some(directory.path().join("a")),
+        disk_budget: room,
+        bridges: at.bridges.clone(),
+        ..place()
+    };
     let mut sink = BridgeSink::open(&options("a", ""), &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
     others.store(15 * MB, Ordering::Relaxed);

@@ -77,7 +77,7 @@ impl MessageLog {
         let limits = JournalLimits { limit, file_bytes: budget.file_bytes(limit) };
         let disk = JournalDirectory::open(directory).unavailable(failed)?;
         let (mut journal, _) = DurableLog::open(disk, RandomState::new().hash_one(directory), limits)?;
-        if journal.next() == 0 && !matches!(journal.write(&journal::seal(0, 1, &[])), JournalWriteResult::Ok) {
+        if journal.next_record() == 0 && !matches!(journal.write(&journal::seal(0, 1, &[])), JournalWriteResult::Ok) {
             return Err(Error::new(ErrorCode::Unavailable, failed()));
         }
 
@@ -99,7 +99,7 @@ impl MessageLog {
 
     /// The number of the oldest record.
     pub fn first(&self) -> u64 {
-        lock(&self.writer).journal.first()
+        lock(&self.writer).journal.first_record()
     }
 
     /// The number after the last durable record.
@@ -129,10 +129,10 @@ impl MessageLog {
             return Err(AppendError::Closed);
         }
 
-        let number = journal.next();
-        let fits = self.budget.left(DiskUse::Unread, journal.bytes()) >= record.len() as u64;
+        let number = journal.next_record();
+        let fits = self.budget.available_bytes(DiskUse::Unread, journal.size_bytes()) >= record.len() as u64;
         let written = if fits { journal.write(&journal::seal(number, 1, record)) } else { JournalWriteResult::Full };
-        self.budget.changed(counted, journal.bytes());
+        self.budget.record_log_size(counted, journal.size_bytes());
 
         match written {
             JournalWriteResult::Ok => Ok((number, *failures)),
@@ -158,7 +158,7 @@ impl MessageLog {
     /// Allows the records before `floor` to be deleted. A failed deletion is repeated by the next call.
     pub fn trim(&self, floor: u64) {
         let LogWriter { journal, counted, .. } = &mut *lock(&self.writer);
-        let _ = journal.floor(floor);
-        self.budget.changed(counted, journal.bytes());
+        let _ = journal.delete_before(floor);
+        self.budget.record_log_size(counted, journal.size_bytes());
     }
 }

@@ -179,7 +179,7 @@ pub fn open(
             LogTakeover::Own | LogTakeover::Moved { .. } => {}
         }
     }
-    let log = Arc::new(MessageLog::open(&directory, options.log_bytes, place.room.clone(), clock)?);
+    let log = Arc::new(MessageLog::open(&directory, options.log_bytes, place.disk_budget.clone(), clock)?);
     let own = restored.as_ref().filter(|position| position.log == log.id).map(|position| position.next);
     if own.is_some_and(|next| next < log.first() || next > log.durable()) {
         return Err(Error::corrupt(format!(
@@ -196,7 +196,7 @@ pub fn open(
     if matches!(options.input, HttpInput::Poll(_)) {
         let mut reader = JournalReader::new(directory.clone());
         for number in next..log.durable() {
-            stored.record_message(&parse_message(&reader.chunk(number)?, number)?);
+            stored.record_message(&parse_message(&reader.read_chunk(number)?, number)?);
         }
     }
     let has_last_page = next < log.durable() && !stored.last.has_next;
@@ -263,7 +263,7 @@ impl HttpSourceReader {
             && bytes < BATCH_BYTES
             && !self.decoder.is_full()
         {
-            let chunk = self.unfinished.take().map_or_else(|| self.reader.chunk(self.next), Ok)?;
+            let chunk = self.unfinished.take().map_or_else(|| self.reader.read_chunk(self.next), Ok)?;
             let message = parse_message(&chunk, self.next)?;
             let (path, _) = message.split_path();
 

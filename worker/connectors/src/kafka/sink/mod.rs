@@ -207,7 +207,7 @@ pub fn sink(
         spool: KafkaSpool::new(directory, held.clone()),
         held,
         spool_bytes_max: options.spool_bytes,
-        room: place.room.clone(),
+        room: place.disk_budget.clone(),
         shortage: place.stall_reasons.reporter(),
         committer: KafkaCommitter::start(state, &name, connect)?,
         uid: format!("kafka-{}-{}", place.incarnation, place.index),
@@ -280,14 +280,14 @@ impl ExactlyOnceKafkaSink {
     /// Blocks while the buffer of uncommitted rows or the disk is full and sending rows to Kafka can free space.
     fn hold_back(&self) -> Result<()> {
         let held = || self.held.load(Ordering::Relaxed);
-        let disk_is_full = || self.room.left(DiskUse::Input, held()) == 0;
+        let disk_is_full = || self.room.available_bytes(DiskUse::Input, held()) == 0;
         let is_full = || held() > self.spool_bytes_max || disk_is_full();
         if !is_full() {
             return Ok(());
         }
 
         if disk_is_full() {
-            self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage())
+            self.shortage.meets(SubtaskStallKind::Disk, self.room.describe_shortage())
         } else {
             self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
         }

@@ -60,7 +60,7 @@ impl<D: JournalStorage> IngestLog<D> {
     }
 
     pub fn free_bytes(&self) -> u64 {
-        self.limit_bytes.saturating_sub(self.journal.bytes())
+        self.limit_bytes.saturating_sub(self.journal.size_bytes())
     }
 
     pub fn outstanding(&self) -> &UnreleasedPacketIds {
@@ -81,7 +81,7 @@ impl<D: JournalStorage> IngestLog<D> {
                 self.outstanding.clone_from(outstanding);
                 IngestAppendResult::Durable(end)
             }
-            Err(error) => IngestAppendResult::Failed(self.journal.next(), error),
+            Err(error) => IngestAppendResult::Failed(self.journal.next_record(), error),
         }
     }
 }

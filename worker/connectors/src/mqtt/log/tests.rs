@@ -107,8 +107,8 @@ impl World {
     fn start(&mut self) {
         let (log, _) =
             IngestLog::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
-        self.inbox = AckTracker::new(log.journal.next(), log.outstanding().clone());
-        self.chunk = IngestChunk::new(log.journal.next(), 0);
+        self.inbox = AckTracker::new(log.journal.next_record(), log.outstanding().clone());
+        self.chunk = IngestChunk::new(log.journal.next_record(), 0);
         self.log = Some(log);
         self.connect();
     }
@@ -192,7 +192,7 @@ impl World {
     fn records(&self) -> Vec<(u32, u8)> {
         let log = self.log.as_ref().expect("it is open");
         let mut found = Vec::new();
-        for chunk in self.disk.chunks(log.journal.next()).expect("they are whole") {
+        for chunk in self.disk.chunks(log.journal.next_record()).expect("they are whole") {
             let mut at = CHUNK_HEAD;
             while let Some((record, behind)) = record(&chunk, at) {
                 if record.kind == IngestRecordKind::Message {
@@ -208,8 +208,8 @@ impl World {
     fn raise_floor(&mut self) {
         let records = self.records();
         let log = self.log.as_mut().expect("it is open");
-        let floor = self.random.random_range(log.journal.first()..=log.journal.next());
-        log.journal.floor(floor).expect("files can be deleted");
+        let floor = self.random.random_range(log.journal.first_record()..=log.journal.next_record());
+        log.journal.delete_before(floor).expect("files can be deleted");
         let stay = self.records().len();
         self.read.extend_from_slice(&records[..records.len() - stay]);
     }
@@ -346,12 +346,12 @@ fn files_before_the_floor_are_deleted_and_the_rest_opens() {
             IngestAppendResult::Durable(_)
         ));
     }
-    log.journal.floor(5).unwrap();
+    log.journal.delete_before(5).unwrap();
     assert_eq!(disk.firsts(), [4, 6]);
     drop(log);
     let (log, opened) = IngestLog::open(disk, 2, 4_u64 << 20).unwrap();
     assert_eq!(
-        (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
+        (log.journal.id(), log.journal.first_record(), log.journal.next_record(), opened.cut),
         (1, 4, 8, 0),
         "the id is the log's own"
     );
@@ -372,7 +372,7 @@ fn log_of_a_released_version_opens_whole_and_is_written_the_same_way() {
     disk.put(3, stored.clone());
     let (log, opened) = IngestLog::open(disk.clone(), 1, 4_u64 << 20).unwrap();
     assert_eq!(
-        (log.journal.id(), log.journal.first(), log.journal.next(), opened.cut),
+        (log.journal.id(), log.journal.first_record(), log.journal.next_record(), opened.cut),
         (0x0123_4567_89ab_cdef, 3, 6, 0)
     );
     let content = fingerprint(b"a/b", br#"{"v":1}"#);

@@ -103,7 +103,7 @@ impl World {
                 }
                 Action::Command { deployment, .. } => assert!(self.agents.contains_key(deployment)),
                 Action::DropAgent(deployment) => assert!(self.agents.remove(deployment).is_some()),
-                Action::KeepTerm(_)
+                Action::PersistTerm(_)
                 | Action::Welcomed { .. }
                 | Action::Sites { .. }
                 | Action::DeleteJobs(_)
@@ -140,7 +140,7 @@ impl World {
     }
 
     fn pull(&mut self, session: &mut CoordinatorSession) -> bool {
-        match session.pull() {
+        match session.take_next_report() {
             None => return false,
             Some(WorkerMessage::Hello(hello)) => {
                 let held: BTreeSet<&DeploymentId> = hello.deployments.iter().map(|held| &held.deployment).collect();
@@ -176,22 +176,22 @@ proptest! {
                     // The coordinator sends a `Welcome` only after it has received the `WorkerHello`.
                     while world.pull(&mut session) {}
                     let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true };
-                    let mut actions = session.step(Event::Order(CoordinatorMessage { term, body }), world.now);
-                    if actions == [Action::KeepTerm(term)] {
+                    let mut actions = session.step(Event::Message(CoordinatorMessage { term, body }), world.now);
+                    if actions == [Action::PersistTerm(term)] {
                         world.term = term;
-                        actions = session.step(Event::TermKept, world.now);
+                        actions = session.step(Event::TermPersisted, world.now);
                     }
                     world.welcomed |= matches!(actions[..], [Action::Welcomed { .. }]);
                     prop_assert_eq!(world.up && term == world.term, matches!(actions[..], [Action::Welcomed { .. }]));
                 }
                 Op::Order { term, region, incarnation, command, kept } => {
                     let id = DeploymentId { region, ..id(incarnation) };
-                    let (before, newest) = (session.hello(), session.region(&id).pop());
+                    let (before, newest) = (session.build_hello(), session.list_deployments_of_same_region(&id).pop());
                     let body = CoordinatorMessageBody::Command { deployment: id.clone(), command: command.clone() };
-                    let mut actions = session.step(Event::Order(CoordinatorMessage { term, body }), world.now);
+                    let mut actions = session.step(Event::Message(CoordinatorMessage { term, body }), world.now);
                     if world.up && term > world.term {
-                        prop_assert_eq!(actions, [Action::KeepTerm(term)]);
-                        prop_assert_eq!(&session.hello(), &before);
+                        prop_assert_eq!(actions, [Action::PersistTerm(term)]);
+                        prop_assert_eq!(&session.build_hello(), &before);
                         if !kept {
                             session.step(Event::Disconnected, world.now);
                             (world.up, world.welcomed) = (false, false);
@@ -199,16 +199,16 @@ proptest! {
                             continue;
                         }
                         world.term = term;
-                        actions = session.step(Event::TermKept, world.now);
+                        actions = session.step(Event::TermPersisted, world.now);
                     } else if !world.up || term < world.term {
                         prop_assert!(matches!(actions[..], [] | [Action::Warn { .. }]), "{:?}", actions);
-                        prop_assert_eq!(&session.hello(), &before);
+                        prop_assert_eq!(&session.build_hello(), &before);
                         continue;
                     }
                     let older = matches!(command, AgentCommand::Deploy(_)) && newest.is_some_and(|newest| newest > id);
                     if older {
                         prop_assert!(matches!(actions[..], [] | [Action::Warn { .. }]), "{:?}", actions);
-                        prop_assert_eq!(&session.hello().deployments, &before.deployments);
+                        prop_assert_eq!(&session.build_hello().deployments, &before.deployments);
                         continue;
                     }
                     world.obeyed(&id, &command);
@@ -249,17 +249,17 @@ proptest! {
             }
             // Invariant: the newest run of each part (region) of a job has been started, or waits for cancelled tasks
             // of that job that still have time to stop.
-            for held in session.hello().deployments.iter().filter(|held| held.phase == DeploymentPhase::Starting) {
+            for held in session.build_hello().deployments.iter().filter(|held| held.phase == DeploymentPhase::Starting) {
                 let id = &held.deployment;
                 let waits = world.agents.values().flatten().any(|since| since + TASK_EXIT_TIMEOUT_MS > world.now);
-                let late = session.wake_at().is_some_and(|at| at <= world.now);
+                let late = session.next_tick_ms().is_some_and(|at| at <= world.now);
                 prop_assert!(world.agents.contains_key(id) || waits || late, "{} neither starts nor waits", id);
             }
             if world.welcomed {
                 // Take the pending reports from a clone of the state machine, so that they stay queued in the original.
                 let mut ahead = session.clone();
                 let mut heard = world.heard.clone();
-                while let Some(report) = ahead.pull() {
+                while let Some(report) = ahead.take_next_report() {
                     if let WorkerMessage::Event { deployment, event: rpc::DeploymentReport::Acked { epoch, subtask, .. } } = report {
                         heard.insert((deployment, epoch, subtask));
                     }

@@ -41,11 +41,11 @@ struct PatchMergeState {
 impl KeyedStateEntry for PatchMergeState {
     const OWNER: &'static str = "an ML_LEARN";
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_entry(&self, out: &mut Vec<u8>) {
         self.encode(out).expect("a vector grows");
     }
 
-    fn get(bytes: &mut &[u8]) -> Result<PatchMergeState> {
+    fn decode_entry(bytes: &mut &[u8]) -> Result<PatchMergeState> {
         PatchMergeState::decode(bytes).corrupt(|| "cannot decode the sites' vectors of a patch memory".into())
     }
 
@@ -57,7 +57,7 @@ impl KeyedStateEntry for PatchMergeState {
         self.sites.iter().map(|(site, vectors)| site.len() + 4 * vectors.values.len()).sum()
     }
 
-    fn due_ms(&self) -> Option<i64> {
+    fn next_timer_ms(&self) -> Option<i64> {
         None
     }
 }
@@ -95,10 +95,10 @@ impl PatchMergeOperator {
 
     /// Creates a version if one is due.
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
         if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
-            self.state.change(slot, |state| {
+            self.state.update_entry(slot, |state| {
                 state.sites.retain(|site, _| !self.bridges.is_deleted(site));
                 state.has_news = !state.sites.is_empty();
             });
@@ -117,14 +117,14 @@ impl PatchMergeOperator {
             let rows = state.sites.values().map(|site| site.images).fold(0, u64::saturating_add);
             let statistics = VersionStatistics { rows, sites: Some(sites), ..VersionStatistics::default() };
             let reason = format!("the vectors of {sites} {}", if sites == 1 { "site" } else { "sites" });
-            self.publisher.add(&self.plan, file, statistics, &reason, context.now_ms)?;
+            self.publisher.add_version(&self.plan, file, statistics, &reason, context.now_ms)?;
 
-            self.state.change(slot, |state| {
+            self.state.update_entry(slot, |state| {
                 state.has_news = false;
                 state.made_ms = context.now_ms;
             });
         }
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 }
@@ -135,8 +135,8 @@ fn choose_vectors(values: Vec<f32>, vector_length: usize, count: usize) -> Vec<f
 
 impl StreamOperator for PatchMergeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.state.tick(context.now_ms);
-        let slot = self.state.find(&[], RowSelection::All(1), context.store)?[0];
+        self.state.advance_ttl_clock(context.now_ms);
+        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
 
         let sites = batch.column(0).as_string::<i32>();
         let encoded_vectors = batch.column(3).as_binary::<i32>();
@@ -151,7 +151,7 @@ impl StreamOperator for PatchMergeOperator {
                 continue;
             };
 
-            self.state.change(slot, |state| {
+            self.state.update_entry(slot, |state| {
                 // Until a version knows a new site, all of its parts may look defective. So that version is due at
                 // once.
                 if state.sites.insert(site.into(), vectors).is_none() {
@@ -162,13 +162,13 @@ impl StreamOperator for PatchMergeOperator {
         }
 
         // The sites share `'sample.vectors'` equally.
-        self.state.change(slot, |state| {
+        self.state.update_entry(slot, |state| {
             let share = self.backbone.settings.sample_vectors.div_ceil(state.sites.len().max(1));
             for site in state.sites.values_mut() {
                 site.values = choose_vectors(std::mem::take(&mut site.values), self.backbone.length, share);
             }
         });
-        self.state.settle();
+        self.state.remove_empty_keys();
         Ok(())
     }
 
@@ -181,8 +181,8 @@ impl StreamOperator for PatchMergeOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.state.write(store)?;
-        Ok(ModelVersionPublisher::NOTHING.to_vec())
+        self.state.write_to_store(store)?;
+        Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -190,19 +190,19 @@ impl StreamOperator for PatchMergeOperator {
         self.state.restore(store, blobs.is_empty())
     }
 
-    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+    fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
 
-    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+    fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
     }
 
-    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         Some(&mut self.publisher)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.rejected_reports);
     }
 }

@@ -17,7 +17,7 @@ impl RunTransition {
     /// The transition that gives the row to a variable which has `count` rows so far.
     #[inline]
     fn new(automaton: &PatternAutomaton, run: usize, variable: usize, count: u32) -> RunTransition {
-        let stage = automaton.stage(variable, count + 1);
+        let stage = automaton.match_stage_after(variable, count + 1);
         RunTransition { run, position: PatternPosition { variable: variable as u8, count: count + 1, stage } }
     }
 }
@@ -38,7 +38,7 @@ pub(super) fn append_run_transitions(
     transitions: &mut Vec<RunTransition>,
 ) {
     let (first_variable, mut count) = last_variable_and_count(path);
-    for variable in first_variable..automaton.variables() {
+    for variable in first_variable..automaton.variable_count() {
         let can_repeat = automaton.can_repeat(variable, count);
         let needs_condition = can_repeat || automaton.is_greedy(variable);
         let is_satisfied = needs_condition && evaluator.evaluate_condition_for_run(variable, rows, path);
@@ -65,7 +65,7 @@ pub(super) fn append_all_transitions(
 
     // For each partial match, the variable to try next and its row count for that variable.
     let mut cursors: Vec<(usize, u32)> = runs.iter().map(|run| last_variable_and_count(&run.path)).collect();
-    for variable in 0..automaton.variables() {
+    for variable in 0..automaton.variable_count() {
         // Evaluate the condition only for the partial matches for which it makes a difference.
         let mut tested_indexes = Vec::new();
         for (run, &(next_variable, count)) in cursors.iter().enumerate() {
@@ -113,7 +113,7 @@ pub(super) fn compute_aggregate_states(
     }
 
     let mut states_by_transition = vec![RunAggregateStates::new(); transitions.len()];
-    for variable in 0..automaton.variables() {
+    for variable in 0..automaton.variable_count() {
         let indexes: Vec<usize> = (0..transitions.len())
             .filter(|index| usize::from(transitions[*index].position.variable) == variable)
             .collect();

@@ -4,7 +4,7 @@ use super::{CANNOT_READ_VALUES, Condition, PatternAggregate, PatternExpressions,
 use crate::error::Result;
 use crate::expr::EvalContext;
 use crate::keys::RowSelection;
-use crate::operator::batches::pick;
+use crate::operator::batches::gather_rows;
 use crate::operator::pattern::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates, RunTransition};
 use crate::operator::pattern::rows::{MatchPath, PatternRowBuffer};
 use arrow_array::cast::AsArray;
@@ -84,7 +84,7 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
         {
             for (run, aggregate_states) in aggregate_states.iter_mut().enumerate() {
                 let mut bytes = Vec::new();
-                accumulators.put(run as u32, &mut bytes);
+                accumulators.encode_group(run as u32, &mut bytes);
                 aggregate_states.push(bytes.into());
             }
         }
@@ -113,7 +113,7 @@ impl CurrentPatternRow<'_> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
         for PatternAggregate { item, accumulators, .. } in &self.expressions.aggregates {
             if wanted.contains(item) {
-                values[*item] = accumulators.finish(&groups)?.swap_remove(0);
+                values[*item] = accumulators.build_results(&groups)?.swap_remove(0);
             }
         }
         Ok(values)
@@ -143,17 +143,23 @@ impl CurrentPatternRow<'_> {
             for (run, group) in runs.iter().zip(&groups) {
                 accumulators.reset(*group);
                 if let Some(state) = run.aggregate_states.get(state_index) {
-                    accumulators.merge_bytes(*group, &mut &**state)?;
+                    accumulators.merge_encoded_state(*group, &mut &**state)?;
                 }
             }
 
             if self.expressions.items[*item].variable.is_none_or(|item_variable| item_variable == variable) {
                 if columns.is_none() {
-                    columns = Some(pick(self.batch.columns(), &repeated_row, CANNOT_READ_VALUES)?);
+                    columns = Some(gather_rows(self.batch.columns(), &repeated_row, CANNOT_READ_VALUES)?);
                 }
                 let row_offsets = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();
-                accumulators.update(&groups, columns, None, rows.end() - 1, RowSelection::Some(&row_offsets))?;
+                accumulators.update(
+                    &groups,
+                    columns,
+                    None,
+                    rows.next_row_number() - 1,
+                    RowSelection::Some(&row_offsets),
+                )?;
             }
         }
         Ok(())

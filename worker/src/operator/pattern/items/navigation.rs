@@ -101,7 +101,7 @@ impl PatternExpressions {
     /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
     fn update_column_cache<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
         let first = rows.first;
-        let end = rows.end();
+        let end = rows.next_row_number();
         let cache = rows.decoded_columns.take().filter(|cache| cache.end >= first);
 
         let first_new_row = cache.as_ref().map_or(first, |cache| cache.end);
@@ -161,7 +161,7 @@ impl PatternExpressions {
                 .internal(|| CANNOT_READ_VALUES.into())?;
 
             for (run_index, (path, out)) in paths.iter().zip(&mut encodings).enumerate() {
-                let rows = path.rows(*variable, None);
+                let rows = path.variable_row_range(*variable, None);
                 let count = rows.end - rows.start;
                 let last_variable = path.parts.last().map(|(last_variable, _)| usize::from(*last_variable));
                 let is_past_variable = variable.is_some_and(|variable| last_variable > Some(variable));

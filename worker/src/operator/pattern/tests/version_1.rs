@@ -8,7 +8,7 @@ use crate::operator::keyed::put_bytes;
 /// of each of its rows.
 fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[u8])]) -> Vec<u8> {
     let rows_of = batch(rows);
-    let encoded = PatternExpressions::new(plan, &input()).and_then(|items| items.encode(&rows_of)).expect("rows");
+    let encoded = PatternExpressions::new(plan, &input()).and_then(|items| items.encode_rows(&rows_of)).expect("rows");
     let mut out = Vec::new();
     out.extend_from_slice(&5_u64.to_le_bytes());
     out.extend_from_slice(&(-1_i64).to_le_bytes());
@@ -38,7 +38,7 @@ fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[
                 }
             }
             let mut bytes = Vec::new();
-            sum.put(0, &mut bytes);
+            sum.encode_group(0, &mut bytes);
             put_bytes(&bytes, &mut out);
         }
     }

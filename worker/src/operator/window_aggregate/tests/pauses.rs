@@ -9,7 +9,7 @@ fn paused(window: WindowKind, feeds: bool, kind: StateStoreKind) -> (WindowAggre
     operator.restore(&mut out.store, &[]).unwrap();
     operator.on_batch(0, keyed_rows([1, 11, 12].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
     operator.on_watermark(12, &mut out.scope()).unwrap();
-    operator.on_pause(Some(0));
+    operator.on_input_idle(Some(0));
     (operator, out)
 }
 
@@ -18,7 +18,7 @@ fn made(window: &WindowKind, feeds: bool) -> WindowAggregateOperator {
     let plan = plan(window, &[0], AggregationPhase::Single, &count);
     let mut operator =
         WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
-    operator.set_position(IdleEventTime::new(0, feeds));
+    operator.set_idle_event_time(IdleEventTime::new(0, feeds));
     operator
 }
 
@@ -36,7 +36,7 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
     for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut out) = paused(TUMBLE, false, kind);
         assert_eq!(shown(&mut out), [(1, 0)]);
-        assert!(operator.clocked());
+        assert!(operator.needs_clock_ticks());
         operator.on_clock(&mut out.at(1_999)).unwrap();
         assert_eq!(shown(&mut out), []);
         if kind == StateStoreKind::Disk {
@@ -49,14 +49,14 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
         // The early-firing behaviour must be the same after a restart.
         let mut fresh = made(&TUMBLE, false);
         restart(&mut operator, &mut fresh, &mut out);
-        fresh.on_pause(Some(90_000));
+        fresh.on_input_idle(Some(90_000));
         fresh.on_clock(&mut out.at(95_000)).unwrap();
         fresh.on_batch(0, keyed_rows([(1, 33)].into_iter()), &mut out.scope()).unwrap();
         fresh.on_watermark(33, &mut out.scope()).unwrap();
-        assert!(!fresh.clocked(), "the pause is over");
+        assert!(!fresh.needs_clock_ticks(), "the pause is over");
         assert_eq!(shown(&mut out), []);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-        assert_eq!((shown(&mut out), fresh.untimely().late_rows), (vec![(1, 30)], 0));
+        assert_eq!((shown(&mut out), fresh.untimely_row_counts().late_rows), (vec![(1, 30)], 0));
         assert!(fresh.panes.is_empty() && fresh.early_fired.windows.is_empty());
     }
 }
@@ -69,7 +69,7 @@ fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
     // Send old rows, as an edge gateway does when it reconnects.
     operator.on_batch(0, keyed_rows([13, 19, 20, 31].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
     operator.on_watermark(31, &mut out.scope()).unwrap();
-    assert_eq!((shown(&mut out), operator.untimely().late_rows), (vec![(4, 10), (1, 20)], 0));
+    assert_eq!((shown(&mut out), operator.untimely_row_counts().late_rows), (vec![(4, 10), (1, 20)], 0));
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn windows_that_feed_other_state_fire_once_and_later_rows_count_as_late() {
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
     operator.on_batch(0, keyed_rows([13, 20].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
-    assert_eq!(operator.untimely().late_rows, 1, "13");
-    assert_eq!(operator.untimely().first_late.map(|late| late.window_end_ms), Some(20));
+    assert_eq!(operator.untimely_row_counts().late_rows, 1, "13");
+    assert_eq!(operator.untimely_row_counts().first_late.map(|late| late.window_end_ms), Some(20));
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     assert_eq!(shown(&mut out), [(1, 20)]);
 }

@@ -36,7 +36,7 @@ fn run(
         }
     }
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-    (rows, by_window(rows_of(&out.sink.main)), operator.merged.merged_groups)
+    (rows, by_window(rows_of(&out.sink.main)), operator.merge_table.merged_groups)
 }
 
 fn windows(size_ms: i64) -> [WindowKind; 2] {

@@ -2,7 +2,7 @@
 
 use super::{ColumnArgument, ModelFunctionCall, Result};
 use crate::logical::models::{CatalogModel, LearnTableFunction, TrainingSpec};
-use crate::logical::time::{TimeAttributeKind, attribute};
+use crate::logical::time::{TimeAttributeKind, column_time_attribute};
 use datafusion_expr::LogicalPlan;
 use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
@@ -30,7 +30,7 @@ impl ModelFunctionCall<'_> {
         };
 
         let inputs = self.bind_model_inputs(&declared.model)?;
-        let keys = self.keys()?;
+        let keys = self.partition_columns()?;
         let label = self.find_label_column(&training)?;
         let reset = self.find_reset_column(&training)?;
         let site = self.find_site_column(&training, !keys.is_empty())?;
@@ -106,7 +106,10 @@ impl ModelFunctionCall<'_> {
                         or 'federated'";
             return self.reject_call("the setting 'reset' needs a model with a warm-up".into(), hint);
         }
-        match self.find_column_and_type(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config_span))? {
+        match self
+            .find_column_and_type(&Ident::new(name.trim()))
+            .map_err(|error| error.with_fallback_span(self.config_span))?
+        {
             (column, DataType::Boolean) => Ok(Some((column, None))),
             (_, ty) => self.reject_call(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
         }
@@ -122,7 +125,10 @@ impl ModelFunctionCall<'_> {
             return self.reject_call("the setting 'site' has no effect on this model".into(), hint);
         }
 
-        match self.find_column_and_type(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config_span))? {
+        match self
+            .find_column_and_type(&Ident::new(name.trim()))
+            .map_err(|error| error.with_fallback_span(self.config_span))?
+        {
             (column, DataType::String) => Ok(Some((column, None))),
             (_, ty) => self.reject_call(format!("the site column `{name}` is {ty}"), "accepted: STRING"),
         }
@@ -150,7 +156,8 @@ impl ModelFunctionCall<'_> {
     /// here.
     fn find_event_time_column(&self) -> Result<ColumnArgument> {
         let mut columns = self.input.schema().columns().into_iter().enumerate();
-        let Some((_, time)) = columns.find(|(index, _)| attribute(&self.input, *index) == Ok(TimeAttributeKind::Event))
+        let Some((_, time)) =
+            columns.find(|(index, _)| column_time_attribute(&self.input, *index) == Ok(TimeAttributeKind::Event))
         else {
             let message =
                 "'window.time' and 'publish.every' need event time, but the input of ML_LEARN has no time attribute";

@@ -2,12 +2,12 @@
 //! broadcast join runs where the images are, and workers withhold the samples and error messages that could show one.
 
 use super::operators::{list_key_columns, list_stored_columns};
-use super::tables::{JobImages, name_table};
+use super::tables::{JobImages, table_name};
 use super::value::{Dependency, Derivation, ValueLineage};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
 use crate::lower::place::{PlacementRules, tiers};
 use crate::lower::relation::federated;
@@ -19,27 +19,33 @@ use ef_proto::plan::{Federation, Learn, OperatorKind, Plan, Score};
 use std::collections::BTreeMap;
 
 /// Moves the work on images to their tier. `constraints` has the placement of the job's tables.
-#[deprecated(note = "RENAME move_operators move_image_operators_to_sites")]
-pub fn move_operators(
+pub fn move_image_operators_to_sites(
     graph: &mut OperatorGraph,
     constraints: &mut BTreeMap<NodeId, PlacementConstraint>,
     catalog: &SqlCatalog,
     job_tier: Option<Tier>,
     options: &PlanOptions,
 ) -> Result<(), PlannerError> {
-    let Some(images) = JobImages::find(graph, catalog, job_tier)? else { return Ok(()) };
+    let Some(images) = JobImages::find_in_job(graph, catalog, job_tier)? else { return Ok(()) };
 
     let mut learners = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.inputs.is_empty()) {
-        let Some(tier) = images.find_private_tier(images.lineage.read_input(node, 0).list_values()) else { continue };
+        let Some(tier) =
+            images.find_lowest_restricted_tier(images.lineage.input_lineage(node, 0).list_column_dependencies())
+        else {
+            continue;
+        };
         match &node.kind {
             OperatorKind::Learn(learn)
-                if learn.model.takes_image() && options.has_sites(tier) && since(PlannerEdition::Fourth) =>
+                if learn.model.takes_image()
+                    && options.has_sites(tier)
+                    && is_edition_at_least(PlannerEdition::Fourth) =>
             {
                 learners.push((index, learn.clone()));
             }
             kind if kind.shared_input().is_some() && options.has_remote_workers(tier) => {
-                let stream = tiers::constraints(graph, constraints, job_tier).swap_remove(node.inputs[0][0].node.0);
+                let stream = tiers::derive_placement_constraints(graph, constraints, job_tier)
+                    .swap_remove(node.inputs[0][0].node.0);
                 constraints.insert(NodeId(index), stream);
             }
             _ => {}
@@ -67,7 +73,7 @@ fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catal
     let federation = Federation { merges: false, site: String::new(), min_rows: 1, reference: score.reference.clone() };
     let rows = graph.nodes[index].inputs[0].clone();
     graph.nodes[index].kind = OperatorKind::Score(score);
-    federated::add_learner(graph, Learn { federation: Some(federation), ..learn }, rows, site);
+    federated::add_federated_learner(graph, Learn { federation: Some(federation), ..learn }, rows, site);
 }
 
 /// What the workers of one operator must not report.
@@ -78,8 +84,7 @@ pub struct WithheldReports {
 }
 
 impl WithheldReports {
-    #[deprecated(note = "RENAME add_to add_to_plan")]
-    pub fn add_to(&self, plan: &mut Plan) {
+    pub fn add_to_plan(&self, plan: &mut Plan) {
         if plan.operator(self.operator).is_none() {
             return;
         }
@@ -99,18 +104,19 @@ pub fn list_withheld_reports(
     rules: &PlacementRules,
 ) -> Result<Vec<WithheldReports>, PlannerError> {
     let options = rules.options;
-    let Some(images) = JobImages::find(graph, rules.catalog, rules.job)? else { return Ok(Vec::new()) };
+    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(Vec::new()) };
 
     let mut reports = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate() {
-        let quoted_tier = images.find_private_tier(&list_quoted_values(&images, index));
-        let has_private_errors = quoted_tier.is_some_and(|tier| options.reports_upwards(tier));
+        let quoted_tier = images.find_lowest_restricted_tier(&list_values_quoted_in_errors(&images, index));
+        let has_private_errors = quoted_tier.is_some_and(|tier| options.reports_errors_to_higher_tier(tier));
 
         // A site's samples go only to its own coordinator.
         let mut sampled_columns = Vec::new();
         for (column, value) in images.lineage.outputs[index].columns.iter().enumerate() {
-            let is_private =
-                images.find_private_tier(&value.dependencies).is_some_and(|tier| options.has_remote_workers(tier));
+            let is_private = images
+                .find_lowest_restricted_tier(&value.dependencies)
+                .is_some_and(|tier| options.has_remote_workers(tier));
             if is_private && node.kind.sampled().is_some() {
                 sampled_columns.push(column);
             }
@@ -121,25 +127,24 @@ pub fn list_withheld_reports(
 }
 
 /// The values that an operator's error messages may quote.
-#[deprecated(note = "RENAME list_quoted_values list_values_quoted_in_errors")]
-fn list_quoted_values(images: &JobImages, index: usize) -> Vec<Dependency> {
+fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Dependency> {
     let node = &images.lineage.graph.nodes[index];
-    let inputs = images.lineage.read_inputs(node);
-    let record = ValueLineage::read_part(name_table(&node.kind).unwrap_or_default(), Vec::new());
+    let inputs = images.lineage.input_lineages(node);
+    let record = ValueLineage::from_table_path(table_name(&node.kind).unwrap_or_default(), Vec::new());
 
     let quoted: Vec<&ValueLineage> = match &node.kind {
         OperatorKind::Source(source) if node.kind.reads_images() => {
             let exprs = source.project.iter().chain(source.watermark.iter().map(|watermark| &watermark.expr));
             let image_columns = source.physical.len() - source.metadata.len();
-            if list_operands(exprs).any(|column| column < image_columns) { vec![&record] } else { Vec::new() }
+            if list_operand_columns(exprs).any(|column| column < image_columns) { vec![&record] } else { Vec::new() }
         }
         OperatorKind::Source(_) => vec![&record],
         OperatorKind::Calc(calc) => {
-            let operands = list_operands(calc.project.iter().chain(&calc.filter));
+            let operands = list_operand_columns(calc.project.iter().chain(&calc.filter));
             operands.filter_map(|column| inputs[0].columns.get(column)).collect()
         }
         OperatorKind::LookupJoin(join) => {
-            let operands = list_key_columns(join).chain(list_operands(join.filter.iter()));
+            let operands = list_key_columns(join).chain(list_operand_columns(join.filter.iter()));
             operands.filter_map(|column| inputs[0].columns.get(column)).chain([&record]).collect()
         }
         kind if let Some((keys, calls)) = kind.grouped() => {
@@ -149,11 +154,10 @@ fn list_quoted_values(images: &JobImages, index: usize) -> Vec<Dependency> {
         kind if find_image_argument(kind).is_some() => Vec::new(),
         _ => inputs.iter().flat_map(|input| &input.columns).collect(),
     };
-    quoted.into_iter().flat_map(|value| value.derive(Derivation::Piece)).collect()
+    quoted.into_iter().flat_map(|value| value.derive_dependencies(Derivation::Piece)).collect()
 }
 
 /// The columns that expressions compute with, rather than pass on.
-#[deprecated(note = "RENAME list_operands list_operand_columns")]
-fn list_operands<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
-    exprs.filter(|expr| column_of(expr).is_none()).flat_map(Expr::columns)
+fn list_operand_columns<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
+    exprs.filter(|expr| as_column_index(expr).is_none()).flat_map(Expr::columns)
 }

@@ -1,12 +1,12 @@
 //! Refuses a job whose images could leave their tier or enter its state, and a `'residency.images'` without effect.
 
 use super::operators::{RowLineage, list_key_columns, list_stored_columns};
-use super::tables::{ImageTable, JobImages, OPTION, name_table};
+use super::tables::{ImageTable, JobImages, OPTION, table_name};
 use super::value::{Blurring, Dependency, Derivation, ValueLineage};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
-use crate::lower::place::{OperatorPlacement, PlacementRules, feeds, tiers};
+use crate::lower::place::{OperatorPlacement, PlacementRules, list_feeding_ports, tiers};
 use crate::text::error::PlannerError;
 use ef_proto::connector::{ImageResidency, SinkConnector};
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -19,31 +19,30 @@ use std::collections::BTreeMap;
 pub type CountedImages = BTreeMap<NodeId, Vec<usize>>;
 
 /// `divided` holds the placement of the operators if sites run parts of the job.
-#[deprecated(note = "RENAME check_job check_image_residency")]
-pub fn check_job(
+pub fn check_image_residency(
     graph: &OperatorGraph,
     rules: &PlacementRules,
     divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
 ) -> Result<CountedImages, PlannerError> {
     let mut counted = CountedImages::new();
-    let Some(images) = JobImages::find(graph, rules.catalog, rules.job)? else { return Ok(counted) };
-    let constraints = tiers::constraints(graph, rules.tables, rules.job);
+    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(counted) };
+    let constraints = tiers::derive_placement_constraints(graph, rules.tables, rules.job_tier);
     let checker = ImageChecker { graph, rules, divided, images, constraints };
 
     for (index, node) in graph.nodes.iter().enumerate() {
-        checker.check_state(index, node)?;
+        checker.check_state_holds_no_image(index, node)?;
 
-        let emptied_columns = checker.list_counted_images(index, node);
-        for port in feeds(graph, node) {
-            checker.check_edge(port, index, &emptied_columns)?;
+        let emptied_columns = checker.list_only_counted_image_columns(index, node);
+        for port in list_feeding_ports(graph, node) {
+            checker.check_edge_leaks_no_image(port, index, &emptied_columns)?;
         }
         if !emptied_columns.is_empty() {
             counted.insert(NodeId(index), emptied_columns);
         }
     }
 
-    for table in checker.images.tables.values().filter(|table| table.has_explicit_rule()) {
-        checker.check_effect(table)?;
+    for table in checker.images.tables.values().filter(|table| table.has_explicit_residency_rule()) {
+        checker.check_residency_option_has_effect(table)?;
     }
     Ok(counted)
 }
@@ -59,38 +58,39 @@ struct ImageChecker<'a> {
 
 impl ImageChecker<'_> {
     /// The tiers at both ends of an edge that leaves a site.
-    #[deprecated(note = "RENAME find_crossing find_tier_crossing")]
-    fn find_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
+    fn find_tier_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
         let (placements, spec) = self.divided?;
         let from = &placements[port.node.0];
         (*from != placements[reader]).then(|| (spec.tiers[from.level], spec.tiers[placements[reader].level]))
     }
 
     /// Whether sites send only the partial results of this operator.
-    #[deprecated(note = "RENAME is_split is_pre_aggregated_at_sites")]
-    fn is_split(&self, node: &GraphNode) -> bool {
+    fn is_pre_aggregated_at_sites(&self, node: &GraphNode) -> bool {
         self.divided.is_some_and(|(_, spec)| spec.slices)
-            && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::splits(window))
+            && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::can_run_in_two_phases(window))
     }
 
-    #[deprecated(note = "RENAME list_counted_images list_only_counted_image_columns")]
-    fn list_counted_images(&self, index: usize, node: &GraphNode) -> Vec<usize> {
+    fn list_only_counted_image_columns(&self, index: usize, node: &GraphNode) -> Vec<usize> {
         let Some((keys, calls)) = node.kind.grouped() else { return Vec::new() };
         let has_late_rows = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.late_output);
         let ports = &node.inputs[0];
-        let crosses_tiers = ports.iter().any(|port| self.find_crossing(*port, index).is_some());
-        if !crosses_tiers || has_late_rows || self.is_split(node) || self.graph.nodes[ports[0].node.0].changelog {
+        let crosses_tiers = ports.iter().any(|port| self.find_tier_crossing(*port, index).is_some());
+        if !crosses_tiers
+            || has_late_rows
+            || self.is_pre_aggregated_at_sites(node)
+            || self.graph.nodes[ports[0].node.0].changelog
+        {
             return Vec::new();
         }
 
         let stored = list_stored_columns(keys, calls);
         let schema = self.graph.schema(ports[0]);
         let mut counted = Vec::new();
-        for (column, value) in self.images.lineage.read_input(node, 0).columns.iter().enumerate() {
+        for (column, value) in self.images.lineage.input_lineage(node, 0).columns.iter().enumerate() {
             if matches!(schema.fields[column].ty, DataType::Bytes | DataType::String)
                 && !stored.contains(&column)
-                && self.images.find_private_tier(&value.dependencies).is_some()
-                && since(PlannerEdition::Fourth)
+                && self.images.find_lowest_restricted_tier(&value.dependencies).is_some()
+                && is_edition_at_least(PlannerEdition::Fourth)
             {
                 counted.push(column);
             }
@@ -100,10 +100,12 @@ impl ImageChecker<'_> {
 
     fn trace_sent_rows(&self, port: OutputPort, reader: usize, emptied_columns: &[usize]) -> RowLineage {
         let node = &self.graph.nodes[reader];
-        let mut rows = self.images.lineage.read_port(port);
+        let mut rows = self.images.lineage.port_lineage(port);
 
         let counted = match node.kind.grouped() {
-            Some((keys, calls)) if self.is_split(node) && self.find_crossing(port, reader).is_some() => {
+            Some((keys, calls))
+                if self.is_pre_aggregated_at_sites(node) && self.find_tier_crossing(port, reader).is_some() =>
+            {
                 let stored = list_stored_columns(keys, calls);
                 (0..rows.columns.len()).filter(|column| !stored.contains(column)).collect()
             }
@@ -111,19 +113,23 @@ impl ImageChecker<'_> {
         };
         for column in counted {
             let value = &mut rows.columns[column];
-            *value = ValueLineage::new(value.id, value.measure(Derivation::Cropped));
+            *value = ValueLineage::new(value.id, value.dependencies_beyond(Derivation::Cropped));
         }
         rows
     }
 
-    #[deprecated(note = "RENAME check_edge check_edge_leaks_no_image")]
-    fn check_edge(&self, port: OutputPort, reader: usize, emptied_columns: &[usize]) -> Result<(), PlannerError> {
+    fn check_edge_leaks_no_image(
+        &self,
+        port: OutputPort,
+        reader: usize,
+        emptied_columns: &[usize],
+    ) -> Result<(), PlannerError> {
         let kind = &self.graph.nodes[reader].kind;
         let rows = self.trace_sent_rows(port, reader, emptied_columns);
-        let table_tier = name_table(kind).and_then(|name| self.images.tables.get(name)).and_then(|table| table.tier);
+        let table_tier = table_name(kind).and_then(|name| self.images.tables.get(name)).and_then(|table| table.tier);
 
-        for dependency in rows.list_values().chain(&rows.conditions) {
-            let Some(table) = self.images.find_private_table(dependency) else { continue };
+        for dependency in rows.list_column_dependencies().chain(&rows.conditions) {
+            let Some(table) = self.images.find_restricted_image_table(dependency) else { continue };
             let reaches_table = match kind {
                 OperatorKind::LookupJoin(join) => {
                     list_key_columns(join).any(|key| rows.columns[key].dependencies.contains(dependency))
@@ -133,17 +139,17 @@ impl ImageChecker<'_> {
             let reader_tier = if self.is_read_by_remote_workers(table) {
                 self.constraints[reader].tier
             } else if reaches_table {
-                table_tier.or(self.rules.job)
+                table_tier.or(self.rules.job_tier)
             } else {
                 None
             };
 
-            let crossing = self.find_crossing(port, reader);
+            let crossing = self.find_tier_crossing(port, reader);
             let target =
-                name_table(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
+                table_name(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
             let route = match crossing.or(table.tier.zip(reader_tier).filter(|(from, to)| to > from)) {
                 Some((from, to)) => format!("tier {from} for {target} at tier {to}"),
-                None if is_bridge_sink(kind) && (table.has_explicit_rule() || table.tier.is_some()) => {
+                None if is_bridge_sink(kind) && (table.has_explicit_residency_rule() || table.tier.is_some()) => {
                     format!("their site through the bridge of {target}")
                 }
                 None => continue,
@@ -153,8 +159,8 @@ impl ImageChecker<'_> {
                 && table.reads_images
                 && dependency.derivation < Derivation::Influence
                 && (table.rule == ImageResidency::Stay || dependency.blurring == Blurring::None);
-            if is_refused_in_all_editions || since(PlannerEdition::Fourth) {
-                return Err(self.describe_leak(table, dependency, port, reader, &route));
+            if is_refused_in_all_editions || is_edition_at_least(PlannerEdition::Fourth) {
+                return Err(self.image_leak_error(table, dependency, port, reader, &route));
             }
         }
         Ok(())
@@ -164,8 +170,7 @@ impl ImageChecker<'_> {
         table.tier.is_some_and(|tier| self.rules.options.has_remote_workers(tier))
     }
 
-    #[deprecated(note = "RENAME describe_leak image_leak_error")]
-    fn describe_leak(
+    fn image_leak_error(
         &self,
         table: &ImageTable,
         dependency: &Dependency,
@@ -176,7 +181,7 @@ impl ImageChecker<'_> {
         let name = &table.declared.name;
         let kind = &self.graph.nodes[reader].kind;
         let is_error_row =
-            self.graph.nodes[port.node.0].streams().chain([&port]).any(|port| port.output == EdgeOutput::Errors);
+            self.graph.nodes[port.node.0].stream_inputs().chain([&port]).any(|port| port.output == EdgeOutput::Errors);
         let column = dependency.part.path.first().map_or("", String::as_str);
         let local_table = table.tier.map_or("a table at the site".into(), |tier| format!("a table at tier {tier}"));
 
@@ -212,16 +217,15 @@ impl ImageChecker<'_> {
         let option = if is_error_row { "error.table" } else { OPTION };
         PlannerError::new(
             format!("images of table `{name}` would leave {route}: {cause}"),
-            self.rules.statements[reader],
+            self.rules.statement_spans[reader],
         )
-        .or_at(table.declared.place_of(option))
+        .with_fallback_span(table.declared.option_span(option))
         .hint(format!("accepted: {remedy}; '{OPTION}' = 'any' in table `{name}` lets all images leave"))
     }
 
-    #[deprecated(note = "RENAME check_state check_state_holds_no_image")]
-    fn check_state(&self, index: usize, node: &GraphNode) -> Result<(), PlannerError> {
+    fn check_state_holds_no_image(&self, index: usize, node: &GraphNode) -> Result<(), PlannerError> {
         for dependency in self.list_stored_values(node).iter().flat_map(|value| &value.dependencies) {
-            let Some(table) = self.images.find_table(dependency) else { continue };
+            let Some(table) = self.images.find_image_table(dependency) else { continue };
             let name = &table.declared.name;
 
             let hint = if table.reads_images && dependency.derivation < Derivation::Influence {
@@ -236,8 +240,8 @@ impl ImageChecker<'_> {
                     }
                 }
             } else if self.is_read_by_remote_workers(table)
-                && self.images.find_private_table(dependency).is_some()
-                && since(PlannerEdition::Fourth)
+                && self.images.find_restricted_image_table(dependency).is_some()
+                && is_edition_at_least(PlannerEdition::Fourth)
             {
                 "accepted: a connected site in the table's tier, which keeps its own checkpoints, or \
                  'residency.images' = 'any'"
@@ -246,13 +250,13 @@ impl ImageChecker<'_> {
             };
 
             let message = format!("{} would keep images of table `{name}` in its state", node.kind.about().facts().sql);
-            return Err(PlannerError::new(message, self.rules.statements[index]).hint(hint));
+            return Err(PlannerError::new(message, self.rules.statement_spans[index]).hint(hint));
         }
         Ok(())
     }
 
     fn list_stored_values(&self, node: &GraphNode) -> Vec<ValueLineage> {
-        let mut inputs = self.images.lineage.read_inputs(node);
+        let mut inputs = self.images.lineage.input_lineages(node);
         let columns = match &node.kind {
             OperatorKind::Track(track) => track.keys.clone(),
             OperatorKind::Crossings(crossings) => crossings.keys.clone(),
@@ -269,8 +273,7 @@ impl ImageChecker<'_> {
         columns.into_iter().map(|column| inputs[0].columns[column].clone()).collect()
     }
 
-    #[deprecated(note = "RENAME check_effect check_residency_option_has_effect")]
-    fn check_effect(&self, table: &ImageTable) -> Result<(), PlannerError> {
+    fn check_residency_option_has_effect(&self, table: &ImageTable) -> Result<(), PlannerError> {
         // Without tiers, all of a job runs where its images are.
         let has_tiers = self.divided.is_some_and(|(_, spec)| spec.tiers.len() > 1)
             || self.images.tables.values().any(|table| table.tier.is_some());
@@ -288,12 +291,12 @@ impl ImageChecker<'_> {
         } else {
             return Ok(());
         };
-        if !since(PlannerEdition::Fourth) {
+        if !is_edition_at_least(PlannerEdition::Fourth) {
             return Ok(());
         }
 
         let message = format!("table `{}`: '{OPTION}' has no effect, because {cause}", table.declared.name);
-        Err(PlannerError::new(message, table.declared.place_of(OPTION))
+        Err(PlannerError::new(message, table.declared.option_span(OPTION))
             .hint(format!("accepted: {remedy}; or remove the option")))
     }
 }

@@ -30,15 +30,14 @@ impl ExpressionTracer {
         ValueId::new(self.unique_ids)
     }
 
-    #[deprecated(note = "RENAME trace_all trace_exprs")]
-    pub fn trace_all(&mut self, exprs: &[Expr], columns: &[ValueLineage]) -> Vec<ValueLineage> {
-        exprs.iter().map(|expr| self.trace(expr, columns)).collect()
+    pub fn trace_exprs(&mut self, exprs: &[Expr], columns: &[ValueLineage]) -> Vec<ValueLineage> {
+        exprs.iter().map(|expr| self.trace_expr(expr, columns)).collect()
     }
 
-    #[deprecated(note = "RENAME trace trace_expr")]
-    pub fn trace(&mut self, expr: &Expr, columns: &[ValueLineage]) -> ValueLineage {
-        let values: Vec<ValueLineage> = expr.children().into_iter().map(|child| self.trace(child, columns)).collect();
-        let id = self.identify_result(expr, &values);
+    pub fn trace_expr(&mut self, expr: &Expr, columns: &[ValueLineage]) -> ValueLineage {
+        let values: Vec<ValueLineage> =
+            expr.children().into_iter().map(|child| self.trace_expr(child, columns)).collect();
+        let id = self.derive_result_id(expr, &values);
 
         let result = match &expr.kind {
             // Only the row kind has no lineage.
@@ -48,7 +47,7 @@ impl ExpressionTracer {
             ExprKind::Call { function, args } => match Builtin::by_name(function) {
                 Some(builtin) if takes_image(builtin) => self.trace_image_call(builtin, id, &values),
                 Some(Builtin::MakeRow) => {
-                    let row = ValueLineage::new(id, derive_all(&values, Whole));
+                    let row = ValueLineage::new(id, derive_all_dependencies(&values, Whole));
                     let fields = values.into_iter().map(|field| ValueLineage { fields: Vec::new(), ..field });
                     ValueLineage { fields: fields.collect(), ..row }
                 }
@@ -56,11 +55,10 @@ impl ExpressionTracer {
             },
             _ => ValueLineage::new(id, trace_operation(expr, &values)),
         };
-        result.with_type(&expr.ty)
+        result.limit_to_what_type_can_hold(&expr.ty)
     }
 
-    #[deprecated(note = "RENAME identify_result derive_result_id")]
-    fn identify_result(&mut self, expr: &Expr, operands: &[ValueLineage]) -> ValueId {
+    fn derive_result_id(&mut self, expr: &Expr, operands: &[ValueLineage]) -> ValueId {
         let operation = match &expr.kind {
             ExprKind::Call { function, args } => {
                 let may_vary = args.is_empty() || function.contains("rand") || module::of_reference(function).is_some();
@@ -86,12 +84,12 @@ impl ExpressionTracer {
 
     fn trace_image_call(&mut self, function: Builtin, id: ValueId, args: &[ValueLineage]) -> ValueLineage {
         let image = &args[0];
-        self.images.extend(image.list_contents());
+        self.images.extend(image.list_contained_parts());
 
         let mut dependencies = match function {
-            Builtin::ImageWidth | Builtin::ImageHeight => image.measure(Piece),
-            Builtin::ImageCrop => image.derive(Cropped),
-            _ => image.derive(Whole),
+            Builtin::ImageWidth | Builtin::ImageHeight => image.dependencies_beyond(Piece),
+            Builtin::ImageCrop => image.derive_dependencies(Cropped),
+            _ => image.derive_dependencies(Whole),
         };
         if function == Builtin::ImageBlur {
             let is_proven = [Some(image.id), Some(image.original)].contains(&args[1].detected_in);
@@ -100,7 +98,7 @@ impl ExpressionTracer {
                 dependency.blurring = dependency.blurring.max(blurring);
             }
         }
-        dependencies.extend(derive_all(&args[1..], Influence));
+        dependencies.extend(derive_all_dependencies(&args[1..], Influence));
 
         let mut result = ValueLineage::new(id, dependencies);
         if matches!(function, Builtin::ImageJpeg | Builtin::ImageRange | Builtin::ImageDraw | Builtin::ImageBlur) {
@@ -122,27 +120,28 @@ pub fn calls_image_function(expr: &Expr) -> bool {
         || expr.children().into_iter().any(calls_image_function)
 }
 
-#[deprecated(note = "RENAME derive_all derive_all_dependencies")]
-fn derive_all(values: &[ValueLineage], derivation: Derivation) -> Vec<Dependency> {
-    values.iter().flat_map(|value| value.derive(derivation)).collect()
+fn derive_all_dependencies(values: &[ValueLineage], derivation: Derivation) -> Vec<Dependency> {
+    values.iter().flat_map(|value| value.derive_dependencies(derivation)).collect()
 }
 
 fn trace_operation(expr: &Expr, operands: &[ValueLineage]) -> Vec<Dependency> {
     match &expr.kind {
-        ExprKind::Cast { input, .. } => operands[0].derive(if input.ty.is_nested() { Whole } else { Exact }),
-        ExprKind::Field { index, .. } => operands[0].select_path(&[index.to_string()], Whole),
-        ExprKind::Case { .. } => derive_all(operands, Exact),
-        ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].measure(Cropped),
-        ExprKind::Binary { op: BinaryOp::Concat, .. } => derive_all(operands, Whole),
+        ExprKind::Cast { input, .. } => {
+            operands[0].derive_dependencies(if input.ty.is_nested() { Whole } else { Exact })
+        }
+        ExprKind::Field { index, .. } => operands[0].dependencies_at_path(&[index.to_string()], Whole),
+        ExprKind::Case { .. } => derive_all_dependencies(operands, Exact),
+        ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].dependencies_beyond(Cropped),
+        ExprKind::Binary { op: BinaryOp::Concat, .. } => derive_all_dependencies(operands, Whole),
         ExprKind::Binary { op: BinaryOp::Eq | BinaryOp::NotEq, right, .. }
             if matches!(right.kind, ExprKind::Literal(_)) =>
         {
-            operands[0].measure(Whole)
+            operands[0].dependencies_beyond(Whole)
         }
         ExprKind::Like { pattern, .. } if as_string_literal(pattern).is_some_and(is_prefix_pattern) => {
-            operands[0].measure(Whole)
+            operands[0].dependencies_beyond(Whole)
         }
-        _ => derive_all(operands, Piece),
+        _ => derive_all_dependencies(operands, Piece),
     }
 }
 
@@ -153,30 +152,32 @@ fn trace_call(function: &str, args: &[Expr], values: &[ValueLineage]) -> Vec<Dep
     let constant = args.get(1).and_then(as_string_literal);
 
     let mut dependencies = match Builtin::by_name(function) {
-        _ if DIGESTS.contains(&function) => first.measure(Whole),
-        _ if function == "coalesce" => return derive_all(values, Exact),
-        _ if function == "nullif" && constant.is_some() => first.derive(Exact),
-        Some(MakeArray) => return derive_all(values, Exact),
-        Some(Concat | ConcatWs) => return derive_all(values, Whole),
-        Some(OctetLength | CharLength | Cardinality | IsJson | JsonExists) => first.measure(Cropped),
-        Some(Encode | Decode | Element) => first.derive(Exact),
-        Some(ToBase64 | FromBase64 | Unbase64 | Hex | Unhex | FromHex) => first.derive(Whole),
-        Some(ElementAt) if matches!(args[0].ty, DataType::Array(_)) => first.derive(Exact),
+        _ if DIGESTS.contains(&function) => first.dependencies_beyond(Whole),
+        _ if function == "coalesce" => return derive_all_dependencies(values, Exact),
+        _ if function == "nullif" && constant.is_some() => first.derive_dependencies(Exact),
+        Some(MakeArray) => return derive_all_dependencies(values, Exact),
+        Some(Concat | ConcatWs) => return derive_all_dependencies(values, Whole),
+        Some(OctetLength | CharLength | Cardinality | IsJson | JsonExists) => first.dependencies_beyond(Cropped),
+        Some(Encode | Decode | Element) => first.derive_dependencies(Exact),
+        Some(ToBase64 | FromBase64 | Unbase64 | Hex | Unhex | FromHex) => first.derive_dependencies(Whole),
+        Some(ElementAt) if matches!(args[0].ty, DataType::Array(_)) => first.derive_dependencies(Exact),
         Some(ElementAt) => match constant {
-            Some(key) => first.select_path(&[key.into()], Whole),
-            None => first.derive(Whole),
+            Some(key) => first.dependencies_at_path(&[key.into()], Whole),
+            None => first.derive_dependencies(Whole),
         },
         Some(JsonValue | JsonQuery | JsonItems) => match constant.and_then(parse_json_path) {
-            Some(path) => first.select_path(&path, Piece),
-            None => first.derive(Piece),
+            Some(path) => first.dependencies_at_path(&path, Piece),
+            None => first.derive_dependencies(Piece),
         },
         // These remove the header of a data URL.
-        Some(SplitIndex | Replace | RegexpReplace) if constant.is_some_and(is_header_end) => first.derive(Whole),
-        Some(Substring) if args.len() == 2 && is_header_length(&args[1]) => first.derive(Whole),
-        _ if function == "strpos" && constant.is_some_and(is_header_end) => first.measure(Whole),
-        _ => return derive_all(values, Piece),
+        Some(SplitIndex | Replace | RegexpReplace) if constant.is_some_and(is_data_url_header_end) => {
+            first.derive_dependencies(Whole)
+        }
+        Some(Substring) if args.len() == 2 && is_data_url_header_length(&args[1]) => first.derive_dependencies(Whole),
+        _ if function == "strpos" && constant.is_some_and(is_data_url_header_end) => first.dependencies_beyond(Whole),
+        _ => return derive_all_dependencies(values, Piece),
     };
-    dependencies.extend(derive_all(others, Influence));
+    dependencies.extend(derive_all_dependencies(others, Influence));
     dependencies
 }
 
@@ -184,19 +185,19 @@ fn is_prefix_pattern(pattern: &str) -> bool {
     !pattern.trim_end_matches('%').contains(['%', '_'])
 }
 
-#[deprecated(note = "RENAME is_header_end is_data_url_header_end")]
-fn is_header_end(string: &str) -> bool {
+fn is_data_url_header_end(string: &str) -> bool {
     string == "," || string.ends_with("base64,")
 }
 
-#[deprecated(note = "RENAME is_header_length is_data_url_header_length")]
-fn is_header_length(expr: &Expr) -> bool {
+fn is_data_url_header_length(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Literal(LiteralValue::Int(length)) => (0..=HEADER_CHARS_MAX).contains(length),
-        ExprKind::Cast { input, .. } => is_header_length(input),
-        ExprKind::Binary { op: BinaryOp::Add, left, right } => is_header_length(left) && is_header_length(right),
+        ExprKind::Cast { input, .. } => is_data_url_header_length(input),
+        ExprKind::Binary { op: BinaryOp::Add, left, right } => {
+            is_data_url_header_length(left) && is_data_url_header_length(right)
+        }
         ExprKind::Call { function, args } => {
-            function == "strpos" && as_string_literal(&args[1]).is_some_and(is_header_end)
+            function == "strpos" && as_string_literal(&args[1]).is_some_and(is_data_url_header_end)
         }
         _ => false,
     }

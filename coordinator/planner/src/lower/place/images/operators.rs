@@ -21,8 +21,7 @@ pub struct RowLineage {
 }
 
 impl RowLineage {
-    #[deprecated(note = "RENAME list_values list_column_dependencies")]
-    pub fn list_values(&self) -> impl Iterator<Item = &Dependency> {
+    pub fn list_column_dependencies(&self) -> impl Iterator<Item = &Dependency> {
         self.columns.iter().flat_map(|column| &column.dependencies)
     }
 }
@@ -35,8 +34,7 @@ pub struct JobLineage<'a> {
 }
 
 impl<'a> JobLineage<'a> {
-    #[deprecated(note = "RENAME trace trace_graph")]
-    pub fn trace(graph: &'a OperatorGraph) -> Result<JobLineage<'a>, PlannerError> {
+    pub fn trace_graph(graph: &'a OperatorGraph) -> Result<JobLineage<'a>, PlannerError> {
         let mut lineage = JobLineage { graph, tracer: ExpressionTracer::default(), outputs: Vec::new() };
         for node in &graph.nodes {
             let output = lineage.trace_node(node)?;
@@ -45,19 +43,17 @@ impl<'a> JobLineage<'a> {
         Ok(lineage)
     }
 
-    #[deprecated(note = "RENAME read_port port_lineage")]
-    pub fn read_port(&self, port: OutputPort) -> RowLineage {
+    pub fn port_lineage(&self, port: OutputPort) -> RowLineage {
         let node = &self.graph.nodes[port.node.0];
         match port.output {
             EdgeOutput::Main => self.outputs[port.node.0].clone(),
-            EdgeOutput::Late => self.read_input(node, 0),
-            EdgeOutput::Errors => self.trace_errors(node),
+            EdgeOutput::Late => self.input_lineage(node, 0),
+            EdgeOutput::Errors => self.trace_error_output(node),
         }
     }
 
-    #[deprecated(note = "RENAME read_input input_lineage")]
-    pub fn read_input(&self, node: &GraphNode, input: usize) -> RowLineage {
-        let mut branches: Vec<RowLineage> = node.inputs[input].iter().map(|port| self.read_port(*port)).collect();
+    pub fn input_lineage(&self, node: &GraphNode, input: usize) -> RowLineage {
+        let mut branches: Vec<RowLineage> = node.inputs[input].iter().map(|port| self.port_lineage(*port)).collect();
         if branches.len() == 1 {
             return branches.remove(0);
         }
@@ -71,20 +67,24 @@ impl<'a> JobLineage<'a> {
         merged
     }
 
-    #[deprecated(note = "RENAME read_inputs input_lineages")]
-    pub fn read_inputs(&self, node: &GraphNode) -> Vec<RowLineage> {
-        (0..node.inputs.len()).map(|input| self.read_input(node, input)).collect()
+    pub fn input_lineages(&self, node: &GraphNode) -> Vec<RowLineage> {
+        (0..node.inputs.len()).map(|input| self.input_lineage(node, input)).collect()
     }
 
     /// A bad row and its error may quote all of the record, including columns that the job does not read.
-    #[deprecated(note = "RENAME trace_errors trace_error_output")]
-    fn trace_errors(&self, node: &GraphNode) -> RowLineage {
-        let inputs = self.read_inputs(node);
+    fn trace_error_output(&self, node: &GraphNode) -> RowLineage {
+        let inputs = self.input_lineages(node);
         let quoted = match &node.kind {
             // The format `image` leaves a bad image out of its bad row.
             OperatorKind::Source(_) if node.kind.reads_images() => Vec::new(),
-            OperatorKind::Source(source) => ValueLineage::read_part(&source.table, Vec::new()).derive(Piece),
-            _ => inputs.iter().flat_map(|input| &input.columns).flat_map(|column| column.derive(Piece)).collect(),
+            OperatorKind::Source(source) => {
+                ValueLineage::from_table_path(&source.table, Vec::new()).derive_dependencies(Piece)
+            }
+            _ => inputs
+                .iter()
+                .flat_map(|input| &input.columns)
+                .flat_map(|column| column.derive_dependencies(Piece))
+                .collect(),
         };
 
         let mut columns = Vec::new();
@@ -96,10 +96,10 @@ impl<'a> JobLineage<'a> {
     }
 
     fn trace_node(&mut self, node: &GraphNode) -> Result<RowLineage, PlannerError> {
-        let mut inputs = self.read_inputs(node);
+        let mut inputs = self.input_lineages(node);
         if let Some(right) = inputs.get_mut(1) {
             let row = self.tracer.create_id();
-            right.columns.iter_mut().for_each(|column| column.move_to_row(row));
+            right.columns.iter_mut().for_each(|column| column.rederive_ids_for_row(row));
         }
 
         let mut output = match &node.kind {
@@ -108,9 +108,9 @@ impl<'a> JobLineage<'a> {
             OperatorKind::LookupJoin(join) => self.trace_lookup(join, &inputs[0].columns),
             OperatorKind::Unnest(unnest) => {
                 let array = &inputs[0].columns[unnest.column];
-                let items = self.trace_items(node, array, unnest.column);
+                let items = self.trace_array_items(node, array, unnest.column);
                 let columns = [&inputs[0].columns[..unnest.column], &items].concat();
-                RowLineage { columns, conditions: array.measure(Cropped).into_iter().collect() }
+                RowLineage { columns, conditions: array.dependencies_beyond(Cropped).into_iter().collect() }
             }
             OperatorKind::ArrayAggregate(aggregate) => self.trace_array_aggregate(node, aggregate, &inputs[0].columns),
             _ => RowLineage {
@@ -128,48 +128,52 @@ impl<'a> JobLineage<'a> {
     }
 
     fn trace_source(&mut self, source: &Source) -> RowLineage {
-        let physical = read_columns(&source.table, &source.physical);
-        let watermark = source.watermark.as_ref().map(|watermark| self.tracer.trace(&watermark.expr, &physical));
+        let physical = trace_table_columns(&source.table, &source.physical);
+        let watermark = source.watermark.as_ref().map(|watermark| self.tracer.trace_expr(&watermark.expr, &physical));
 
-        let columns = self.tracer.trace_all(&source.project, &physical);
+        let columns = self.tracer.trace_exprs(&source.project, &physical);
         RowLineage { columns, conditions: watermark.unwrap_or_default().dependencies }
     }
 
     fn trace_calc(&mut self, calc: &Calc, input: &[ValueLineage]) -> RowLineage {
-        let filter = calc.filter.as_ref().map(|filter| self.tracer.trace(filter, input));
-        let columns = self.tracer.trace_all(&calc.project, input);
+        let filter = calc.filter.as_ref().map(|filter| self.tracer.trace_expr(filter, input));
+        let columns = self.tracer.trace_exprs(&calc.project, input);
         RowLineage { columns, conditions: filter.unwrap_or_default().dependencies }
     }
 
     fn trace_lookup(&mut self, join: &LookupJoin, input: &[ValueLineage]) -> RowLineage {
         let mut columns = input[..input.len() - usize::from(join.takes_changelog())].to_vec();
         let row = self.tracer.create_id();
-        for mut table_column in read_columns(&join.table, &join.right) {
-            table_column.move_to_row(row);
+        for mut table_column in trace_table_columns(&join.table, &join.right) {
+            table_column.rederive_ids_for_row(row);
             columns.push(table_column);
         }
 
-        let filter = join.filter.as_ref().map(|filter| self.tracer.trace(filter, &columns));
+        let filter = join.filter.as_ref().map(|filter| self.tracer.trace_expr(filter, &columns));
         let mut conditions = filter.unwrap_or_default().dependencies;
-        conditions.extend(list_key_columns(join).flat_map(|key| input[key].derive(Influence)));
+        conditions.extend(list_key_columns(join).flat_map(|key| input[key].derive_dependencies(Influence)));
         RowLineage { columns, conditions }
     }
 
     /// The columns of the items of `array`, which is the input column `column`.
-    #[deprecated(note = "RENAME trace_items trace_array_items")]
-    fn trace_items(&mut self, node: &GraphNode, array: &ValueLineage, column: usize) -> Vec<ValueLineage> {
+    fn trace_array_items(&mut self, node: &GraphNode, array: &ValueLineage, column: usize) -> Vec<ValueLineage> {
         let items = match &self.graph.schema(node.inputs[0][0]).fields[column].ty {
             DataType::Array(item) if let DataType::Row(fields) = item.as_ref() => fields
                 .iter()
                 .enumerate()
-                .map(|(index, field)| (array.select_path(&[index.to_string()], Whole), field.ty.clone()))
+                .map(|(index, field)| (array.dependencies_at_path(&[index.to_string()], Whole), field.ty.clone()))
                 .collect(),
-            DataType::Array(item) => vec![(array.derive(Exact), (**item).clone())],
-            DataType::Map(key, value) => [key, value].map(|ty| (array.derive(Whole), (**ty).clone())).into(),
+            DataType::Array(item) => vec![(array.derive_dependencies(Exact), (**item).clone())],
+            DataType::Map(key, value) => {
+                [key, value].map(|ty| (array.derive_dependencies(Whole), (**ty).clone())).into()
+            }
             _ => Vec::new(),
         };
 
-        items.into_iter().map(|(item, ty)| ValueLineage::new(self.tracer.create_id(), item).with_type(&ty)).collect()
+        items
+            .into_iter()
+            .map(|(item, ty)| ValueLineage::new(self.tracer.create_id(), item).limit_to_what_type_can_hold(&ty))
+            .collect()
     }
 
     fn trace_array_aggregate(
@@ -179,14 +183,14 @@ impl<'a> JobLineage<'a> {
         input: &[ValueLineage],
     ) -> RowLineage {
         let array = aggregate.array_column(input.len());
-        let items = self.trace_items(node, &input[array], array);
+        let items = self.trace_array_items(node, &input[array], array);
         let arguments = self.trace_calc(&aggregate.items, &[&input[aggregate.passed..array], &items].concat());
 
         let mut columns = input[..aggregate.passed].to_vec();
         for call in &aggregate.aggregates {
             let mut result = self.trace_aggregate(call, &arguments.columns);
             result.dependencies.extend(arguments.conditions.clone());
-            result.dependencies.extend(input[array].measure(Cropped));
+            result.dependencies.extend(input[array].dependencies_beyond(Cropped));
             columns.push(result);
         }
         RowLineage { columns, conditions: BTreeSet::new() }
@@ -194,23 +198,23 @@ impl<'a> JobLineage<'a> {
 
     fn trace_aggregate(&mut self, call: &AggregateCall, input: &[ValueLineage]) -> ValueLineage {
         let mut dependencies = match call.arg {
-            Some(arg) if call.function == AggregateFunction::Count => input[arg].measure(Cropped),
-            Some(arg) => input[arg].derive(if call.own.is_some() { Piece } else { Whole }),
+            Some(arg) if call.function == AggregateFunction::Count => input[arg].dependencies_beyond(Cropped),
+            Some(arg) => input[arg].derive_dependencies(if call.own.is_some() { Piece } else { Whole }),
             None => Vec::new(),
         };
-        dependencies.extend(call.filter.iter().flat_map(|filter| input[*filter].derive(Influence)));
+        dependencies.extend(call.filter.iter().flat_map(|filter| input[*filter].derive_dependencies(Influence)));
 
-        ValueLineage::new(self.tracer.create_id(), dependencies).with_type(&call.ty)
+        ValueLineage::new(self.tracer.create_id(), dependencies).limit_to_what_type_can_hold(&call.ty)
     }
 
     /// The output of an operator that describes the origins of its columns itself.
     fn trace_columns(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> Result<Vec<ValueLineage>, PlannerError> {
         let first_input = &inputs[0].columns;
         let image = find_image_argument(&node.kind).map(|column| &first_input[column]);
-        self.tracer.images.extend(image.into_iter().flat_map(ValueLineage::list_contents));
+        self.tracer.images.extend(image.into_iter().flat_map(ValueLineage::list_contained_parts));
 
         let mut columns = Vec::new();
-        for column in self.graph.columns(node)? {
+        for column in self.graph.describe_output_columns(node)? {
             let id = self.tracer.create_id();
             columns.push(match (column.origin, image) {
                 (ColumnOrigin::Input(input, index) | ColumnOrigin::Outer(input, index), _) => {
@@ -224,8 +228,11 @@ impl<'a> JobLineage<'a> {
                         OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_) => Influence,
                         _ => Piece,
                     };
-                    ValueLineage::new(id, operands.iter().flat_map(|index| first_input[*index].derive(derivation)))
-                        .with_type(&column.ty)
+                    ValueLineage::new(
+                        id,
+                        operands.iter().flat_map(|index| first_input[*index].derive_dependencies(derivation)),
+                    )
+                    .limit_to_what_type_can_hold(&column.ty)
                 }
             });
         }
@@ -238,7 +245,7 @@ impl<'a> JobLineage<'a> {
 
         // A generated row may combine the values of several input rows.
         if node.kind.fills_gaps() {
-            columns.iter_mut().for_each(|column| column.move_to_row(self.tracer.create_id()));
+            columns.iter_mut().for_each(|column| column.rederive_ids_for_row(self.tracer.create_id()));
         }
         Ok(columns)
     }
@@ -251,9 +258,9 @@ impl<'a> JobLineage<'a> {
 
         // Any number may be a time, a rank or a filter for the operator.
         for (input, requirement) in inputs.iter().zip(node.kind.about().facts().inputs) {
-            conditions.extend(input.columns.iter().flat_map(|column| column.measure(Piece)));
+            conditions.extend(input.columns.iter().flat_map(|column| column.dependencies_beyond(Piece)));
             if let InputDistribution::ByKey(keys) = requirement.rows {
-                conditions.extend(keys.iter().flat_map(|key| input.columns[*key].measure(Whole)));
+                conditions.extend(keys.iter().flat_map(|key| input.columns[*key].dependencies_beyond(Whole)));
             }
         }
 
@@ -262,8 +269,9 @@ impl<'a> JobLineage<'a> {
             OperatorKind::Match(pattern) => pattern.columns().map(|column| (0, column)).collect(),
             kind => kind.pairs().iter().flat_map(|(left, right)| [(0, *left), (1, *right)]).collect(),
         };
-        conditions
-            .extend(compared.iter().flat_map(|(input, column)| inputs[*input].columns[*column].derive(Influence)));
+        conditions.extend(
+            compared.iter().flat_map(|(input, column)| inputs[*input].columns[*column].derive_dependencies(Influence)),
+        );
 
         let mut operands = inputs[0].columns.clone();
         if let Some(right) = inputs.get(1) {
@@ -279,15 +287,14 @@ impl<'a> JobLineage<'a> {
         }
 
         for expr in node.kind.clone().about_mut().expressions() {
-            conditions.extend(self.tracer.trace(expr, &operands).derive(Influence));
+            conditions.extend(self.tracer.trace_expr(expr, &operands).derive_dependencies(Influence));
         }
         conditions
     }
 }
 
-#[deprecated(note = "RENAME read_columns trace_table_columns")]
-pub fn read_columns(table: &str, schema: &Schema) -> Vec<ValueLineage> {
-    schema.fields.iter().map(|field| ValueLineage::read_part(table, vec![field.name.clone()])).collect()
+pub fn trace_table_columns(table: &str, schema: &Schema) -> Vec<ValueLineage> {
+    schema.fields.iter().map(|field| ValueLineage::from_table_path(table, vec![field.name.clone()])).collect()
 }
 
 pub fn list_key_columns(join: &LookupJoin) -> impl Iterator<Item = usize> {

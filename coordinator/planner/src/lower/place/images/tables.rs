@@ -2,12 +2,12 @@
 //! or model, and all BYTES of a table that sets `'residency.images'`.
 
 use super::expressions::calls_image_function;
-use super::operators::{JobLineage, read_columns};
+use super::operators::{JobLineage, trace_table_columns};
 use super::value::{Blurring, Dependency, RecordPart};
 use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::graph::{GraphNode, OperatorGraph, find_image_argument};
 use crate::lower::relation::expr;
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use ef_proto::connector::{CommonTableOptions, ImageResidency, TableOptions};
@@ -31,8 +31,7 @@ pub struct ImageTable<'a> {
 
 impl ImageTable<'_> {
     /// Whether the SQL itself demands that the images stay.
-    #[deprecated(note = "RENAME has_explicit_rule has_explicit_residency_rule")]
-    pub fn has_explicit_rule(&self) -> bool {
+    pub fn has_explicit_residency_rule(&self) -> bool {
         self.rule != ImageResidency::Any && self.declared.options.contains_key(OPTION)
     }
 }
@@ -45,8 +44,7 @@ pub struct JobImages<'a> {
 
 impl<'a> JobImages<'a> {
     /// None: the job has nothing to do with images. `job_tier` is `SET 'tier'`.
-    #[deprecated(note = "RENAME find find_in_job")]
-    pub fn find(
+    pub fn find_in_job(
         graph: &'a OperatorGraph,
         catalog: &'a SqlCatalog,
         job_tier: Option<Tier>,
@@ -57,10 +55,10 @@ impl<'a> JobImages<'a> {
             return Ok(None);
         }
 
-        let mut lineage = JobLineage::trace(graph)?;
+        let mut lineage = JobLineage::trace_graph(graph)?;
         let mut tables = BTreeMap::new();
         for node in &graph.nodes {
-            let Some(declared) = name_table(&node.kind).and_then(|name| catalog.tables.get(name)) else { continue };
+            let Some(declared) = table_name(&node.kind).and_then(|name| catalog.tables.get(name)) else { continue };
             let mut options = TableOptions::new(&declared.name, declared.options.clone());
             let common = CommonTableOptions::parse(&mut options).map_err(|error| declared.option_error(error))?;
 
@@ -83,17 +81,15 @@ impl<'a> JobImages<'a> {
     }
 
     /// The table of a dependency, if that is on an image.
-    #[deprecated(note = "RENAME find_table find_image_table")]
-    pub fn find_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
+    pub fn find_image_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
         let part = &dependency.part;
         let table = self.tables.get(part.table.as_str())?;
         table.images.iter().any(|image| image.contains(part) || part.contains(image)).then_some(table)
     }
 
     /// The table of a dependency, if that is on an image that must not leave its tier in this form.
-    #[deprecated(note = "RENAME find_private_table find_restricted_image_table")]
-    pub fn find_private_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
-        self.find_table(dependency).filter(|table| match table.rule {
+    pub fn find_restricted_image_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
+        self.find_image_table(dependency).filter(|table| match table.rule {
             ImageResidency::Stay => true,
             ImageResidency::Blurred => dependency.blurring != Blurring::Proven,
             ImageResidency::Any => false,
@@ -101,15 +97,16 @@ impl<'a> JobImages<'a> {
     }
 
     /// The lowest tier in which one of the dependencies must stay.
-    #[deprecated(note = "RENAME find_private_tier find_lowest_restricted_tier")]
-    pub fn find_private_tier<'b>(&self, dependencies: impl IntoIterator<Item = &'b Dependency>) -> Option<Tier> {
-        dependencies.into_iter().filter_map(|dependency| self.find_private_table(dependency)?.tier).min()
+    pub fn find_lowest_restricted_tier<'b>(
+        &self,
+        dependencies: impl IntoIterator<Item = &'b Dependency>,
+    ) -> Option<Tier> {
+        dependencies.into_iter().filter_map(|dependency| self.find_restricted_image_table(dependency)?.tier).min()
     }
 }
 
 /// The table that an operator reads, looks up or writes.
-#[deprecated(note = "RENAME name_table table_name")]
-pub fn name_table(kind: &OperatorKind) -> Option<&str> {
+pub fn table_name(kind: &OperatorKind) -> Option<&str> {
     match kind {
         OperatorKind::Source(source) => Some(&source.table),
         OperatorKind::LookupJoin(join) => Some(&join.table),
@@ -126,15 +123,15 @@ fn uses_images(node: &GraphNode) -> bool {
 
 fn list_images(table: &ImageTable, lineage: &mut JobLineage) -> Result<Vec<RecordPart>, PlannerError> {
     let name = &table.declared.name;
-    if table.has_explicit_rule() {
-        mark_computed_bytes(table.declared, lineage)?;
+    if table.has_explicit_residency_rule() {
+        mark_computed_bytes_as_images(table.declared, lineage)?;
     }
 
     let mut images: Vec<RecordPart> =
         lineage.tracer.images.iter().filter(|part| part.table == *name).cloned().collect();
 
-    if table.reads_images || table.has_explicit_rule() {
-        for field in table.declared.physical().fields {
+    if table.reads_images || table.has_explicit_residency_rule() {
+        for field in table.declared.physical_schema().fields {
             for path in list_bytes_paths(&field.ty, vec![field.name]) {
                 // A raw message with an image under one key may have the camera's name under another.
                 let part = RecordPart { table: name.clone(), path };
@@ -148,17 +145,16 @@ fn list_images(table: &ImageTable, lineage: &mut JobLineage) -> Result<Vec<Recor
 }
 
 /// Treats the origin of each computed BYTES column as an image, even if no query reads that column.
-#[deprecated(note = "RENAME mark_computed_bytes mark_computed_bytes_as_images")]
-fn mark_computed_bytes(table: &CatalogTable, lineage: &mut JobLineage) -> Result<(), PlannerError> {
-    let mut readable = table.physical();
-    readable.fields.extend(table.metadata().into_iter().map(|(field, _)| field));
-    let schema = DFSchema::try_from(readable.to_arrow()).map_err(datafusion)?;
-    let columns = read_columns(&table.name, &readable);
+fn mark_computed_bytes_as_images(table: &CatalogTable, lineage: &mut JobLineage) -> Result<(), PlannerError> {
+    let mut readable = table.physical_schema();
+    readable.fields.extend(table.metadata_columns().into_iter().map(|(field, _)| field));
+    let schema = DFSchema::try_from(readable.to_arrow()).map_err(to_planner_error)?;
+    let columns = trace_table_columns(&table.name, &readable);
 
     for column in table.columns.iter().filter(|column| column.field.ty == DataType::Bytes) {
         if let ColumnKind::Computed { expr, .. } = &column.kind {
-            let value = lineage.tracer.trace(&expr::lower(expr, &schema)?, &columns);
-            lineage.tracer.images.extend(value.list_contents());
+            let value = lineage.tracer.trace_expr(&expr::lower_expr(expr, &schema)?, &columns);
+            lineage.tracer.images.extend(value.list_contained_parts());
         }
     }
     Ok(())

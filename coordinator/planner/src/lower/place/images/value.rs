@@ -81,8 +81,7 @@ impl ValueLineage {
         ValueLineage { id, original: id, dependencies: dependencies.into_iter().collect(), ..ValueLineage::default() }
     }
 
-    #[deprecated(note = "RENAME read_part from_table_path")]
-    pub fn read_part(table: &str, path: Vec<String>) -> ValueLineage {
+    pub fn from_table_path(table: &str, path: Vec<String>) -> ValueLineage {
         let part = RecordPart { table: table.into(), path };
         let id = ValueId::new(&part);
         ValueLineage::new(id, [Dependency { part, derivation: Derivation::Exact, blurring: Blurring::None }])
@@ -100,8 +99,7 @@ impl ValueLineage {
     }
 
     /// Gives the value new ids, because it is now beside the values of another row.
-    #[deprecated(note = "RENAME move_to_row rederive_ids_for_row")]
-    pub fn move_to_row(&mut self, row: ValueId) {
+    pub fn rederive_ids_for_row(&mut self, row: ValueId) {
         for id in [&mut self.id, &mut self.original].into_iter().chain(&mut self.detected_in) {
             *id = ValueId::new((row, *id));
         }
@@ -109,23 +107,20 @@ impl ValueLineage {
     }
 
     /// The dependencies of a result that is derived from this value.
-    #[deprecated(note = "RENAME derive derive_dependencies")]
-    pub fn derive(&self, derivation: Derivation) -> Vec<Dependency> {
+    pub fn derive_dependencies(&self, derivation: Derivation) -> Vec<Dependency> {
         let dependencies = self.dependencies.iter().cloned();
         dependencies.map(|old| Dependency { derivation: old.derivation.max(derivation), ..old }).collect()
     }
 
     /// The dependencies of a measure, such as a length, that reveals nothing up to the derivation `harmless`.
-    #[deprecated(note = "RENAME measure dependencies_beyond")]
-    pub fn measure(&self, harmless: Derivation) -> Vec<Dependency> {
+    pub fn dependencies_beyond(&self, harmless: Derivation) -> Vec<Dependency> {
         let revealed = self.dependencies.iter().filter(|dependency| dependency.derivation > harmless).cloned();
         revealed.map(|old| Dependency { derivation: Derivation::Influence, ..old }).collect()
     }
 
     /// The dependencies of the field or key at `path`. Those that cannot be narrowed get the derivation `otherwise`.
-    #[deprecated(note = "RENAME select_path dependencies_at_path")]
-    pub fn select_path(&self, path: &[String], otherwise: Derivation) -> Vec<Dependency> {
-        let mut selected = self.derive(Derivation::Exact);
+    pub fn dependencies_at_path(&self, path: &[String], otherwise: Derivation) -> Vec<Dependency> {
+        let mut selected = self.derive_dependencies(Derivation::Exact);
         for dependency in &mut selected {
             if dependency.derivation == Derivation::Exact {
                 dependency.part.path.extend_from_slice(path);
@@ -137,16 +132,18 @@ impl ValueLineage {
     }
 
     /// The parts whose content the value may hold.
-    #[deprecated(note = "RENAME list_contents list_contained_parts")]
-    pub fn list_contents(&self) -> impl Iterator<Item = RecordPart> {
+    pub fn list_contained_parts(&self) -> impl Iterator<Item = RecordPart> {
         let held = self.dependencies.iter().filter(|dependency| dependency.derivation < Derivation::Influence);
         held.map(|dependency| dependency.part.clone())
     }
 
     /// Records that a value of a type such as INT holds no part.
-    #[deprecated(note = "RENAME with_type limit_to_what_type_can_hold")]
-    pub fn with_type(self, ty: &DataType) -> ValueLineage {
-        if may_hold_image(ty) { self } else { ValueLineage::new(self.id, self.derive(Derivation::Influence)) }
+    pub fn limit_to_what_type_can_hold(self, ty: &DataType) -> ValueLineage {
+        if may_hold_image(ty) {
+            self
+        } else {
+            ValueLineage::new(self.id, self.derive_dependencies(Derivation::Influence))
+        }
     }
 }
 

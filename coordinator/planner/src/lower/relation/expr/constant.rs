@@ -11,8 +11,7 @@ use ef_proto::function::{Builtin, kinds};
 use ef_proto::schema::DataType;
 
 /// Units in which a difference of times is counted.
-#[deprecated(note = "RENAME LENGTHS DURATION_UNITS")]
-const LENGTHS: &[&str] = &[
+const DURATION_UNITS: &[&str] = &[
     "NANOSECOND",
     "MICROSECOND",
     "MILLISECOND",
@@ -28,34 +27,30 @@ const LENGTHS: &[&str] = &[
     "CENTURY",
 ];
 /// Units to which a time can be rounded, in addition to [`DURATION_UNITS`].
-#[deprecated(note = "RENAME ROUNDED ROUNDING_UNITS")]
-const ROUNDED: &[&str] = &["MILLENNIUM"];
+const ROUNDING_UNITS: &[&str] = &["MILLENNIUM"];
 /// Fields that EXTRACT accepts in addition to the units of time.
-#[deprecated(note = "RENAME FIELDS EXTRACT_FIELDS")]
-const FIELDS: &[&str] = &["ISOYEAR", "DOY", "DOW", "ISODOW", "EPOCH"];
+const EXTRACT_FIELDS: &[&str] = &["ISOYEAR", "DOY", "DOW", "ISODOW", "EPOCH"];
 
 /// The fields that EXTRACT accepts for an INTERVAL value.
-#[deprecated(note = "RENAME OF_INTERVALS INTERVAL_FIELDS")]
-const OF_INTERVALS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND", "MILLISECOND"];
+const INTERVAL_FIELDS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND", "MILLISECOND"];
 
 /// Checks the constant arguments of a call at `span`.
-#[deprecated(note = "RENAME check check_constant_args")]
-pub fn check(builtin: Builtin, args: &[Expr], span: SqlSpan) -> Result<(), PlannerError> {
+pub fn check_constant_args(builtin: Builtin, args: &[Expr], span: SqlSpan) -> Result<(), PlannerError> {
     for (position, arg) in args.iter().enumerate() {
         let Some(pattern) = as_string_literal(arg) else { continue };
         let kind = builtin.kind(position);
         if kind & kinds::REGEX != 0 {
-            regular(pattern, span)?;
+            check_regex(pattern, span)?;
         } else if kind & kinds::DATES != 0 {
-            date_pattern(builtin, &args[0].ty, pattern, span)?;
+            check_date_pattern(builtin, &args[0].ty, pattern, span)?;
         }
     }
 
     match builtin {
-        Builtin::TimestampDiff => check_time_unit(args, &[LENGTHS], span),
-        Builtin::FloorTime | Builtin::CeilTime => check_time_unit(args, &[LENGTHS, ROUNDED], span),
-        Builtin::Extract if args[1].ty == DataType::Interval => check_time_unit(args, &[OF_INTERVALS], span),
-        Builtin::Extract => check_time_unit(args, &[LENGTHS, ROUNDED, FIELDS], span),
+        Builtin::TimestampDiff => check_time_unit(args, &[DURATION_UNITS], span),
+        Builtin::FloorTime | Builtin::CeilTime => check_time_unit(args, &[DURATION_UNITS, ROUNDING_UNITS], span),
+        Builtin::Extract if args[1].ty == DataType::Interval => check_time_unit(args, &[INTERVAL_FIELDS], span),
+        Builtin::Extract => check_time_unit(args, &[DURATION_UNITS, ROUNDING_UNITS, EXTRACT_FIELDS], span),
         Builtin::ReadInt | Builtin::ReadUint | Builtin::ReadFloat => {
             let hint = "the arguments are the bytes, the offset in bits, the width in bits and the bit order";
             check_bit_field(builtin, &args[2], args.get(3).and_then(as_string_literal))
@@ -101,8 +96,7 @@ fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Resul
     }
 }
 
-#[deprecated(note = "RENAME regular check_regex")]
-pub fn regular(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
+pub fn check_regex(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
     let hint = "accepted: a regular expression, as in '([a-z]+)-[0-9]{2}'";
 
     // The regex crate accepts all patterns that the worker does, except look-around and backreferences.
@@ -118,8 +112,12 @@ pub fn regular(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
     Err(PlannerError::new(format!("regular expression '{pattern}': {mistake}"), span).hint(hint))
 }
 
-#[deprecated(note = "RENAME date_pattern check_date_pattern")]
-fn date_pattern(builtin: Builtin, first_arg_type: &DataType, pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
+fn check_date_pattern(
+    builtin: Builtin,
+    first_arg_type: &DataType,
+    pattern: &str,
+    span: SqlSpan,
+) -> Result<(), PlannerError> {
     let dialect = PatternDialect::of(builtin, first_arg_type);
     let compiled = match builtin {
         Builtin::DateFormat | Builtin::FromUnixtime => DateTimePattern::for_formatting(pattern, dialect),

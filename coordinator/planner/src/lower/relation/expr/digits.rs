@@ -2,10 +2,10 @@
 //! TIMESTAMP(2), and TIME(3), which has a fraction.
 
 use super::scope::{ExprLowering, LoweredExprResult};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::WHOLE_SECONDS;
 use crate::logical::opaque::{self, OpaqueOperation, OpaqueUdf};
-use crate::lower::graph::columns::text;
+use crate::lower::graph::columns::string_literal;
 use crate::text::error::SqlSpan;
 use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
@@ -14,8 +14,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 
 /// Truncates a formatted timestamp to `digits` fractional digits. With 0, `2026-03-14 06:59:00.000` becomes `2026-03-14
 /// 06:59:00`.
-#[deprecated(note = "RENAME shown truncate_formatted_timestamp")]
-pub fn shown(formatted: Expr, digits: u8) -> Expr {
+pub fn truncate_formatted_timestamp(formatted: Expr, digits: u8) -> Expr {
     let char_count = if digits == 0 { 19 } else { 20 + i64::from(digits) };
     let start = Expr::literal(LiteralValue::Int(1), DataType::Int32);
     let length = Expr::literal(LiteralValue::Int(char_count), DataType::Int32);
@@ -23,54 +22,55 @@ pub fn shown(formatted: Expr, digits: u8) -> Expr {
 }
 
 /// Truncates a time to whole seconds.
-#[deprecated(note = "RENAME whole_second floor_to_second")]
-pub fn whole_second(time: Expr) -> Expr {
-    cut(time, "SECOND")
+pub fn floor_to_second(time: Expr) -> Expr {
+    floor_time(time, "SECOND")
 }
 
-#[deprecated(note = "RENAME cut floor_time")]
-fn cut(time: Expr, unit: &str) -> Expr {
+fn floor_time(time: Expr, unit: &str) -> Expr {
     let ty = time.ty.clone();
-    Expr::call(Builtin::FloorTime.name(), vec![text(unit), time], ty)
+    Expr::call(Builtin::FloorTime.name(), vec![string_literal(unit), time], ty)
 }
 
 impl ExprLowering<'_> {
     /// The number of fractional-second digits of a time expression, if it differs from the default of its [`DataType`],
     /// as for TIMESTAMP(0).
-    #[deprecated(note = "RENAME digits fraction_digits")]
-    pub fn digits(&self, expr: &DfExpr) -> Option<u8> {
-        let declared = self.declared_digits(expr);
-        let inferred = self.typed_digits(expr);
-        if declared == inferred || since(PlannerEdition::Second) { inferred } else { declared }
+    pub fn fraction_digits(&self, expr: &DfExpr) -> Option<u8> {
+        let declared = self.declared_fraction_digits(expr);
+        let inferred = self.infer_fraction_digits(expr);
+        if declared == inferred || is_edition_at_least(PlannerEdition::Second) { inferred } else { declared }
     }
 
     /// `Some(0)` if the expression is marked as a TIMESTAMP(0) column.
-    #[deprecated(note = "RENAME declared_digits declared_fraction_digits")]
-    fn declared_digits(&self, expr: &DfExpr) -> Option<u8> {
+    fn declared_fraction_digits(&self, expr: &DfExpr) -> Option<u8> {
         let (_, field) = expr.to_field(self.schema).ok()?;
         (field.metadata().contains_key(WHOLE_SECONDS) && field.data_type().is_temporal()).then_some(0)
     }
 
-    #[deprecated(note = "RENAME typed_digits infer_fraction_digits")]
-    fn typed_digits(&self, expr: &DfExpr) -> Option<u8> {
+    fn infer_fraction_digits(&self, expr: &DfExpr) -> Option<u8> {
         match expr {
-            DfExpr::Alias(alias) => self.typed_digits(&alias.expr),
-            DfExpr::Column(_) => self.declared_digits(expr),
+            DfExpr::Alias(alias) => self.infer_fraction_digits(&alias.expr),
+            DfExpr::Column(_) => self.declared_fraction_digits(expr),
             DfExpr::BinaryExpr(binary) if matches!(binary.op, Operator::Plus | Operator::Minus) => {
-                self.typed_digits(&binary.left).or_else(|| self.typed_digits(&binary.right))
+                self.infer_fraction_digits(&binary.left).or_else(|| self.infer_fraction_digits(&binary.right))
             }
             DfExpr::Case(case) => {
                 let then = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
                 self.max_fraction_digits(then.chain(case.else_expr.as_deref()).collect())
             }
-            DfExpr::ScalarFunction(call) => match (opaque::of(&call.func), Builtin::by_name(call.func.name())) {
-                (Some(OpaqueUdf { form: OpaqueOperation::CastDigits { digits, .. }, .. }), _) => Some(*digits),
-                (Some(OpaqueUdf { form: OpaqueOperation::NullIf, .. }), _) => self.typed_digits(&call.args[0]),
-                (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.typed_digits(&call.args[1]),
-                (_, Some(Builtin::Greatest | Builtin::Least)) => self.max_fraction_digits(call.args.iter().collect()),
-                _ if call.func.name() == "coalesce" => self.max_fraction_digits(call.args.iter().collect()),
-                _ => None,
-            },
+            DfExpr::ScalarFunction(call) => {
+                match (opaque::as_opaque_udf(&call.func), Builtin::by_name(call.func.name())) {
+                    (Some(OpaqueUdf { operation: OpaqueOperation::CastDigits { digits, .. }, .. }), _) => Some(*digits),
+                    (Some(OpaqueUdf { operation: OpaqueOperation::NullIf, .. }), _) => {
+                        self.infer_fraction_digits(&call.args[0])
+                    }
+                    (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.infer_fraction_digits(&call.args[1]),
+                    (_, Some(Builtin::Greatest | Builtin::Least)) => {
+                        self.max_fraction_digits(call.args.iter().collect())
+                    }
+                    _ if call.func.name() == "coalesce" => self.max_fraction_digits(call.args.iter().collect()),
+                    _ => None,
+                }
+            }
             _ => None,
         }
     }
@@ -80,7 +80,7 @@ impl ExprLowering<'_> {
         let mut max = 0;
         for operand in operands {
             if !matches!(operand, DfExpr::Literal(value, _) if value.is_null()) {
-                max = max.max(self.typed_digits(operand)?);
+                max = max.max(self.infer_fraction_digits(operand)?);
             }
         }
         Some(max)
@@ -88,23 +88,28 @@ impl ExprLowering<'_> {
 
     /// Lowers a CAST to TIME(3). A cast to TIME drops the fraction of a second, like TIME(0) in Flink, so the fraction
     /// is added back afterwards.
-    #[deprecated(note = "RENAME time_with_fraction lower_cast_to_fractional_time")]
-    pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, span: SqlSpan) -> LoweredExprResult {
-        let mut timestamp = self.expr(input)?;
+    pub fn lower_cast_to_fractional_time(
+        &self,
+        input: &DfExpr,
+        digits: u8,
+        safe: bool,
+        span: SqlSpan,
+    ) -> LoweredExprResult {
+        let mut timestamp = self.lower_expr(input)?;
         if timestamp.ty == DataType::String {
-            timestamp = Expr::binary(BinaryOp::Concat, text("1970-01-01 "), timestamp, DataType::String);
+            timestamp = Expr::binary(BinaryOp::Concat, string_literal("1970-01-01 "), timestamp, DataType::String);
             let ty = DataType::Timestamp(TimestampUnit::Milli);
             timestamp = Expr { kind: ExprKind::Cast { input: Box::new(timestamp), safe }, ty };
         }
 
         if !timestamp.ty.is_timestamp() {
-            return self.cast(input, DataType::Time, safe, span);
+            return self.lower_cast(input, DataType::Time, safe, span);
         }
         if digits < 3 {
-            timestamp = cut(timestamp, &format!("SECOND({digits})"));
+            timestamp = floor_time(timestamp, &format!("SECOND({digits})"));
         }
 
-        let second = whole_second(timestamp.clone());
+        let second = floor_to_second(timestamp.clone());
         let fraction = Expr::binary(BinaryOp::Sub, timestamp.clone(), second, DataType::Interval);
         let time = Expr { kind: ExprKind::Cast { input: Box::new(timestamp), safe }, ty: DataType::Time };
         Ok(Expr::binary(BinaryOp::Add, time, fraction, DataType::Time))

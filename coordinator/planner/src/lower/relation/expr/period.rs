@@ -1,20 +1,19 @@
 //! `(start, end) OVERLAPS (start, end)`: whether two periods have a moment in common. The earlier bound of a period is
 //! its start, in whichever order they are written.
 
-use super::alike;
+use super::cast_to_common_type;
 use super::scope::{ExprLowering, LoweredExprResult};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::DataType;
 
-#[deprecated(note = "RENAME same_type cast_bounds_to_common_type")]
-fn same_type(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), PlannerError> {
-    alike(left, right, op).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
+fn cast_bounds_to_common_type(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, Expr), PlannerError> {
+    cast_to_common_type(left, right, op).map_err(|error| PlannerError::new(error, SqlSpan::UNKNOWN))
 }
 
 fn build_at_or_after(left: Expr, right: Expr) -> LoweredExprResult {
-    let (left, right) = same_type(left, right, &Operator::GtEq)?;
+    let (left, right) = cast_bounds_to_common_type(left, right, &Operator::GtEq)?;
     Ok(Expr::binary(BinaryOp::GtEq, left, right, DataType::Boolean))
 }
 
@@ -28,10 +27,9 @@ struct Period {
 }
 
 impl ExprLowering<'_> {
-    #[deprecated(note = "RENAME overlaps lower_overlaps")]
-    pub fn overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
-        let first = self.period(args[0], args[1])?;
-        let second = self.period(args[2], args[3])?;
+    pub fn lower_overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
+        let first = self.lower_period(args[0], args[1])?;
+        let second = self.lower_period(args[2], args[3])?;
 
         let first_reaches_second = build_at_or_after(first.end, second.start)?;
         let second_reaches_first = build_at_or_after(second.end, first.start)?;
@@ -39,10 +37,9 @@ impl ExprLowering<'_> {
     }
 
     /// The earlier and the later bound of a period. If one is NULL, Flink treats the second as the earlier one.
-    #[deprecated(note = "RENAME period lower_period")]
-    fn period(&self, first: &DfExpr, second: &DfExpr) -> Result<Period, PlannerError> {
-        let first = self.expr(first)?;
-        let mut second = self.expr(second)?;
+    fn lower_period(&self, first: &DfExpr, second: &DfExpr) -> Result<Period, PlannerError> {
+        let first = self.lower_expr(first)?;
+        let mut second = self.lower_expr(second)?;
         let is_supported =
             is_point_in_time(&first.ty) && (is_point_in_time(&second.ty) || second.ty == DataType::Interval);
         if !is_supported {
@@ -59,7 +56,7 @@ impl ExprLowering<'_> {
         }
 
         // Cast both bounds to the more precise type, so that neither is truncated.
-        let (first, second) = same_type(first, second, &Operator::LtEq)?;
+        let (first, second) = cast_bounds_to_common_type(first, second, &Operator::LtEq)?;
         let in_order = Expr::binary(BinaryOp::LtEq, first.clone(), second.clone(), DataType::Boolean);
         Ok(Period {
             start: Expr::case(vec![(in_order.clone(), first.clone())], Some(second.clone()), first.ty.clone()),

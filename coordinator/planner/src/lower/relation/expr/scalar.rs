@@ -5,19 +5,16 @@ use datafusion_common::arrow::array::Array;
 use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::schema::DataType;
 
-#[deprecated(note = "RENAME MS_A_DAY MS_PER_DAY")]
-const MS_A_DAY: i64 = 86_400_000;
+const MS_PER_DAY: i64 = 86_400_000;
 
 /// Converts a constant to a typed literal. The error names the unsupported type or value.
-#[deprecated(note = "RENAME literal lower_literal")]
-pub fn literal(value: &ScalarValue) -> Result<Expr, String> {
+pub fn lower_literal(value: &ScalarValue) -> Result<Expr, String> {
     let ty = DataType::from_arrow(&value.data_type())
         .ok_or_else(|| format!("a constant of type {} is not supported", value.data_type()))?;
-    Ok(Expr::literal(scalar(value)?, ty))
+    Ok(Expr::literal(convert_scalar(value)?, ty))
 }
 
-#[deprecated(note = "RENAME scalar convert_scalar")]
-fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
+fn convert_scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
     if value.is_null() {
         return Ok(LiteralValue::Null);
     }
@@ -48,7 +45,7 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
         | ScalarValue::LargeBinary(Some(v))
         | ScalarValue::FixedSizeBinary(_, Some(v)) => LiteralValue::Bytes(v.clone()),
         ScalarValue::Date32(Some(v)) => LiteralValue::Int(i64::from(*v)),
-        ScalarValue::Date64(Some(v)) => LiteralValue::Int(v.div_euclid(MS_A_DAY)),
+        ScalarValue::Date64(Some(v)) => LiteralValue::Int(v.div_euclid(MS_PER_DAY)),
         ScalarValue::Time32Second(Some(v)) => LiteralValue::Int(i64::from(*v) * 1_000),
         ScalarValue::Time32Millisecond(Some(v)) => LiteralValue::Int(i64::from(*v)),
         ScalarValue::Time64Microsecond(Some(v)) => LiteralValue::Int(v / 1_000),
@@ -66,34 +63,32 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
         ScalarValue::IntervalMonthDayNano(Some(v)) => {
             LiteralValue::Interval { months: v.months, days: v.days, nanos: v.nanoseconds }
         }
-        ScalarValue::DurationSecond(Some(v)) => duration(*v, 1_000_000_000)?,
-        ScalarValue::DurationMillisecond(Some(v)) => duration(*v, 1_000_000)?,
-        ScalarValue::DurationMicrosecond(Some(v)) => duration(*v, 1_000)?,
-        ScalarValue::DurationNanosecond(Some(v)) => duration(*v, 1)?,
-        ScalarValue::Dictionary(_, inner) => scalar(inner)?,
-        ScalarValue::List(list) => items(&list.value(0))?,
-        ScalarValue::LargeList(list) => items(&list.value(0))?,
-        ScalarValue::FixedSizeList(list) => items(&list.value(0))?,
+        ScalarValue::DurationSecond(Some(v)) => convert_duration(*v, 1_000_000_000)?,
+        ScalarValue::DurationMillisecond(Some(v)) => convert_duration(*v, 1_000_000)?,
+        ScalarValue::DurationMicrosecond(Some(v)) => convert_duration(*v, 1_000)?,
+        ScalarValue::DurationNanosecond(Some(v)) => convert_duration(*v, 1)?,
+        ScalarValue::Dictionary(_, inner) => convert_scalar(inner)?,
+        ScalarValue::List(list) => convert_array(&list.value(0))?,
+        ScalarValue::LargeList(list) => convert_array(&list.value(0))?,
+        ScalarValue::FixedSizeList(list) => convert_array(&list.value(0))?,
         ScalarValue::Struct(row) => {
-            let fields = row.columns().iter().map(|column| element(column, 0)).collect::<Result<_, _>>()?;
+            let fields =
+                row.columns().iter().map(|column| convert_array_element(column, 0)).collect::<Result<_, _>>()?;
             LiteralValue::List(fields)
         }
         _ => return Err(format!("a constant of type {} is not supported", value.data_type())),
     })
 }
 
-#[deprecated(note = "RENAME duration convert_duration")]
-fn duration(ticks: i64, nanos_per_tick: i64) -> Result<LiteralValue, String> {
+fn convert_duration(ticks: i64, nanos_per_tick: i64) -> Result<LiteralValue, String> {
     let nanos = ticks.checked_mul(nanos_per_tick).ok_or("an interval beyond 292 years is not supported")?;
     Ok(LiteralValue::Interval { months: 0, days: 0, nanos })
 }
 
-#[deprecated(note = "RENAME items convert_array")]
-fn items(array: &dyn Array) -> Result<LiteralValue, String> {
-    (0..array.len()).map(|i| element(array, i)).collect::<Result<_, _>>().map(LiteralValue::List)
+fn convert_array(array: &dyn Array) -> Result<LiteralValue, String> {
+    (0..array.len()).map(|i| convert_array_element(array, i)).collect::<Result<_, _>>().map(LiteralValue::List)
 }
 
-#[deprecated(note = "RENAME element convert_array_element")]
-fn element(array: &dyn Array, index: usize) -> Result<LiteralValue, String> {
-    scalar(&ScalarValue::try_from_array(array, index).map_err(|error| error.strip_backtrace())?)
+fn convert_array_element(array: &dyn Array, index: usize) -> Result<LiteralValue, String> {
+    convert_scalar(&ScalarValue::try_from_array(array, index).map_err(|error| error.strip_backtrace())?)
 }

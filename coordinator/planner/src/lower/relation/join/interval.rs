@@ -4,10 +4,8 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::JoinInterval;
 use ef_proto::schema::DataType;
 
-#[deprecated(note = "RENAME NANOS NANOS_PER_MS")]
-const NANOS: i128 = 1_000_000;
-#[deprecated(note = "RENAME DAY_NANOS NANOS_PER_DAY")]
-const DAY_NANOS: i128 = 86_400_000 * NANOS;
+const NANOS_PER_MS: i128 = 1_000_000;
+const NANOS_PER_DAY: i128 = 86_400_000 * NANOS_PER_MS;
 
 /// The bounds that an interval join's condition puts on the left row's time minus the right row's time, in ns.
 struct TimeDifferenceBounds {
@@ -19,8 +17,7 @@ struct TimeDifferenceBounds {
 
 /// The range of the left row's time minus the right row's time that the join conditions allow. The right side's columns
 /// begin at index `left_width`.
-#[deprecated(note = "RENAME interval derive_join_interval")]
-pub fn interval(conditions: &[Expr], time_columns: &[usize], left_width: usize) -> Option<JoinInterval> {
+pub fn derive_join_interval(conditions: &[Expr], time_columns: &[usize], left_width: usize) -> Option<JoinInterval> {
     let mut all_bounds = Vec::new();
     for condition in conditions {
         collect_time_bounds(condition, time_columns, left_width, &mut all_bounds);
@@ -33,8 +30,8 @@ pub fn interval(conditions: &[Expr], time_columns: &[usize], left_width: usize) 
     }
 
     // Event time has millisecond precision, so round the bounds outwards.
-    let min_ms = min_ns.div_euclid(NANOS);
-    let max_ms = -(-max_ns).div_euclid(NANOS);
+    let min_ms = min_ns.div_euclid(NANOS_PER_MS);
+    let max_ms = -(-max_ns).div_euclid(NANOS_PER_MS);
     Some(JoinInterval {
         left_time: bounds.left_column,
         right_time: bounds.right_column - left_width,
@@ -70,8 +67,8 @@ fn collect_time_bounds(
 /// None unless the condition compares a time column of one side with one of the other.
 fn parse_time_comparison(condition: &Expr, time_columns: &[usize], left_width: usize) -> Option<TimeDifferenceBounds> {
     let ExprKind::Binary { op, left, right } = &condition.kind else { return None };
-    let (first, first_offset_ns) = shifted(left)?;
-    let (second, second_offset_ns) = shifted(right)?;
+    let (first, first_offset_ns) = as_column_with_offset_ns(left)?;
+    let (second, second_offset_ns) = as_column_with_offset_ns(right)?;
     if !time_columns.contains(&first) || !time_columns.contains(&second) {
         return None;
     }
@@ -100,8 +97,7 @@ fn parse_time_comparison(condition: &Expr, time_columns: &[usize], left_width: u
 }
 
 /// Matches `column ± interval`, and returns the column and the offset in ns.
-#[deprecated(note = "RENAME shifted as_column_with_offset_ns")]
-fn shifted(expr: &Expr) -> Option<(usize, i128)> {
+fn as_column_with_offset_ns(expr: &Expr) -> Option<(usize, i128)> {
     match &expr.kind {
         ExprKind::Column(column) => Some((*column, 0)),
         // Look through a cast that only changes the precision.
@@ -113,26 +109,25 @@ fn shifted(expr: &Expr) -> Option<(usize, i128)> {
                 (DataType::Timestamp(_), DataType::Timestamp(_))
                     | (DataType::TimestampLtz(_), DataType::TimestampLtz(_))
             );
-            if changes_only_precision { shifted(input) } else { None }
+            if changes_only_precision { as_column_with_offset_ns(input) } else { None }
         }
         ExprKind::Binary { op: op @ (BinaryOp::Add | BinaryOp::Sub), left, right } => {
-            let (time, interval_ns) = match (nanos(left), nanos(right)) {
+            let (time, interval_ns) = match (interval_literal_ns(left), interval_literal_ns(right)) {
                 (None, Some(interval_ns)) => (left, interval_ns),
                 (Some(interval_ns), None) if *op == BinaryOp::Add => (right, interval_ns),
                 _ => return None,
             };
-            let (column, offset_ns) = shifted(time)?;
+            let (column, offset_ns) = as_column_with_offset_ns(time)?;
             Some((column, if *op == BinaryOp::Add { offset_ns + interval_ns } else { offset_ns - interval_ns }))
         }
         _ => None,
     }
 }
 
-#[deprecated(note = "RENAME nanos interval_literal_ns")]
-fn nanos(expr: &Expr) -> Option<i128> {
+fn interval_literal_ns(expr: &Expr) -> Option<i128> {
     match expr.kind {
         ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {
-            Some(i128::from(days) * DAY_NANOS + i128::from(nanos))
+            Some(i128::from(days) * NANOS_PER_DAY + i128::from(nanos))
         }
         _ => None,
     }
@@ -167,20 +162,21 @@ mod tests {
         ];
         let all = conditions.iter().cloned().reduce(|a, b| compared(BinaryOp::And, a, b)).expect("there are some");
         for conditions in [conditions.to_vec(), vec![all]] {
-            let found = interval(&conditions, &[1, 4], 3).expect("bounded on both sides");
+            let found = derive_join_interval(&conditions, &[1, 4], 3).expect("bounded on both sides");
             assert_eq!((found.left_time, found.right_time), (1, 1));
             assert_eq!((found.least_ms, found.most_ms), (-45_000, 20_000));
         }
-        let equal = interval(&[compared(BinaryOp::Eq, right, shifted_by(1, -3600))], &[1, 4], 3).expect("one moment");
+        let equal = derive_join_interval(&[compared(BinaryOp::Eq, right, shifted_by(1, -3600))], &[1, 4], 3)
+            .expect("one moment");
         assert_eq!((equal.least_ms, equal.most_ms), (3_600_000, 3_600_000));
     }
 
     #[test]
     fn one_bound_or_columns_without_event_time_make_no_interval() {
         let after = compared(BinaryOp::GtEq, Expr::column(1, TIME), Expr::column(4, TIME));
-        assert_eq!(interval(std::slice::from_ref(&after), &[1, 4], 3), None);
+        assert_eq!(derive_join_interval(std::slice::from_ref(&after), &[1, 4], 3), None);
         let before = compared(BinaryOp::Lt, Expr::column(1, TIME), shifted_by(4, 30));
-        assert!(interval(&[after.clone(), before.clone()], &[1, 4], 3).is_some());
-        assert_eq!(interval(&[after, before], &[1], 3), None);
+        assert!(derive_join_interval(&[after.clone(), before.clone()], &[1, 4], 3).is_some());
+        assert_eq!(derive_join_interval(&[after, before], &[1], 3), None);
     }
 }

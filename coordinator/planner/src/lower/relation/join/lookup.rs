@@ -29,9 +29,8 @@ struct LookupTableOptions {
 }
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME lookup_join lower_lookup_join")]
-    pub fn lookup_join(&mut self, join: &Join, right: LookupSide) -> Result<PendingRelation, PlannerError> {
-        let span = side::span(join);
+    pub fn lower_lookup_join(&mut self, join: &Join, right: LookupSide) -> Result<PendingRelation, PlannerError> {
+        let span = side::condition_span(join);
         let kind = match join.join_type {
             JoinType::Inner => JoinKind::Inner,
             JoinType::Left => JoinKind::Left,
@@ -41,7 +40,7 @@ impl RelationLowering<'_> {
             }
         };
 
-        let left = self.rows(&join.left)?;
+        let left = self.lower_preferring_insert_only(&join.left)?;
         if join.null_equality == NullEquality::NullEqualsNull {
             return Err(
                 PlannerError::new("a lookup on IS NOT DISTINCT FROM is not supported", span).hint("accepted: =")
@@ -51,14 +50,14 @@ impl RelationLowering<'_> {
         let table = &right.table;
         let mut condition = split_lookup_condition(join, &right, left.columns.len())?;
         let options = self.parse_lookup_options(table).map_err(|error| table.option_error(error))?;
-        condition.retain_connector_keys(&options.connector, table).map_err(|error| error.or_at(span))?;
+        condition.retain_connector_keys(&options.connector, table).map_err(|error| error.with_fallback_span(span))?;
         check_connector_reads_value_columns(table, &options, &condition.keys)?;
 
         self.add_lookup_join(kind, left, right, condition, options)
     }
 
     fn parse_lookup_options(&self, table: &CatalogTable) -> Result<LookupTableOptions, OptionError> {
-        let mut deferred = DeferredOptions::new(&table.name, &table.options, &table.physical(), &[]);
+        let mut deferred = DeferredOptions::new(&table.name, &table.options, &table.physical_schema(), &[]);
         let ((connector, format, lookup), mut remaining) = deferred.sample(|deferred, options| {
             let (connector, format) = ef_connectors::parse_lookup(deferred, options)?;
             let lookup = LookupOptions::parse(options, self.settings.lookup_capacity, self.settings.lookup_timeout_ms)?;
@@ -78,7 +77,7 @@ impl RelationLowering<'_> {
         condition: LookupCondition,
         options: LookupTableOptions,
     ) -> Result<PendingRelation, PlannerError> {
-        let mut physical = right.table.physical();
+        let mut physical = right.table.physical_schema();
         let keys = self.materialize_lookup_keys(&mut left, &condition.keys, &physical)?;
 
         if kind == JoinKind::Left {
@@ -112,18 +111,18 @@ impl RelationLowering<'_> {
             keys,
             right: fetched_schema,
             filter,
-            row_key: if left.changelog { (0..input_width).collect() } else { Vec::new() },
-            ttl_ms: if left.changelog { self.ttl_ms(&left) } else { None },
+            row_key: if left.is_changelog { (0..input_width).collect() } else { Vec::new() },
+            ttl_ms: if left.is_changelog { self.state_ttl_ms(&left) } else { None },
         });
-        let port = self.graph.add(operator, vec![left.ports.clone()], schema.clone(), left.changelog);
-        self.graph.give(port, options.deferred);
+        let port = self.graph.get_or_add_node(operator, vec![left.ports.clone()], schema.clone(), left.is_changelog);
+        self.graph.record_deferred_options(port, options.deferred);
         if !options.common.constraint.is_any() {
-            self.places.insert(port.node, options.common.constraint);
+            self.lookup_constraints.insert(port.node, options.common.constraint);
         }
 
-        let mut output = PendingRelation::of(vec![port], schema, left.changelog);
+        let mut output = PendingRelation::new(vec![port], schema, left.is_changelog);
         output.inherit_time_attributes(&left);
-        output.carry = left.carry;
+        output.late_row_columns = left.late_row_columns;
         output.select_base_columns(0..left_width);
         output.columns.extend(right.columns.into_iter().map(|expr| expr.map_columns(&output_index)));
         output.names = left.names.into_iter().take(left_width).chain(right.names).collect();
@@ -137,12 +136,12 @@ impl RelationLowering<'_> {
         comparisons: &[KeyComparison],
         table_schema: &Schema,
     ) -> Result<Vec<LookupKey>, PlannerError> {
-        let mut projection = ProjectionBuilder::of(left);
+        let mut projection = ProjectionBuilder::from_relation(left);
         let mut keys = Vec::with_capacity(comparisons.len());
         for comparison in comparisons {
             let value = match &comparison.value.kind {
                 ExprKind::Literal(constant) => LookupKeyValue::Constant(constant.clone()),
-                _ => LookupKeyValue::Column(projection.place(comparison.value.clone(), "lookup key")),
+                _ => LookupKeyValue::Column(projection.get_or_add_column(comparison.value.clone(), "lookup key")),
             };
             keys.push(LookupKey { field: table_schema.fields[comparison.column].clone(), value });
         }
@@ -159,7 +158,7 @@ fn check_connector_reads_value_columns(
     keys: &[KeyComparison],
 ) -> Result<(), PlannerError> {
     let value_fields = table
-        .physical()
+        .physical_schema()
         .fields
         .into_iter()
         .enumerate()
@@ -167,10 +166,9 @@ fn check_connector_reads_value_columns(
         .map(|(_, field)| field)
         .collect();
 
-    options
-        .connector
-        .fits(options.format.as_ref(), &Schema::new(value_fields))
-        .map_err(|reason| PlannerError::new(format!("table `{}`: {reason}", table.name), table.place_of("connector")))
+    options.connector.fits(options.format.as_ref(), &Schema::new(value_fields)).map_err(|reason| {
+        PlannerError::new(format!("table `{}`: {reason}", table.name), table.option_span("connector"))
+    })
 }
 
 /// In a LEFT lookup join, the table's computed columns must be NULL if no row matches. A NULL key column shows that

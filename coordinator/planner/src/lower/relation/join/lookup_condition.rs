@@ -3,8 +3,8 @@
 
 use super::lookup_side::LookupSide;
 use crate::logical::catalog::CatalogTable;
-use crate::lower::graph::columns::{build_equality, column_of};
-use crate::lower::relation::expr::{self, to_type};
+use crate::lower::graph::columns::{as_column_index, build_equality};
+use crate::lower::relation::expr::{self, cast_to};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::Join;
 use ef_proto::connector::lookup::LookupConnector;
@@ -39,25 +39,25 @@ pub fn split_lookup_condition(
     let mut keys = Vec::new();
     let mut conjuncts = Vec::new();
     for (left_expr, right_expr) in &join.on {
-        let left_key = expr::lower(left_expr, join.left.schema())?;
-        let right_key = expr::lower(right_expr, join.right.schema())?.substitute(&right.columns);
-        let value = to_type(left_key, &right_key.ty);
-        match column_of(&right_key) {
+        let left_key = expr::lower_expr(left_expr, join.left.schema())?;
+        let right_key = expr::lower_expr(right_expr, join.right.schema())?.substitute(&right.columns);
+        let value = cast_to(left_key, &right_key.ty);
+        match as_column_index(&right_key) {
             Some(column) => keys.push(KeyComparison { column, value }),
             None => conjuncts.push(build_equality(value, shift_column_indices(right_key, left_width))),
         }
     }
 
     for filter in &right.filters {
-        split(shift_column_indices(filter.clone(), left_width), &mut conjuncts);
+        collect_conjuncts(shift_column_indices(filter.clone(), left_width), &mut conjuncts);
     }
     if let Some(filter) = lower_lookup_filter(join, right, left_width)? {
-        split(filter, &mut conjuncts);
+        collect_conjuncts(filter, &mut conjuncts);
     }
 
     let mut residual = Vec::new();
     for conjunct in conjuncts {
-        if let Some(comparison) = constant(&conjunct, left_width) {
+        if let Some(comparison) = as_comparison_with_constant(&conjunct, left_width) {
             keys.push(comparison);
         } else if conjunct.kind != ExprKind::Literal(LiteralValue::Boolean(true)) {
             residual.push(conjunct);
@@ -74,7 +74,7 @@ fn lower_lookup_filter(join: &Join, right: &LookupSide, left_width: usize) -> Re
     // anyway.
     let mut joined_schema = join.left.schema().as_ref().clone();
     joined_schema.merge(join.right.schema());
-    let lowered = to_type(expr::lower(filter, &joined_schema)?, &DataType::Boolean);
+    let lowered = cast_to(expr::lower_expr(filter, &joined_schema)?, &DataType::Boolean);
 
     let mut columns = Vec::new();
     for (qualifier, field) in joined_schema.iter() {
@@ -93,23 +93,21 @@ fn shift_column_indices(expr: Expr, offset: usize) -> Expr {
     expr.map_columns(&|index| offset + index)
 }
 
-#[deprecated(note = "RENAME split collect_conjuncts")]
-fn split(expr: Expr, conjuncts: &mut Vec<Expr>) {
+fn collect_conjuncts(expr: Expr, conjuncts: &mut Vec<Expr>) {
     match expr.kind {
         ExprKind::Binary { op: BinaryOp::And, left, right } => {
-            split(*left, conjuncts);
-            split(*right, conjuncts);
+            collect_conjuncts(*left, conjuncts);
+            collect_conjuncts(*right, conjuncts);
         }
         kind => conjuncts.push(Expr { kind, ty: expr.ty }),
     }
 }
 
 /// Matches `column = 'constant'`, in either order.
-#[deprecated(note = "RENAME constant as_comparison_with_constant")]
-fn constant(expr: &Expr, left_width: usize) -> Option<KeyComparison> {
+fn as_comparison_with_constant(expr: &Expr, left_width: usize) -> Option<KeyComparison> {
     let ExprKind::Binary { op: BinaryOp::Eq, left, right } = &expr.kind else { return None };
     [(left, right), (right, left)].into_iter().find_map(|(column, value)| {
-        let index = column_of(column)?.checked_sub(left_width)?;
+        let index = as_column_index(column)?.checked_sub(left_width)?;
         let ExprKind::Literal(scalar) = &value.kind else { return None };
         let is_usable = *scalar != LiteralValue::Null && value.ty == column.ty;
         is_usable.then(|| KeyComparison { column: index, value: value.as_ref().clone() })
@@ -123,7 +121,7 @@ impl LookupCondition {
         connector: &LookupConnector,
         table: &CatalogTable,
     ) -> Result<(), PlannerError> {
-        let physical = table.physical();
+        let physical = table.physical_schema();
         let mut selected = Vec::new();
         for name in self.choose_key_column_names(connector, table)? {
             let column = physical.index_of(&name).expect("a connector takes only the table's columns");
@@ -153,7 +151,7 @@ impl LookupCondition {
     ) -> Result<Vec<String>, PlannerError> {
         let mut compared = Vec::new();
         let mut compared_with_left = Vec::new();
-        for (column, field) in table.physical().fields.into_iter().enumerate() {
+        for (column, field) in table.physical_schema().fields.into_iter().enumerate() {
             let Some(comparison) = self.keys.iter().find(|key| key.column == column) else { continue };
             if !matches!(comparison.value.kind, ExprKind::Literal(_)) {
                 compared_with_left.push(field.name.clone());
@@ -184,11 +182,11 @@ impl LookupCondition {
     /// If the join condition does not cover a key column, the likely reason is that the comparison casts that column.
     /// Without a `key_name`, any column of the table counts.
     fn find_cast_key_error(&self, table: &CatalogTable, key_name: Option<&str>) -> Option<PlannerError> {
-        let physical = table.physical();
+        let physical = table.physical_schema();
         let (Field { name, ty, .. }, cast_type) =
             self.residual.iter().flat_map(Expr::children).find_map(|operand| {
                 let ExprKind::Cast { input, .. } = &operand.kind else { return None };
-                let field = &physical.fields[column_of(input)?.checked_sub(self.left_width)?];
+                let field = &physical.fields[as_column_index(input)?.checked_sub(self.left_width)?];
                 key_name.is_none_or(|name| name == field.name).then_some((field, &operand.ty))
             })?;
 

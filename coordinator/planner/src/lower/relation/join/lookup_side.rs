@@ -3,10 +3,10 @@
 
 use crate::logical::catalog::{CatalogTable, ColumnKind};
 use crate::logical::lookup::LookupSource;
-use crate::lower::graph::columns::below;
-use crate::lower::relation::expr::{self, to_type};
-use crate::lower::relation::fields;
-use crate::text::diagnose::datafusion;
+use crate::lower::graph::columns::reads_only_columns_before;
+use crate::lower::relation::convert_fields;
+use crate::lower::relation::expr::{self, cast_to};
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::{LogicalPlan, TableScan};
@@ -26,28 +26,27 @@ pub struct LookupSide {
 
 /// The right side of a join if it is a lookup table, including filters and projections that the optimizer has put on
 /// top of it.
-#[deprecated(note = "RENAME right find_lookup_side")]
-pub fn right(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
+pub fn find_lookup_side(plan: &LogicalPlan) -> Result<Option<LookupSide>, PlannerError> {
     match plan {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<LookupSource>() {
-            Some(source) => LookupSide::scan(scan, &source.table).map(Some),
+            Some(source) => LookupSide::from_scan(scan, &source.table).map(Some),
             None => Ok(None),
         },
-        LogicalPlan::SubqueryAlias(alias) => right(&alias.input),
+        LogicalPlan::SubqueryAlias(alias) => find_lookup_side(&alias.input),
         LogicalPlan::Filter(filter) => {
-            let Some(mut side) = right(&filter.input)? else { return Ok(None) };
-            let predicate = expr::lower(&filter.predicate, filter.input.schema())?;
-            side.filters.push(to_type(predicate, &DataType::Boolean).substitute(&side.columns));
+            let Some(mut side) = find_lookup_side(&filter.input)? else { return Ok(None) };
+            let predicate = expr::lower_expr(&filter.predicate, filter.input.schema())?;
+            side.filters.push(cast_to(predicate, &DataType::Boolean).substitute(&side.columns));
             Ok(Some(side))
         }
         LogicalPlan::Projection(projection) => {
-            let Some(mut side) = right(&projection.input)? else { return Ok(None) };
+            let Some(mut side) = find_lookup_side(&projection.input)? else { return Ok(None) };
             side.columns = projection
                 .expr
                 .iter()
-                .map(|expr| Ok(expr::lower(expr, projection.input.schema())?.substitute(&side.columns)))
+                .map(|expr| Ok(expr::lower_expr(expr, projection.input.schema())?.substitute(&side.columns)))
                 .collect::<Result<_, PlannerError>>()?;
-            side.names = fields(&projection.schema);
+            side.names = convert_fields(&projection.schema);
             Ok(Some(side))
         }
         _ => Ok(None),
@@ -61,12 +60,11 @@ fn unreadable_column_error(table: &CatalogTable, field: &Field, column_kind: &st
 }
 
 impl LookupSide {
-    #[deprecated(note = "RENAME scan from_scan")]
-    fn scan(scan: &TableScan, table: &Arc<CatalogTable>) -> Result<LookupSide, PlannerError> {
-        let physical = table.physical();
-        let metadata = table.metadata().into_iter().map(|(field, _)| field);
+    fn from_scan(scan: &TableScan, table: &Arc<CatalogTable>) -> Result<LookupSide, PlannerError> {
+        let physical = table.physical_schema();
+        let metadata = table.metadata_columns().into_iter().map(|(field, _)| field);
         let readable = Schema::new(physical.fields.iter().cloned().chain(metadata).collect());
-        let readable_schema = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(datafusion)?;
+        let readable_schema = DFSchema::try_from(readable.to_arrow().as_ref().clone()).map_err(to_planner_error)?;
         let all_columns: Vec<usize> = (0..table.columns.len()).collect();
         let mut columns = Vec::new();
         let mut names = Vec::new();
@@ -80,11 +78,12 @@ impl LookupSide {
                     Expr::column(index, field.ty.clone())
                 }
                 ColumnKind::Computed { expr, .. } => {
-                    let computed = expr::lower(expr, &readable_schema).map_err(|error| error.or_at(table.span))?;
-                    if !below(&computed, physical.len()) {
+                    let computed = expr::lower_expr(expr, &readable_schema)
+                        .map_err(|error| error.with_fallback_span(table.span))?;
+                    if !reads_only_columns_before(&computed, physical.len()) {
                         return Err(unreadable_column_error(table, field, "computed from METADATA"));
                     }
-                    to_type(computed, &field.ty)
+                    cast_to(computed, &field.ty)
                 }
                 ColumnKind::Metadata { .. } => return Err(unreadable_column_error(table, field, "METADATA")),
                 ColumnKind::Proctime => return Err(unreadable_column_error(table, field, "PROCTIME()")),

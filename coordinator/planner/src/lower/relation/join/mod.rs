@@ -14,7 +14,7 @@ pub mod temporal;
 pub mod windowed;
 
 use super::RelationLowering;
-use super::expr::{self, to_type};
+use super::expr::{self, cast_to};
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
 use crate::lower::graph::columns::build_equality;
@@ -24,7 +24,7 @@ use datafusion_expr::{Join, LogicalPlan};
 use ef_proto::expr::{Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
-use side::{JoinInputColumns, MaterializedJoinInputs, span};
+use side::{JoinInputColumns, MaterializedJoinInputs, condition_span};
 
 /// The two inputs of a regular or window join.
 pub struct JoinInputs<'a> {
@@ -44,57 +44,58 @@ pub struct PreparedJoin {
     materialized: MaterializedJoinInputs,
     keys: Vec<(usize, usize)>,
     /// Positions in the left and right input of the additional columns that the caller requested besides the join keys.
-    #[deprecated(note = "RENAME others extra_columns")]
-    others: Vec<(usize, usize)>,
+    extra_columns: Vec<(usize, usize)>,
     filter: Option<Expr>,
 }
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME join lower_join")]
-    pub fn join(&mut self, join: &Join) -> Result<PendingRelation, PlannerError> {
-        if let Some(right) = lookup_side::right(&join.right)? {
-            return self.lookup_join(join, right);
+    pub fn lower_join(&mut self, join: &Join) -> Result<PendingRelation, PlannerError> {
+        if let Some(right) = lookup_side::find_lookup_side(&join.right)? {
+            return self.lower_lookup_join(join, right);
         }
 
-        let (kind, is_swapped) = kind(join)?;
+        let (kind, is_swapped) = join_kind_and_is_swapped(join)?;
         let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
-        let mut left = self.plan(plans[0])?;
-        let mut right = self.plan(plans[1])?;
+        let mut left = self.lower_plan(plans[0])?;
+        let mut right = self.lower_plan(plans[1])?;
 
         // Compute expensive column expressions in a Calc first, so that one used by both the join condition and the
         // output is evaluated once.
-        self.made_if_costly(&mut left)?;
-        self.made_if_costly(&mut right)?;
+        self.materialize_if_costly(&mut left)?;
+        self.materialize_if_costly(&mut right)?;
 
         let mut equalities = Vec::with_capacity(join.on.len());
         for (first, second) in &join.on {
             let (left_key, right_key) = if is_swapped { (second, first) } else { (first, second) };
-            equalities.push((expr::lower(left_key, plans[0].schema())?, expr::lower(right_key, plans[1].schema())?));
+            equalities.push((
+                expr::lower_expr(left_key, plans[0].schema())?,
+                expr::lower_expr(right_key, plans[1].schema())?,
+            ));
         }
 
         let inputs = JoinInputs { join, kind, plans, left, right, equalities };
-        if let Some(areas_input) = self.areas_of(&inputs) {
-            return self.spatial_join(inputs, areas_input);
+        if let Some(areas_input) = self.find_spatial_areas_input(&inputs) {
+            return self.lower_spatial_join(inputs, areas_input);
         }
 
-        match inputs.windowing()? {
-            Some(windowing) => self.window_join(inputs, windowing),
-            None => self.regular_join(inputs),
+        match inputs.find_joined_windows()? {
+            Some(windowing) => self.lower_window_join(inputs, windowing),
+            None => self.lower_regular_join(inputs),
         }
     }
 
-    #[deprecated(note = "RENAME made_if_costly materialize_if_costly")]
-    fn made_if_costly(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
-        if relation.assign.is_some() || relation.columns.iter().any(|column| !expr::is_cheap(column)) {
-            relation.make(&mut self.graph)?;
+    fn materialize_if_costly(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
+        if relation.pending_window.is_some()
+            || relation.columns.iter().any(|column| !expr::is_cheap_to_evaluate(column))
+        {
+            relation.materialize(&mut self.graph)?;
         }
         Ok(())
     }
 }
 
 /// The join kind, and whether the inputs are swapped.
-#[deprecated(note = "RENAME kind join_kind_and_is_swapped")]
-fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
+fn join_kind_and_is_swapped(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
     Ok(match join.join_type {
         JoinType::Inner => (JoinKind::Inner, false),
         JoinType::Left => (JoinKind::Left, false),
@@ -105,7 +106,7 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
         JoinType::RightSemi => (JoinKind::Semi, true),
         JoinType::RightAnti => (JoinKind::Anti, true),
         JoinType::LeftMark | JoinType::RightMark => {
-            return Err(PlannerError::new("EXISTS or IN inside OR is not supported", span(join))
+            return Err(PlannerError::new("EXISTS or IN inside OR is not supported", condition_span(join))
                 .hint("accepted: EXISTS, IN and their negations as separate conditions in WHERE, combined with AND"));
         }
     })
@@ -113,25 +114,24 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
 
 impl JoinInputs<'_> {
     /// The equi-join keys, as expressions over the columns of each input's upstream operator.
-    #[deprecated(note = "RENAME keys key_pairs_over_base")]
-    fn keys(&self) -> Vec<(Expr, Expr)> {
+    fn key_pairs_over_base(&self) -> Vec<(Expr, Expr)> {
         self.equalities
             .iter()
-            .map(|(left, right)| (self.left.over_base(left.clone()), self.right.over_base(right.clone())))
+            .map(|(left, right)| {
+                (self.left.inline_projection(left.clone()), self.right.inline_projection(right.clone()))
+            })
             .collect()
     }
 
     /// Whether a pair of join keys is, for example, `window_start` or `window_end` in both inputs. None if the two
     /// sides differ.
-    #[deprecated(note = "RENAME role common_time_role")]
-    fn role(&self, (left_key, right_key): &(Expr, Expr)) -> Option<ColumnTimeRole> {
-        let role = self.left.role_of(left_key);
-        (role == self.right.role_of(right_key)).then_some(role)
+    fn common_time_role(&self, (left_key, right_key): &(Expr, Expr)) -> Option<ColumnTimeRole> {
+        let role = self.left.expr_time_role(left_key);
+        (role == self.right.expr_time_role(right_key)).then_some(role)
     }
 
     /// For a NOT IN, removes the pair of compared values from the join keys and returns it.
-    #[deprecated(note = "RENAME excluding take_not_in_operands")]
-    fn excluding(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
+    fn take_not_in_operands(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
         if !self.join.null_aware {
             return Ok(None);
         }
@@ -139,43 +139,48 @@ impl JoinInputs<'_> {
         if keys.len() != 1 {
             let message =
                 "NOT IN with several columns, or with a subquery that refers to the outer query, is not supported";
-            return Err(PlannerError::new(message, span(self.join)).hint("accepted: NOT EXISTS"));
+            return Err(PlannerError::new(message, condition_span(self.join)).hint("accepted: NOT EXISTS"));
         }
         Ok(keys.pop())
     }
 
     /// Materializes the columns of both join inputs. Each pair has a value of the left and one of the right input.
-    #[deprecated(note = "RENAME paired materialize")]
-    fn paired(
+    fn materialize(
         self,
         keys: Vec<(Expr, Expr)>,
         not_in_operands: Option<(Expr, Expr)>,
         extra_columns: &[(usize, usize)],
         lowering: &mut RelationLowering,
     ) -> Result<PreparedJoin, PlannerError> {
-        let mut sides = [JoinInputColumns::of(self.left), JoinInputColumns::of(self.right)];
-        let key_positions: Vec<_> = keys.into_iter().map(|pair| side::push_keys(&mut sides, pair)).collect();
-        let not_in_positions = not_in_operands.map(|pair| side::push_keys(&mut sides, pair));
+        let mut sides = [JoinInputColumns::from_relation(self.left), JoinInputColumns::from_relation(self.right)];
+        let key_positions: Vec<_> = keys.into_iter().map(|pair| side::add_key_pair(&mut sides, pair)).collect();
+        let not_in_positions = not_in_operands.map(|pair| side::add_key_pair(&mut sides, pair));
         let extra_positions: Vec<_> = extra_columns
             .iter()
-            .map(|(left, right)| (sides[0].push_column(*left), sides[1].push_column(*right)))
+            .map(|(left, right)| (sides[0].get_or_add_base_column(*left), sides[1].get_or_add_base_column(*right)))
             .collect();
 
-        let materialized = MaterializedJoinInputs::make(sides, lowering)?;
-        let mut filter = condition(self.join, self.plans, &materialized)?;
+        let materialized = MaterializedJoinInputs::materialize(sides, lowering)?;
+        let mut filter = lower_join_filter(self.join, self.plans, &materialized)?;
 
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
         // excludes the left row.
         if let Some(positions) = not_in_positions {
-            let (left, right) = materialized.pair(positions);
-            let equality = build_equality(materialized.column(left), materialized.column(materialized.width() + right));
+            let (left, right) = materialized.resolve_column_pair(positions);
+            let equality = build_equality(
+                materialized.column_expr(left),
+                materialized.column_expr(materialized.left_width() + right),
+            );
             let may_be_equal = Expr::unary(UnaryOp::IsNotFalse, equality, DataType::Boolean);
             filter = filter.into_iter().chain([may_be_equal]).reduce(Expr::and);
         }
 
         Ok(PreparedJoin {
-            keys: key_positions.into_iter().map(|positions| materialized.pair(positions)).collect(),
-            others: extra_positions.into_iter().map(|positions| materialized.pair(positions)).collect(),
+            keys: key_positions.into_iter().map(|positions| materialized.resolve_column_pair(positions)).collect(),
+            extra_columns: extra_positions
+                .into_iter()
+                .map(|positions| materialized.resolve_column_pair(positions))
+                .collect(),
             materialized,
             filter,
         })
@@ -183,8 +188,7 @@ impl JoinInputs<'_> {
 }
 
 /// The join's non-equi condition, over the columns of both inputs.
-#[deprecated(note = "RENAME condition lower_join_filter")]
-fn condition(
+fn lower_join_filter(
     join: &Join,
     plans: [&LogicalPlan; 2],
     materialized: &MaterializedJoinInputs,
@@ -195,13 +199,15 @@ fn condition(
 
     // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish
     // anyway.
-    let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
+    let filter = cast_to(expr::lower_expr(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {
-        materialized.column(match plans.map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
-            [Some(left_index), _] => materialized.visible[left_index],
-            [None, Some(right_index)] => materialized.visible[materialized.of_left + right_index],
-            [None, None] => 0,
-        })
+        materialized.column_expr(
+            match plans.map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
+                [Some(left_index), _] => materialized.visible[left_index],
+                [None, Some(right_index)] => materialized.visible[materialized.left_visible_count + right_index],
+                [None, None] => 0,
+            },
+        )
     });
     Ok(Some(filter.substitute(&columns.collect::<Vec<Expr>>())))
 }

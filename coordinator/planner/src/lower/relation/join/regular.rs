@@ -1,10 +1,10 @@
 //! Lowers regular joins, which match rows regardless of arrival time, and interval joins, whose time bounds limit the
 //! state.
 
-use super::interval::interval;
-use super::side::{MaterializedJoinInputs, span};
+use super::interval::derive_join_interval;
+use super::side::{MaterializedJoinInputs, condition_span};
 use super::{JoinInputs, PreparedJoin};
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::subquery;
 use crate::lower::graph::columns::build_equality;
 use crate::lower::relation::RelationLowering;
@@ -17,11 +17,10 @@ use ef_proto::plan::{Join, JoinInterval, JoinKind, OperatorKind};
 use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME regular_join lower_regular_join")]
-    pub fn regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
+    pub fn lower_regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
         let JoinInputs { join, kind, .. } = inputs;
-        let mut keys = inputs.keys();
-        let not_in_operands = inputs.excluding(&mut keys)?;
+        let mut keys = inputs.key_pairs_over_base();
+        let not_in_operands = inputs.take_not_in_operands(&mut keys)?;
 
         // Without an equi-join key, give all rows the same constant key. This is allowed only if one input is bounded,
         // or for NOT IN, where a NULL in the subquery must exclude every row.
@@ -33,13 +32,13 @@ impl RelationLowering<'_> {
             keys.push((constant.clone(), constant));
         }
 
-        let left_ttl_ms = self.ttl_ms(&inputs.left);
-        let right_ttl_ms = self.ttl_ms(&inputs.right);
-        let left_retracting = inputs.left.changelog;
-        let right_retracting = inputs.right.changelog;
+        let left_ttl_ms = self.state_ttl_ms(&inputs.left);
+        let right_ttl_ms = self.state_ttl_ms(&inputs.right);
+        let left_retracting = inputs.left.is_changelog;
+        let right_retracting = inputs.right.is_changelog;
         let matches_nulls = join.null_equality == NullEquality::NullEqualsNull;
         let equalities = std::mem::take(&mut inputs.equalities);
-        let PreparedJoin { materialized, keys, filter, .. } = inputs.paired(keys, not_in_operands, &[], self)?;
+        let PreparedJoin { materialized, keys, filter, .. } = inputs.materialize(keys, not_in_operands, &[], self)?;
 
         let interval = if left_retracting || right_retracting || matches_nulls || join.null_aware {
             None
@@ -65,10 +64,12 @@ impl RelationLowering<'_> {
             }
         }
 
-        let is_insert_only = materialized.left.inserts && materialized.right.inserts && operator.appends();
+        let is_insert_only =
+            materialized.left.is_insert_only && materialized.right.is_insert_only && operator.appends();
         let is_changelog = operator.updates();
-        let mut output = materialized.joined(kind, OperatorKind::Join(operator), is_changelog, &mut self.graph);
-        output.inserts = is_insert_only;
+        let mut output =
+            materialized.add_join_operator(kind, OperatorKind::Join(operator), is_changelog, &mut self.graph);
+        output.is_insert_only_changelog = is_insert_only;
 
         // After an interval join, a time column remains a time attribute only if its values cannot be behind the join's
         // output watermark.
@@ -77,17 +78,16 @@ impl RelationLowering<'_> {
                 output.roles[interval.left_time] = ColumnTimeRole::Rowtime;
             }
             if matches!(kind, JoinKind::Inner | JoinKind::Right) {
-                output.roles[materialized.width() + interval.right_time] = ColumnTimeRole::Rowtime;
+                output.roles[materialized.left_width() + interval.right_time] = ColumnTimeRole::Rowtime;
             }
         }
         Ok(output)
     }
 
     fn has_bounded_input(&self, inputs: &JoinInputs) -> bool {
-        [&inputs.left, &inputs.right]
-            .into_iter()
-            .zip(inputs.plans)
-            .any(|(input, plan)| self.graph.ends(&input.ports) || subquery::has_one_row(plan))
+        [&inputs.left, &inputs.right].into_iter().zip(inputs.plans).any(|(input, plan)| {
+            self.graph.has_only_bounded_sources(&input.ports) || subquery::has_at_most_one_row(plan)
+        })
     }
 
     /// `equalities` are over the output columns of each input, and `filter` over the joined row.
@@ -97,7 +97,7 @@ impl RelationLowering<'_> {
         equalities: Vec<(Expr, Expr)>,
         filter: Option<&Expr>,
     ) -> Option<JoinInterval> {
-        let (left_positions, right_positions) = materialized.visible.split_at(materialized.of_left);
+        let (left_positions, right_positions) = materialized.visible.split_at(materialized.left_visible_count);
         let mut conditions = Vec::new();
         for (left, right) in equalities {
             conditions.push(build_equality(
@@ -111,11 +111,11 @@ impl RelationLowering<'_> {
             .visible
             .iter()
             .zip(&materialized.roles)
-            .filter(|(_, role)| role.is_time())
+            .filter(|(_, role)| role.is_time_attribute())
             .map(|(position, _)| *position)
             .collect();
-        let bounds = interval(&conditions, &time_columns, materialized.width())?;
-        Some(JoinInterval { awaits_horizon: self.needs_labels && since(PlannerEdition::Third), ..bounds })
+        let bounds = derive_join_interval(&conditions, &time_columns, materialized.left_width())?;
+        Some(JoinInterval { awaits_horizon: self.needs_labels && is_edition_at_least(PlannerEdition::Third), ..bounds })
     }
 }
 
@@ -123,7 +123,7 @@ fn missing_equality_error(join: &datafusion_expr::Join) -> PlannerError {
     let is_cross = join.on.is_empty() && join.filter.is_none();
     let description = if is_cross { "a cross join" } else { "a join without an equality condition" };
 
-    PlannerError::new(format!("{description} is not supported"), span(join)).hint(
+    PlannerError::new(format!("{description} is not supported"), condition_span(join)).hint(
         "accepted: ON l.column = r.column, and more conditions with AND; without an equality, one side must be \
          bounded, as files are",
     )

@@ -11,8 +11,7 @@ use datafusion_expr::{Expr, LogicalPlan};
 use ef_proto::function::{Builtin, Family};
 use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 
-#[deprecated(note = "RENAME calls_geo calls_geo_function")]
-fn calls_geo(expr: &Expr) -> bool {
+fn calls_geo_function(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_geo_function(call.name())))).unwrap_or(false)
 }
 
@@ -23,7 +22,7 @@ fn is_geo_function(name: &str) -> bool {
 /// Whether a query calls a function such as ST_CONTAINS.
 pub fn uses_geometries(plan: &LogicalPlan) -> bool {
     let traversal = plan.apply_with_subqueries(|node| {
-        let has_geo_call = node.expressions().iter().any(calls_geo);
+        let has_geo_call = node.expressions().iter().any(calls_geo_function);
         Ok(if has_geo_call { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
     matches!(traversal, Ok(TreeNodeRecursion::Stop))
@@ -31,11 +30,11 @@ pub fn uses_geometries(plan: &LogicalPlan) -> bool {
 
 impl RelationLowering<'_> {
     /// The input of a join that is a table of areas: 0 (left) or 1 (right).
-    #[deprecated(note = "RENAME areas_of find_spatial_areas_input")]
-    pub fn areas_of(&self, inputs: &JoinInputs) -> Option<usize> {
+    pub fn find_spatial_areas_input(&self, inputs: &JoinInputs) -> Option<usize> {
         let JoinInputs { join, kind, left, right, .. } = inputs;
-        let is_spatial = join.filter.as_ref().is_some_and(calls_geo) || (self.uses_geometries && join.on.is_empty());
-        if !is_spatial || left.changelog || right.changelog {
+        let is_spatial =
+            join.filter.as_ref().is_some_and(calls_geo_function) || (self.uses_geometries && join.on.is_empty());
+        if !is_spatial || left.is_changelog || right.is_changelog {
             return None;
         }
 
@@ -54,20 +53,21 @@ impl RelationLowering<'_> {
         }
 
         match kind {
-            JoinKind::Inner if is_left_static && (!is_right_static || contains_from_left(inputs)) => Some(0),
+            JoinKind::Inner if is_left_static && (!is_right_static || has_st_contains_with_left_area(inputs)) => {
+                Some(0)
+            }
             JoinKind::Inner | JoinKind::Left if is_right_static => Some(1),
             _ => None,
         }
     }
 
     fn is_bounded_without_event_time(&self, relation: &PendingRelation) -> bool {
-        self.graph.ends(&relation.ports) && !relation.roles.contains(&ColumnTimeRole::Rowtime)
+        self.graph.has_only_bounded_sources(&relation.ports) && !relation.roles.contains(&ColumnTimeRole::Rowtime)
     }
 
     /// `areas_input` is the result of [`Self::find_spatial_areas_input`]. The operator reads the areas as its right
     /// input.
-    #[deprecated(note = "RENAME spatial_join lower_spatial_join")]
-    pub fn spatial_join(
+    pub fn lower_spatial_join(
         &mut self,
         mut inputs: JoinInputs,
         areas_input: usize,
@@ -79,9 +79,9 @@ impl RelationLowering<'_> {
         }
 
         let kind = inputs.kind;
-        let keys = inputs.keys();
+        let keys = inputs.key_pairs_over_base();
         let windowing = inputs.left.windowing.clone();
-        let PreparedJoin { mut materialized, keys, filter, .. } = inputs.paired(keys, None, &[], self)?;
+        let PreparedJoin { mut materialized, keys, filter, .. } = inputs.materialize(keys, None, &[], self)?;
 
         let join = TemporalJoin {
             outer: kind == JoinKind::Left,
@@ -95,24 +95,25 @@ impl RelationLowering<'_> {
         };
 
         materialized.right.ports =
-            self.graph.with_op(std::mem::take(&mut materialized.right.ports), &materialized.right.schema);
-        let mut output = materialized.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
-        for (position, role) in materialized.visible.iter().zip(&materialized.roles).take(materialized.of_left) {
+            self.graph.add_insert_row_kind(std::mem::take(&mut materialized.right.ports), &materialized.right.schema);
+        let mut output = materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        for (position, role) in
+            materialized.visible.iter().zip(&materialized.roles).take(materialized.left_visible_count)
+        {
             output.roles[*position] = *role;
         }
 
         output.windowing = windowing;
         if areas_input == 0 {
-            output.columns.rotate_left(materialized.of_left);
-            output.names.rotate_left(materialized.of_left);
+            output.columns.rotate_left(materialized.left_visible_count);
+            output.names.rotate_left(materialized.left_visible_count);
         }
         Ok(output)
     }
 }
 
 /// Whether the join condition has an ST_CONTAINS whose area is of the left input.
-#[deprecated(note = "RENAME contains_from_left has_st_contains_with_left_area")]
-fn contains_from_left(inputs: &JoinInputs) -> bool {
+fn has_st_contains_with_left_area(inputs: &JoinInputs) -> bool {
     let Some(filter) = &inputs.join.filter else { return false };
     let left_schema = inputs.plans[0].schema();
 

@@ -1,15 +1,15 @@
 //! Lowers event-time temporal joins.
 
-use super::side::{JoinInputColumns, MaterializedJoinInputs, push_keys};
-use crate::contract::edition::{PlannerEdition, since};
-use crate::logical::catalog::scanned;
+use super::side::{JoinInputColumns, MaterializedJoinInputs, add_key_pair};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::logical::catalog::scanned_table;
 use crate::logical::temporal::{TemporalNode, TemporalVersion};
-use crate::lower::graph::columns::{below, column_of};
+use crate::lower::graph::columns::{as_column_index, reads_only_columns_before};
 use crate::lower::relation::numbering::PendingRowNumber;
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
-use crate::lower::relation::{RelationLowering, expr, fields};
-use crate::text::diagnose::datafusion;
+use crate::lower::relation::{RelationLowering, convert_fields, expr};
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::Column;
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -19,19 +19,18 @@ use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME temporal_join lower_temporal_join")]
-    pub fn temporal_join(&mut self, node: &TemporalNode) -> Result<PendingRelation, PlannerError> {
-        let outer_versioned_side = self.versions.replace(node.right.clone());
+    pub fn lower_temporal_join(&mut self, node: &TemporalNode) -> Result<PendingRelation, PlannerError> {
+        let outer_versioned_side = self.versioned_side.replace(node.right.clone());
         let outer_is_broadcast = self.is_broadcast;
         self.is_broadcast = matches!(node.versions, TemporalVersion::Newest(_));
 
         let joined = match &node.versions {
             TemporalVersion::ByTime(left_time, _) => self.lower_event_time_temporal_join(node, left_time),
-            TemporalVersion::Newest(key) => self.shared_join(node, key),
+            TemporalVersion::Newest(key) => self.lower_broadcast_join(node, key),
         };
 
         self.is_broadcast = outer_is_broadcast;
-        self.versions = outer_versioned_side;
+        self.versioned_side = outer_versioned_side;
         joined
     }
 
@@ -40,19 +39,19 @@ impl RelationLowering<'_> {
         node: &TemporalNode,
         left_time_column: &Column,
     ) -> Result<PendingRelation, PlannerError> {
-        let mut left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
-        self.assign_windows(&mut left)?;
-        let left_time_index = node.left.schema().index_of_column(left_time_column).map_err(datafusion)?;
+        let mut left = self.lower_requiring_insert_only(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
+        self.materialize_window_before_join(&mut left)?;
+        let left_time_index = node.left.schema().index_of_column(left_time_column).map_err(to_planner_error)?;
         let left_time = left.columns[left_time_index].clone();
 
-        let mut right = self.plan(&node.right)?;
-        let key_exprs = keys(node, &left, &right)?;
-        let version_time_column = match right.numbering.take() {
+        let mut right = self.lower_plan(&node.right)?;
+        let key_exprs = lower_temporal_keys(node, &left, &right)?;
+        let version_time_column = match right.pending_row_number.take() {
             Some(row_number) => {
                 // The right side keeps only the latest row per key, so its ROW_NUMBER column is always 1. Drop it.
                 right.base.fields.pop();
                 right.roles.pop();
-                right.changelog = false;
+                right.is_changelog = false;
                 find_version_time_of_view(&row_number, &key_exprs, node.span)?
             }
             None => find_version_time_of_table(node, &right)?,
@@ -62,46 +61,57 @@ impl RelationLowering<'_> {
         // In a temporal join, apply the right side's filter only after the row version is chosen: a version that fails
         // the filter must still supersede the older one.
         let right_filter = right.filter.take();
-        let is_right_changelog = right.changelog;
+        let is_right_changelog = right.is_changelog;
         let windowing = left.windowing.clone();
 
-        let mut sides = [JoinInputColumns::of(left), JoinInputColumns::of(right)];
-        let key_positions: Vec<_> = key_exprs.into_iter().map(|pair| push_keys(&mut sides, pair)).collect();
-        let left_time_position = sides[0].push(left_time);
-        let right_time_position = sides[1].push(version_time);
-        let filter_position = right_filter.map(|filter| sides[1].push(expr::to_type(filter, &DataType::Boolean)));
-        let materialized = MaterializedJoinInputs::make(sides, self)?;
+        let mut sides = [JoinInputColumns::from_relation(left), JoinInputColumns::from_relation(right)];
+        let key_positions: Vec<_> = key_exprs.into_iter().map(|pair| add_key_pair(&mut sides, pair)).collect();
+        let left_time_position = sides[0].get_or_add_expr(left_time);
+        let right_time_position = sides[1].get_or_add_expr(version_time);
+        let filter_position =
+            right_filter.map(|filter| sides[1].get_or_add_expr(expr::cast_to(filter, &DataType::Boolean)));
+        let materialized = MaterializedJoinInputs::materialize(sides, self)?;
 
-        let passes_right_filter = filter_position
-            .map(|position| Expr::column(materialized.width() + materialized.right.at[position], DataType::Boolean));
+        let passes_right_filter = filter_position.map(|position| {
+            Expr::column(materialized.left_width() + materialized.right.positions[position], DataType::Boolean)
+        });
         let join = TemporalJoin {
             outer: node.outer,
-            keys: key_positions.into_iter().map(|pair| materialized.pair(pair)).collect(),
-            left_time: materialized.left.at[left_time_position],
-            right_time: materialized.right.at[right_time_position],
-            filter: condition(node, &materialized)?.into_iter().chain(passes_right_filter).reduce(Expr::and),
+            keys: key_positions.into_iter().map(|pair| materialized.resolve_column_pair(pair)).collect(),
+            left_time: materialized.left.positions[left_time_position],
+            right_time: materialized.right.positions[right_time_position],
+            filter: lower_temporal_filter(node, &materialized)?
+                .into_iter()
+                .chain(passes_right_filter)
+                .reduce(Expr::and),
             ttl_ms: self.settings.state_ttl_ms,
             shared: None,
             copied: false,
         };
-        Ok(self.versioned(node, materialized, is_right_changelog, windowing, join))
+        Ok(self.add_temporal_join(node, materialized, is_right_changelog, windowing, join))
     }
 
     /// Creates the operator for a window TVF that a temporal join reads.
-    #[deprecated(note = "RENAME assign_windows materialize_window_before_join")]
-    pub fn assign_windows(&mut self, left: &mut PendingRelation) -> Result<(), PlannerError> {
-        if left.assign.is_none() {
+    pub fn materialize_window_before_join(&mut self, left: &mut PendingRelation) -> Result<(), PlannerError> {
+        if left.pending_window.is_none() {
             return Ok(());
         }
 
         // Earlier editions left the operator out, which failed if its columns were read.
-        let reads_windows = !left.columns.iter().chain(&left.filter).all(|expr| below(expr, left.delivered()));
-        if reads_windows || since(PlannerEdition::Fourth) { left.make(&mut self.graph) } else { Ok(()) }
+        let reads_windows = !left
+            .columns
+            .iter()
+            .chain(&left.filter)
+            .all(|expr| reads_only_columns_before(expr, left.upstream_column_count()));
+        if reads_windows || is_edition_at_least(PlannerEdition::Fourth) {
+            left.materialize(&mut self.graph)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds a temporal join operator. `windowing` describes the windows assigned to the left side's rows.
-    #[deprecated(note = "RENAME versioned add_temporal_join")]
-    pub fn versioned(
+    pub fn add_temporal_join(
         &mut self,
         node: &TemporalNode,
         mut materialized: MaterializedJoinInputs,
@@ -111,19 +121,21 @@ impl RelationLowering<'_> {
     ) -> PendingRelation {
         let ports = std::mem::take(&mut materialized.right.ports);
         materialized.right.ports = if is_right_changelog {
-            self.graph.as_changelog(ports, &materialized.right.schema)
+            self.graph.ensure_changelog(ports, &materialized.right.schema)
         } else {
-            self.graph.with_op(ports, &materialized.right.schema)
+            self.graph.add_insert_row_kind(ports, &materialized.right.schema)
         };
 
         let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
-        let mut output = materialized.joined(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
-        for (position, role) in materialized.visible.iter().zip(materialized.roles).take(materialized.of_left) {
+        let mut output = materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        for (position, role) in
+            materialized.visible.iter().zip(materialized.roles).take(materialized.left_visible_count)
+        {
             output.roles[*position] = role;
         }
 
         output.windowing = windowing;
-        for (name, output_field) in output.names.iter_mut().zip(fields(&node.schema)) {
+        for (name, output_field) in output.names.iter_mut().zip(convert_fields(&node.schema)) {
             name.nullable = output_field.nullable;
         }
         output
@@ -131,26 +143,27 @@ impl RelationLowering<'_> {
 }
 
 /// The equi-join keys, as expressions over the columns of each side's upstream operator.
-#[deprecated(note = "RENAME keys lower_temporal_keys")]
-pub fn keys(
+pub fn lower_temporal_keys(
     node: &TemporalNode,
     left: &PendingRelation,
     right: &PendingRelation,
 ) -> Result<Vec<(Expr, Expr)>, PlannerError> {
     let mut pairs = Vec::with_capacity(node.on.len());
     for (left_expr, right_expr) in &node.on {
-        let left_key = left.over_base(expr::lower(left_expr, node.left.schema())?);
-        let right_key = right.over_base(expr::lower(right_expr, node.right.schema())?);
+        let left_key = left.inline_projection(expr::lower_expr(left_expr, node.left.schema())?);
+        let right_key = right.inline_projection(expr::lower_expr(right_expr, node.right.schema())?);
         pairs.push((left_key, right_key));
     }
     Ok(pairs)
 }
 
 /// The join's non-equi condition, over the columns of both sides.
-#[deprecated(note = "RENAME condition lower_temporal_filter")]
-pub fn condition(node: &TemporalNode, materialized: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
+pub fn lower_temporal_filter(
+    node: &TemporalNode,
+    materialized: &MaterializedJoinInputs,
+) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &node.filter else { return Ok(None) };
-    let lowered = expr::to_type(expr::lower(filter, &node.schema)?, &DataType::Boolean);
+    let lowered = expr::cast_to(expr::lower_expr(filter, &node.schema)?, &DataType::Boolean);
     Ok(Some(lowered.map_columns(&|column| materialized.visible[column])))
 }
 
@@ -160,13 +173,13 @@ fn find_version_time_of_view(
     join_keys: &[(Expr, Expr)],
     span: SqlSpan,
 ) -> Result<usize, PlannerError> {
-    let Some((time_column, partition_keys)) = row_number.versions() else {
+    let Some((time_column, partition_keys)) = row_number.latest_row_time_and_keys() else {
         let message = "FOR SYSTEM_TIME AS OF a view that is not the last row of each key is not supported";
         return Err(PlannerError::new(message, span)
             .hint("accepted: ROW_NUMBER() OVER (PARTITION BY key ORDER BY ts DESC) AS n … WHERE n = 1"));
     };
 
-    let mut compared: Vec<usize> = join_keys.iter().filter_map(|(_, right)| column_of(right)).collect();
+    let mut compared: Vec<usize> = join_keys.iter().filter_map(|(_, right)| as_column_index(right)).collect();
     let mut required = partition_keys.to_vec();
     compared.sort_unstable();
     required.sort_unstable();
@@ -178,14 +191,15 @@ fn find_version_time_of_view(
 
 /// The event time column of a versioned table. The join must compare exactly the table's primary key.
 fn find_version_time_of_table(node: &TemporalNode, right: &PendingRelation) -> Result<usize, PlannerError> {
-    let compared: Vec<&str> = node.on.iter().filter_map(|(_, right_key)| name(right_key)).collect();
-    let key = primary_key(&node.right);
+    let compared: Vec<&str> =
+        node.on.iter().filter_map(|(_, right_key)| column_name_ignoring_casts(right_key)).collect();
+    let key = find_scanned_primary_key(&node.right);
     let is_joined_on_key = key.len() == compared.len() && key.iter().all(|column| compared.contains(&column.as_str()));
     if key.is_empty() || !is_joined_on_key {
         return Err(not_joined_on_key_error(node.span));
     }
 
-    right.with_role(ColumnTimeRole::Rowtime).ok_or_else(|| {
+    right.find_column_with_role(ColumnTimeRole::Rowtime).ok_or_else(|| {
         let message = "FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported";
         PlannerError::new(message, node.span).hint("accepted: a WATERMARK")
     })
@@ -199,21 +213,19 @@ fn not_joined_on_key_error(span: SqlSpan) -> PlannerError {
     PlannerError::new(message, span).hint(hint)
 }
 
-#[deprecated(note = "RENAME name column_name_ignoring_casts")]
-fn name(expr: &DfExpr) -> Option<&str> {
+fn column_name_ignoring_casts(expr: &DfExpr) -> Option<&str> {
     match expr {
         DfExpr::Column(column) => Some(&column.name),
-        DfExpr::Cast(cast) => name(&cast.expr),
+        DfExpr::Cast(cast) => column_name_ignoring_casts(&cast.expr),
         _ => None,
     }
 }
 
 /// The primary key of the table that a plan scans.
-#[deprecated(note = "RENAME primary_key find_scanned_primary_key")]
-fn primary_key(plan: &LogicalPlan) -> Vec<String> {
+fn find_scanned_primary_key(plan: &LogicalPlan) -> Vec<String> {
     let mut key = Vec::new();
     let _ = plan.apply_with_subqueries(|plan| {
-        if let Some(table) = scanned(plan) {
+        if let Some(table) = scanned_table(plan) {
             key = table.primary_key.clone();
         }
         Ok(TreeNodeRecursion::Continue)

@@ -1,6 +1,6 @@
 //! Lowers window joins: the rows of equal windows of two inputs are joined when the window closes.
 
-use super::side::span;
+use super::side::condition_span;
 use super::{JoinInputs, PreparedJoin};
 use crate::lower::relation::RelationLowering;
 use crate::lower::relation::rel::PendingRelation;
@@ -11,18 +11,18 @@ use ef_proto::plan::{JoinKind, OperatorKind, WindowJoin};
 
 impl JoinInputs<'_> {
     /// The windows that the join compares. None if it is not a window join.
-    #[deprecated(note = "RENAME windowing find_joined_windows")]
-    pub fn windowing(&self) -> Result<Option<RelationWindowing>, PlannerError> {
+    pub fn find_joined_windows(&self) -> Result<Option<RelationWindowing>, PlannerError> {
         let (Some(left), Some(right)) = (&self.left.windowing, &self.right.windowing) else { return Ok(None) };
 
-        let key_roles: Vec<ColumnTimeRole> = self.keys().iter().filter_map(|pair| self.role(pair)).collect();
+        let key_roles: Vec<ColumnTimeRole> =
+            self.key_pairs_over_base().iter().filter_map(|pair| self.common_time_role(pair)).collect();
         let compares_bounds = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
-        let has_changelog = self.left.changelog || self.right.changelog;
+        let has_changelog = self.left.is_changelog || self.right.is_changelog;
         if !compares_bounds || has_changelog || self.join.null_equality == NullEquality::NullEqualsNull {
             return Ok(None);
         }
 
-        check_windows_can_be_joined(left, right, span(self.join))?;
+        check_windows_can_be_joined(left, right, condition_span(self.join))?;
         Ok(Some(left.clone()))
     }
 }
@@ -45,7 +45,7 @@ fn check_windows_can_be_joined(
         return Err(PlannerError::new(message, span).hint("accepted: time columns of one type on both sides"));
     }
 
-    if left.processing || right.processing {
+    if left.is_processing_time || right.is_processing_time {
         let message = "a window join on processing time is not supported";
         return Err(PlannerError::new(message, span).hint("accepted: windows over a column with a WATERMARK"));
     }
@@ -53,22 +53,25 @@ fn check_windows_can_be_joined(
 }
 
 impl RelationLowering<'_> {
-    #[deprecated(note = "RENAME window_join lower_window_join")]
-    pub fn window_join(
+    pub fn lower_window_join(
         &mut self,
         inputs: JoinInputs,
         windowing: RelationWindowing,
     ) -> Result<PendingRelation, PlannerError> {
         let kind = inputs.kind;
-        let mut keys = inputs.keys();
-        keys.retain(|pair| !inputs.role(pair).is_some_and(ColumnTimeRole::is_window_column));
+        let mut keys = inputs.key_pairs_over_base();
+        keys.retain(|pair| !inputs.common_time_role(pair).is_some_and(ColumnTimeRole::is_window_column));
 
-        let not_in_operands = inputs.excluding(&mut keys)?;
+        let not_in_operands = inputs.take_not_in_operands(&mut keys)?;
         let bounds = [ColumnTimeRole::Start, ColumnTimeRole::End].map(|role| {
-            inputs.left.with_role(role).zip(inputs.right.with_role(role)).expect("checked to carry windows")
+            inputs
+                .left
+                .find_column_with_role(role)
+                .zip(inputs.right.find_column_with_role(role))
+                .expect("checked to carry windows")
         });
-        let PreparedJoin { materialized, keys, others: bounds, filter } =
-            inputs.paired(keys, not_in_operands, &bounds, self)?;
+        let PreparedJoin { materialized, keys, extra_columns: bounds, filter } =
+            inputs.materialize(keys, not_in_operands, &bounds, self)?;
 
         let (left_start, right_start) = bounds[0];
         let (left_end, right_end) = bounds[1];
@@ -81,12 +84,12 @@ impl RelationLowering<'_> {
             zone: windowing.zone.clone(),
         });
 
-        let mut output = materialized.joined(kind, operator, false, &mut self.graph);
+        let mut output = materialized.add_join_operator(kind, operator, false, &mut self.graph);
         // A window join's output takes its window columns from the side that is never padded with NULLs.
         let columns = match kind {
             JoinKind::Full => return Ok(output),
-            JoinKind::Right => materialized.of_left..materialized.visible.len(),
-            _ => 0..materialized.of_left,
+            JoinKind::Right => materialized.left_visible_count..materialized.visible.len(),
+            _ => 0..materialized.left_visible_count,
         };
         for column in columns {
             let role = materialized.roles[column];

@@ -4,10 +4,10 @@
 use super::usage::SourceTableUsage;
 use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind};
 use crate::lower::config::RUNTIME_MODE;
-use crate::lower::graph::columns::{identity, text};
+use crate::lower::graph::columns::{select_all_columns, string_literal};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::lower::relation::expr;
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr as DfExpr;
@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 impl SourceTableUsage {
     pub fn add_source_operator(&mut self, graph: &mut OperatorGraph, site: &str) -> Result<OutputPort, PlannerError> {
         let table = &*self.table;
-        let physical = table.physical();
+        let physical = table.physical_schema();
         let mut deferred = DeferredOptions::new(&table.name, &table.options, &physical, &table.primary_key);
         let (mut connector, format) =
             self.parse_connector_and_format(&mut deferred).map_err(|error| table.option_error(error))?;
@@ -34,8 +34,8 @@ impl SourceTableUsage {
 
         let is_changelog = connector.reads_changelog(format.as_ref());
         let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
-        let needs_deletions = !is_changelog && (self.versioned || self.is_upsert());
-        self.deletes = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
+        let needs_deletions = !is_changelog && (self.is_versioned || self.is_upsert());
+        self.has_deletion_marker = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
         deferred.changelog = needs_deletions;
 
         let readable = ReadableColumns::new(table, site)?;
@@ -59,7 +59,7 @@ impl SourceTableUsage {
         retain_read_columns(&mut source, &read_columns);
 
         let mut output = Schema::new(self.columns.iter().map(|index| table.columns[*index].field.clone()).collect());
-        if self.deletes {
+        if self.has_deletion_marker {
             append_deletion_marker_column(&mut source, &mut output, &table.primary_key);
         }
         if is_changelog {
@@ -67,8 +67,8 @@ impl SourceTableUsage {
             source.physical = source.physical.with_op();
         }
 
-        let port = graph.add(OperatorKind::Source(source), vec![], output, is_changelog);
-        graph.give(port, deferred);
+        let port = graph.get_or_add_node(OperatorKind::Source(source), vec![], output, is_changelog);
+        graph.record_deferred_options(port, deferred);
         Ok(port)
     }
 
@@ -134,14 +134,14 @@ struct ReadableColumns {
 
 impl ReadableColumns {
     fn new(table: &CatalogTable, site: &str) -> Result<ReadableColumns, PlannerError> {
-        let mut schema = table.physical();
-        schema.fields.extend(table.metadata().into_iter().map(|(field, _)| field));
-        let df_schema = DFSchema::try_from(schema.to_arrow().as_ref().clone()).map_err(datafusion)?;
+        let mut schema = table.physical_schema();
+        schema.fields.extend(table.metadata_columns().into_iter().map(|(field, _)| field));
+        let df_schema = DFSchema::try_from(schema.to_arrow().as_ref().clone()).map_err(to_planner_error)?;
 
-        let mut values = identity(&schema);
-        for column in table.columns.iter().filter(|column| table.names_site(column)) {
+        let mut values = select_all_columns(&schema);
+        for column in table.columns.iter().filter(|column| table.is_local_site_name_column(column)) {
             let index = schema.index_of(&column.field.name).expect("declared by the same table");
-            values[index] = text(site);
+            values[index] = string_literal(site);
         }
         Ok(ReadableColumns { schema, df_schema, values, table_span: table.span })
     }
@@ -153,11 +153,11 @@ impl ReadableColumns {
                 let index = self.schema.index_of(&column.field.name).expect("declared by the same table");
                 Expr::column(index, ty.clone())
             }
-            ColumnKind::Computed { expr, .. } => expr::to_type(self.lower_table_expr(expr)?, ty),
+            ColumnKind::Computed { expr, .. } => expr::cast_to(self.lower_table_expr(expr)?, ty),
             ColumnKind::Proctime => {
                 let now =
                     Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(TimestampUnit::Milli));
-                expr::to_type(now, ty)
+                expr::cast_to(now, ty)
             }
         };
 
@@ -165,7 +165,7 @@ impl ReadableColumns {
     }
 
     fn lower_table_expr(&self, expr: &DfExpr) -> Result<Expr, PlannerError> {
-        expr::lower(expr, &self.df_schema).map_err(|error| error.or_at(self.table_span))
+        expr::lower_expr(expr, &self.df_schema).map_err(|error| error.with_fallback_span(self.table_span))
     }
 }
 
@@ -201,8 +201,8 @@ fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
 
 /// The position and the key of each METADATA column among `read_columns`.
 fn locate_metadata_keys(table: &CatalogTable, read_columns: &[usize]) -> Vec<(usize, String)> {
-    let physical_count = table.physical().len();
-    let metadata = table.metadata();
+    let physical_count = table.physical_schema().len();
+    let metadata = table.metadata_columns();
 
     let mut keys = Vec::new();
     for (position, column) in read_columns.iter().enumerate() {

@@ -2,17 +2,17 @@
 //! stores the last row of each key, so that it can retract whole rows.
 
 use super::usage::SourceTableUsage;
-use super::{ScanUsage, SourceLowering, table_of};
-use crate::contract::edition::{PlannerEdition, since};
+use super::{ScanUsage, SourceLowering, scanned_catalog_table};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::ColumnKind;
-use crate::lower::graph::columns::is_there;
-use crate::lower::graph::normalize::add_normalizer;
-use crate::lower::graph::upsert::last_of_each;
+use crate::lower::graph::columns::build_not_deleted_filter;
+use crate::lower::graph::normalize::add_changelog_normalizer;
+use crate::lower::graph::upsert::keep_last_row_per_key;
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::lower::relation::expr;
 use crate::lower::relation::rel::{LateRowColumns, PendingRelation};
 use crate::lower::relation::roles::ColumnTimeRole;
-use crate::text::diagnose::datafusion;
+use crate::text::diagnose::to_planner_error;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::TableScan;
@@ -23,14 +23,13 @@ use std::collections::BTreeMap;
 
 impl SourceLowering {
     /// Translates a table scan to a selection of columns from the table's one source operator.
-    #[deprecated(note = "RENAME scan lower_scan")]
-    pub fn scan(
+    pub fn lower_scan(
         &mut self,
         scan: &TableScan,
         scan_usage: ScanUsage,
         graph: &mut OperatorGraph,
     ) -> Result<PendingRelation, PlannerError> {
-        let name = &table_of(scan)?.name;
+        let name = &scanned_catalog_table(scan)?.name;
         if scan.fetch.is_some() {
             return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
         }
@@ -49,7 +48,7 @@ impl SourceLowering {
 
         let mut available_columns: Vec<usize> = usage.columns.iter().copied().collect();
         let port = if !reads_raw_changes && usage.is_upsert() {
-            usage.newest(source, self.ttl_ms, graph)
+            usage.add_upsert_normalizer(source, self.ttl_ms, graph)
         } else if !reads_raw_changes && usage.is_keyed_cdc() {
             // The state has only this scan's columns, so that it does not depend on other queries.
             available_columns.retain(|column| usage.is_column_needed_by_scan(*column, scanned_columns));
@@ -59,9 +58,17 @@ impl SourceLowering {
             let keeps_delete_time = matches!(scan_usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
             let time = usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
             let version_time = if keeps_delete_time { time } else { None };
-            add_normalizer(graph, source, &positions, primary_key, self.ttl_ms, self.events_duplicate, version_time)
+            add_changelog_normalizer(
+                graph,
+                source,
+                &positions,
+                primary_key,
+                self.ttl_ms,
+                self.events_duplicate,
+                version_time,
+            )
         } else if self.events_duplicate && graph.nodes[source.node.0].changelog && !primary_key.is_empty() {
-            usage.once(source, self.ttl_ms, graph)
+            usage.add_event_deduplication(source, self.ttl_ms, graph)
         } else {
             source
         };
@@ -81,16 +88,18 @@ impl SourceTableUsage {
     fn can_skip_normalizer(&self, scan_usage: ScanUsage, scanned_columns: &[usize]) -> bool {
         match scan_usage {
             ScanUsage::Rows => false,
-            ScanUsage::Versions => !scanned_columns.iter().any(|column| self.deferred.contains_key(column)),
+            ScanUsage::Versions => !scanned_columns.iter().any(|column| self.deferred_columns.contains_key(column)),
             ScanUsage::ComputedVersions => !self.is_keyed_cdc(),
-            ScanUsage::FilteredCopy => !(self.is_keyed_cdc() || (self.is_upsert() && since(PlannerEdition::Fourth))),
+            ScanUsage::FilteredCopy => {
+                !(self.is_keyed_cdc() || (self.is_upsert() && is_edition_at_least(PlannerEdition::Fourth)))
+            }
         }
     }
 
     fn is_column_needed_by_scan(&self, column: usize, scanned_columns: &[usize]) -> bool {
         let feeds_deferred_column = scanned_columns
             .iter()
-            .filter_map(|scanned| self.deferred.get(scanned))
+            .filter_map(|scanned| self.deferred_columns.get(scanned))
             .any(|inputs| inputs.contains(&column));
         scanned_columns.contains(&column) || feeds_deferred_column || self.is_primary_key_column(column)
     }
@@ -106,14 +115,14 @@ impl SourceTableUsage {
 
         // The column that marks deleted rows either serves as the row kind, or filters them out.
         let mut filter = None;
-        if self.deletes && reads_raw_changes {
+        if self.has_deletion_marker && reads_raw_changes {
             schema.fields.pop();
             is_changelog = true;
-        } else if self.deletes {
-            filter = Some(is_there(&schema));
+        } else if self.has_deletion_marker {
+            filter = Some(build_not_deleted_filter(&schema));
         }
 
-        let mut relation = PendingRelation::of(vec![port], schema, is_changelog);
+        let mut relation = PendingRelation::new(vec![port], schema, is_changelog);
         relation.filter = filter;
         if let Some(watermark) = &self.table.watermark
             && let Some(time_column) = relation.base.index_of(&watermark.column)
@@ -123,7 +132,7 @@ impl SourceTableUsage {
 
         // Windows do not accept changelogs, so a changelog has no late rows.
         if self.common.late_table.is_some() && !is_changelog {
-            relation.carry =
+            relation.late_row_columns =
                 Some(LateRowColumns { table: self.table.name.clone(), columns: (0..self.columns.len()).collect() });
         }
         relation
@@ -142,9 +151,9 @@ impl SourceTableUsage {
         for index in scanned_columns {
             let column = &self.table.columns[*index];
             exprs.push(match &column.kind {
-                ColumnKind::Computed { expr, .. } if self.deferred.contains_key(index) => {
-                    let input_schema = DFSchema::try_from(schema.to_arrow()).map_err(datafusion)?;
-                    expr::to_type(expr::lower(expr, &input_schema)?, &column.field.ty)
+                ColumnKind::Computed { expr, .. } if self.deferred_columns.contains_key(index) => {
+                    let input_schema = DFSchema::try_from(schema.to_arrow()).map_err(to_planner_error)?;
+                    expr::cast_to(expr::lower_expr(expr, &input_schema)?, &column.field.ty)
                 }
                 _ => schema.column(positions[index]),
             });
@@ -154,24 +163,27 @@ impl SourceTableUsage {
 
     /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last
     /// column may mark a row as a deletion.
-    #[deprecated(note = "RENAME newest add_upsert_normalizer")]
-    fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
+    fn add_upsert_normalizer(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
         // Deduplication by processing time keeps the last row to arrive, so the sort order that the operator requires
         // has no effect.
         let order = vec![SortColumn { column: schema.len() - 1, descending: true, nulls_first: false }];
         let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(TimeDomain::Processing), ..TopN::default() };
-        graph.add(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
+        graph.get_or_add_node(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
     }
 
     /// Deduplicates the changelog of a table whose events may be delivered more than once.
-    #[deprecated(note = "RENAME once add_event_deduplication")]
-    fn once(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
+    fn add_event_deduplication(
+        &self,
+        source: OutputPort,
+        ttl_ms: Option<u64>,
+        graph: &mut OperatorGraph,
+    ) -> OutputPort {
         let mut schema = graph.nodes[source.node.0].schema.clone();
         schema.fields.pop();
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
-        let last = TopN { replaces: true, ..last_of_each(&keys, ttl_ms) };
-        graph.add(OperatorKind::TopN(last), vec![vec![source]], schema, true)
+        let last = TopN { replaces: true, ..keep_last_row_per_key(&keys, ttl_ms) };
+        graph.get_or_add_node(OperatorKind::TopN(last), vec![vec![source]], schema, true)
     }
 }

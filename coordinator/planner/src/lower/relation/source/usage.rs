@@ -1,10 +1,10 @@
 //! Decides which columns the source of a table emits, and validates the options that all source tables have.
 
-use crate::contract::edition::{PlannerEdition, since};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::config::PlannerSettings;
 use crate::lower::graph::OutputPort;
-use crate::text::error::{PlannerError, near};
+use crate::text::error::{PlannerError, suggest_similar_name};
 use ef_proto::connector::{CommonTableOptions, TableOptions};
 use ef_proto::plan::WatermarkProgress;
 use ef_proto::schema::DataType;
@@ -21,20 +21,17 @@ pub struct SourceTableUsage {
     /// The table's source operator, once a scan has been lowered.
     pub port: Option<OutputPort>,
     /// The columns that are computed after the normalizer, each with the columns that it reads.
-    #[deprecated(note = "RENAME deferred deferred_columns")]
-    pub deferred: BTreeMap<usize, Vec<usize>>,
+    pub deferred_columns: BTreeMap<usize, Vec<usize>>,
     /// Whether the table is the versioned side of a temporal join.
-    #[deprecated(note = "RENAME versioned is_versioned")]
-    pub versioned: bool,
+    pub is_versioned: bool,
     /// Whether the source's last column marks deleted rows.
-    #[deprecated(note = "RENAME deletes has_deletion_marker")]
-    pub deletes: bool,
+    pub has_deletion_marker: bool,
 }
 
 impl SourceTableUsage {
     /// Whether each record replaces the row of its key.
     pub fn is_upsert(&self) -> bool {
-        self.table.connector() == "upsert-kafka"
+        self.table.connector_name() == "upsert-kafka"
     }
 
     /// Whether the table's changes are CDC events that are applied by its PRIMARY KEY.
@@ -44,7 +41,7 @@ impl SourceTableUsage {
             .filter_map(|key| self.table.options.get(*key))
             .any(|format| matches!(format.as_str(), "debezium-json" | "debezium-avro-confluent" | "canal-json"));
 
-        has_cdc_format && !self.table.primary_key.is_empty() && since(PlannerEdition::Fourth)
+        has_cdc_format && !self.table.primary_key.is_empty() && is_edition_at_least(PlannerEdition::Fourth)
     }
 
     pub fn is_primary_key_column(&self, column: usize) -> bool {
@@ -55,7 +52,7 @@ impl SourceTableUsage {
         self.table
             .columns
             .iter()
-            .filter(|column| self.table.names_site(column))
+            .filter(|column| self.table.is_local_site_name_column(column))
             .map(|column| column.field.name.clone())
             .chain(self.common.site_key.clone())
             .collect()
@@ -96,8 +93,8 @@ impl SourceTableUsage {
                 && !catalog.tables.contains_key(name)
             {
                 let message = format!("table `{}`: side table `{name}` does not exist", self.table.name);
-                let hint = near(name, catalog.tables.keys().map(String::as_str));
-                return Err(PlannerError::new(message, self.table.place_of(option)).hint(hint));
+                let hint = suggest_similar_name(name, catalog.tables.keys().map(String::as_str));
+                return Err(PlannerError::new(message, self.table.option_span(option)).hint(hint));
             }
         }
         Ok(())
@@ -108,13 +105,15 @@ impl SourceTableUsage {
         let residency = self.common.residency.columns.iter().map(|column| ("residency.columns", column));
 
         for (option, column) in site_key.chain(residency) {
-            if self.table.column(column).is_none() {
+            if self.table.find_column(column).is_none() {
                 let names = self.table.columns.iter().map(|column| column.field.name.as_str());
-                return Err(self.option_column_error(option, column, "does not exist").hint(near(column, names)));
+                return Err(self
+                    .option_column_error(option, column, "does not exist")
+                    .hint(suggest_similar_name(column, names)));
             }
 
             if option == "residency.columns"
-                && self.table.watermark.as_ref().is_some_and(|watermark| watermark.reads(column))
+                && self.table.watermark.as_ref().is_some_and(|watermark| watermark.reads_column(column))
             {
                 let reason = "is used by the WATERMARK, which is sent wherever rows of the table are sent";
                 return Err(self
@@ -127,7 +126,7 @@ impl SourceTableUsage {
 
     fn option_column_error(&self, option: &str, column: &str, reason: &str) -> PlannerError {
         let message = format!("table `{}`: '{option}': column `{column}` {reason}", self.table.name);
-        PlannerError::new(message, self.table.place_of(option))
+        PlannerError::new(message, self.table.option_span(option))
     }
 
     /// Adapts the columns that the queries read to the table's options.
@@ -167,7 +166,7 @@ impl SourceTableUsage {
             if inputs.iter().any(|input| self.may_be_omitted_by_debezium(*input)) {
                 self.columns.remove(&index);
                 self.columns.extend(&inputs);
-                self.deferred.insert(index, inputs);
+                self.deferred_columns.insert(index, inputs);
             }
         }
     }

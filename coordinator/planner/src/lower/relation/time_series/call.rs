@@ -1,9 +1,9 @@
 //! Lowers the arguments of one time-series aggregate, such as `TIME_IN_STATE(condition, ts)`.
 
-use crate::lower::relation::aggregate_call::condition;
-use crate::lower::relation::expr::{self, to_type};
+use crate::lower::relation::aggregate_call::lower_filter_clause;
+use crate::lower::relation::expr::{self, cast_to};
 use crate::lower::relation::rel::PendingRelation;
-use crate::text::diagnose::span_of;
+use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::AggregateFunctionParams;
@@ -20,16 +20,15 @@ pub struct LoweredTimeSeriesCall {
     pub span: SqlSpan,
 }
 
-#[deprecated(note = "RENAME wanted_of lower_time_series_call")]
-pub fn wanted_of(
+pub fn lower_time_series_call(
     spec: TimeSeriesCall,
     params: &AggregateFunctionParams,
     relation: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredTimeSeriesCall, PlannerError> {
     let name = spec.measure.sql();
-    let span = span_of(&params.args[1]);
-    let value = relation.over_base(expr::lower(&params.args[0], schema)?);
+    let span = first_column_span(&params.args[1]);
+    let value = relation.inline_projection(expr::lower_expr(&params.args[0], schema)?);
     let (has_accepted_type, accepted) = match spec.measure {
         TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
         TimeSeriesFunction::Changes => {
@@ -41,17 +40,22 @@ pub fn wanted_of(
     if !has_accepted_type {
         return Err(PlannerError::new(
             format!("{name} takes {accepted}, found ({})", value.ty),
-            span_of(&params.args[0]),
+            first_column_span(&params.args[0]),
         ));
     }
 
     let mut value = match spec.measure {
         TimeSeriesFunction::Changes => value,
-        TimeSeriesFunction::InState => to_type(value.cast(DataType::Int32), &DataType::Float64),
-        _ => to_type(value, &DataType::Float64),
+        TimeSeriesFunction::InState => cast_to(value.cast(DataType::Int32), &DataType::Float64),
+        _ => cast_to(value, &DataType::Float64),
     };
     if let Some(filter) = params.filter.as_deref() {
-        value = Expr::case(vec![(condition(filter, relation, schema)?, value.clone())], None, value.ty);
+        value = Expr::case(vec![(lower_filter_clause(filter, relation, schema)?, value.clone())], None, value.ty);
     }
-    Ok(LoweredTimeSeriesCall { spec, value, time: relation.over_base(expr::lower(&params.args[1], schema)?), span })
+    Ok(LoweredTimeSeriesCall {
+        spec,
+        value,
+        time: relation.inline_projection(expr::lower_expr(&params.args[1], schema)?),
+        span,
+    })
 }

@@ -2,7 +2,7 @@
 //! identify a device, and not a period or a state of one.
 
 use super::call::LoweredTimeSeriesCall;
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
@@ -11,15 +11,14 @@ use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
 /// `keys` excludes the window bounds. All expressions refer to the columns of `ports`.
-#[deprecated(note = "RENAME check check_time_series_keys")]
-pub fn check(
+pub fn check_time_series_keys(
     graph: &OperatorGraph,
     ports: &[OutputPort],
     keys: &[(Expr, Field)],
     call: &LoweredTimeSeriesCall,
 ) -> Result<(), PlannerError> {
     let name = call.spec.measure.sql();
-    if keys.iter().any(|(key, _)| is_computed_from(graph, ports, vec![key], &call.time)) {
+    if keys.iter().any(|(key, _)| is_any_computed_from(graph, ports, vec![key], &call.time)) {
         let message =
             format!("{name} grouped by a value of its time column would lose what happens between two groups");
         let hint = "accepted: windows, such as TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MONTH) with GROUP BY \
@@ -41,22 +40,20 @@ pub fn check(
 
 fn is_determined_by(value: &Expr, keys: &[(Expr, Field)]) -> bool {
     keys.iter().any(|(key, _)| key == value)
-        || column_of(value).is_none() && value.children().into_iter().all(|child| is_determined_by(child, keys))
+        || as_column_index(value).is_none() && value.children().into_iter().all(|child| is_determined_by(child, keys))
 }
 
-#[deprecated(note = "RENAME contains contains_subexpression")]
-fn contains(expr: &Expr, part: &Expr) -> bool {
-    expr == part || expr.children().into_iter().any(|child| contains(child, part))
+fn contains_subexpression(expr: &Expr, part: &Expr) -> bool {
+    expr == part || expr.children().into_iter().any(|child| contains_subexpression(child, part))
 }
 
 /// Whether one of `values` is computed from `time`, here or in a projection upstream.
-#[deprecated(note = "RENAME is_computed_from is_any_computed_from")]
-fn is_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec<&Expr>, time: &Expr) -> bool {
-    if values.iter().any(|value| contains(value, time)) {
+fn is_any_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec<&Expr>, time: &Expr) -> bool {
+    if values.iter().any(|value| contains_subexpression(value, time)) {
         return true;
     }
 
-    let (Some(time), [port]) = (column_of(time), ports) else { return false };
+    let (Some(time), [port]) = (as_column_index(time), ports) else { return false };
     let node = &graph.nodes[port.node.0];
     let (project, inputs) = match &node.kind {
         OperatorKind::Calc(calc) => (&calc.project, node.inputs[0].as_slice()),
@@ -65,5 +62,5 @@ fn is_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec<&Ex
     };
     let columns: BTreeSet<usize> = values.iter().flat_map(|value| value.columns()).collect();
     let values = columns.into_iter().filter_map(|column| project.get(column)).collect();
-    project.get(time).is_some_and(|time| is_computed_from(graph, inputs, values, time))
+    project.get(time).is_some_and(|time| is_any_computed_from(graph, inputs, values, time))
 }

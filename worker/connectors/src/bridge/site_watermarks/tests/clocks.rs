@@ -12,26 +12,32 @@ fn run(world: &mut World, seconds: i64, has_backlog: bool, times: impl Fn(i64) -
         world.pass(1000);
         for (site, watermark) in ["a", "b"].into_iter().zip(times(world.now_ms)) {
             let time = SiteEventTime { watermark: Some(watermark), idle: false };
-            world.partitions.hear(site, time, has_backlog, world.now_ms, None);
+            world.partitions.record_event_time(site, time, has_backlog, world.now_ms, None);
         }
     }
     world.report();
-    world.task.current()
+    world.task.merged_watermark()
 }
 
 fn slow_clocks(world: &World) -> Vec<String> {
-    world.partitions.absent(world.now_ms).into_iter().filter(|site| site.slow_clock).map(|site| site.site).collect()
+    world
+        .partitions
+        .list_absent_sites(world.now_ms)
+        .into_iter()
+        .filter(|site| site.slow_clock)
+        .map(|site| site.site)
+        .collect()
 }
 
 #[test]
 fn site_with_a_clock_in_1970_holds_back_no_other_until_the_clock_is_set() {
     let mut world = World::new(None, None, NOW);
     assert_eq!(run(&mut world, 5, false, |now| [now, now - NOW]), Some(5_000));
-    let waits = world.partitions.waits_for().expect("a site is last");
+    let waits = world.partitions.find_slowest_site().expect("a site is last");
     assert_eq!((&*waits.site, waits.age_ms), ("b", NOW as u64));
     assert_eq!(run(&mut world, 6, false, |now| [now, now - NOW]), Some(NOW + 11_000));
     assert_eq!(slow_clocks(&world), ["b"]);
-    assert_eq!(world.partitions.waits_for().expect("a site is last").site, "a");
+    assert_eq!(world.partitions.find_slowest_site().expect("a site is last").site, "a");
     let mut world = world.restart();
     assert_eq!(run(&mut world, 1, false, |now| [now, now - NOW]), Some(NOW + 12_000));
     assert_eq!(slow_clocks(&world), ["b"]);
@@ -77,7 +83,7 @@ fn history_backlog_and_clocks_that_are_ahead_make_no_site_late() {
 fn max_behind_sets_the_limit_or_turns_it_off() {
     for (option_ms, lag_ms, expected_lag_ms) in [(0, NOW, NOW), (HOUR, 2 * HOUR, 0), (3 * HOUR, 2 * HOUR, 2 * HOUR)] {
         let mut world = World::new(None, None, NOW);
-        world.partitions.limit_past(Some(option_ms as u64));
+        world.partitions.set_max_behind(Some(option_ms as u64));
         let reached = run(&mut world, 30, false, |now| [now, now - lag_ms]);
         assert_eq!(reached, Some(world.now_ms - expected_lag_ms), "{option_ms}");
     }

@@ -103,7 +103,7 @@ impl Fleet {
                 self.bring(at, what);
             }
         }
-        for absence in self.union.inputs.iter().flat_map(|input| input.partitions.absent(self.now_ms)) {
+        for absence in self.union.inputs.iter().flat_map(|input| input.partitions.list_absent_sites(self.now_ms)) {
             if absence.late_rows > 0 {
                 self.reported.insert((absence.site, absence.since_ms), absence.late_rows);
             }
@@ -112,7 +112,7 @@ impl Fleet {
 
     fn fired(&mut self) {
         self.union.reached();
-        self.fired_ms = self.fired_ms.max(self.union.all.current().unwrap_or(i64::MIN));
+        self.fired_ms = self.fired_ms.max(self.union.all.merged_watermark().unwrap_or(i64::MIN));
     }
 
     /// Delivers the next rows of a site.
@@ -124,17 +124,17 @@ impl Fleet {
         assert!(late == 0 || site.may_be_late, "{what}: {late} rows of `{}` are late at {}", site.name, self.now_ms);
         self.late += late;
         let (Some(last_ms), input) = (rows.last().copied(), &mut self.union.inputs[site.input]) else { return };
-        if input.partitions.number(site.name).is_none() {
-            input.partitions.meet(site.name, self.now_ms);
+        if input.partitions.partition_number(site.name).is_none() {
+            input.partitions.register_site(site.name, self.now_ms);
         }
         let time = SiteEventTime { watermark: Some(last_ms), idle: false };
-        input.partitions.read(site.name, rows.len() as u64);
-        input.partitions.hear(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
+        input.partitions.record_rows_read(site.name, rows.len() as u64);
+        input.partitions.record_event_time(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
         site.said_ms = Some(last_ms);
         self.fired();
         // To catch up, the site must also reach its own table's watermark, which may be ahead of the job's event time.
         let site = &mut self.sites[at];
-        let passed_ms = self.fired_ms.max(self.union.inputs[site.input].task.current().unwrap_or(i64::MIN));
+        let passed_ms = self.fired_ms.max(self.union.inputs[site.input].task.merged_watermark().unwrap_or(i64::MIN));
         site.may_be_late &= last_ms < passed_ms;
         site.given_up &= last_ms < passed_ms.saturating_sub(NEAR_MS);
     }
