@@ -106,11 +106,13 @@ impl KeyTable {
     }
 
     /// The exclusive upper bound of all group numbers (dense key indices). Accumulator arrays are resized to it.
+    #[deprecated(note = "RENAME bound group_index_bound")]
     pub fn bound(&self) -> usize {
         self.bound as usize
     }
 
     /// The keys that were new in the last call of [`KeyTable::intern`], as (the key's dense index, row in the batch).
+    #[deprecated(note = "RENAME fresh newly_added_keys")]
     pub fn fresh(&self) -> &[(u32, u32)] {
         &self.fresh
     }
@@ -275,6 +277,7 @@ impl KeyTable {
     }
 
     /// The hash of a group's key.
+    #[deprecated(note = "RENAME hash_of key_hash")]
     pub fn hash_of(&self, group: u32) -> u64 {
         match &self.keys {
             KeyStorage::None => 0,
@@ -329,6 +332,7 @@ impl KeyTable {
     }
 
     /// Returns the keys with the dense indexes `groups` as columns, in the same order.
+    #[deprecated(note = "RENAME export build_key_columns")]
     pub fn export(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.keys {
             KeyStorage::None => Ok(Vec::new()),
@@ -449,6 +453,7 @@ impl RowSelection<'_> {
     }
 
     #[inline(always)]
+    #[deprecated(note = "RENAME at row_at")]
     pub fn at(&self, i: usize) -> usize {
         match self {
             RowSelection::All(_) => i,

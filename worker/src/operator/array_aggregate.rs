@@ -1,4 +1,8 @@
-//! Aggregates the items of each row's array or map. Stateless.
+//! Aggregates the items within each row's array or map, as in `(SELECT MAX(x * factor) FROM UNNEST(readings) AS t(x))`.
+//! It keeps no state: each input row is a group of its own, and yields one output row.
+//!
+//! The input columns are: those that are forwarded, the "outer" values that the subquery reads from its row (`factor`),
+//! the array, and the row kind if the input is a changelog. The results replace the outer values and the array.
 
 use super::accumulate::GroupAccumulators;
 use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
@@ -16,7 +20,7 @@ use ef_proto::plan::ArrayAggregate;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
 
-const FAILED: &str = "cannot aggregate the items of an array";
+const FAILURE_MESSAGE: &str = "cannot aggregate the items of an array";
 
 /// Locates one item: the index of its input row, and its index among the elements of all the batch's arrays.
 struct ItemPosition {
@@ -25,7 +29,7 @@ struct ItemPosition {
 }
 
 /// Appends to each row the aggregates of its items.
-pub struct ArrayAggregateOperator {
+pub struct PerRowArrayAggregateOperator {
     plan: ArrayAggregate,
     /// Computes the arguments. The last column of its input and output is the index of the item's row.
     arguments: CompiledCalc,
@@ -33,15 +37,20 @@ pub struct ArrayAggregateOperator {
     output: SchemaRef,
 }
 
-impl ArrayAggregateOperator {
-    pub fn new(plan: &ArrayAggregate, input: &Schema, output: &Schema) -> Result<ArrayAggregateOperator> {
+impl PerRowArrayAggregateOperator {
+    pub fn new(plan: &ArrayAggregate, input: &Schema, output: &Schema) -> Result<PerRowArrayAggregateOperator> {
         let mut item_schema = plan.item_schema(input).map_err(Error::invalid)?;
         item_schema.fields.push(Field::new("row", DataType::Int32, false));
 
         let mut plan = plan.clone();
         plan.items.project.push(item_schema.column(item_schema.len() - 1));
         let arguments = CompiledCalc::compile(&plan.items, &item_schema, &plan.argument_schema())?;
-        Ok(ArrayAggregateOperator { plan, arguments, item_schema: item_schema.to_arrow(), output: output.to_arrow() })
+        Ok(PerRowArrayAggregateOperator {
+            plan,
+            arguments,
+            item_schema: item_schema.to_arrow(),
+            output: output.to_arrow(),
+        })
     }
 
     /// Builds one row per item: the input row's `outer` columns, the element, its number if planned, and the row index.
@@ -53,24 +62,26 @@ impl ArrayAggregateOperator {
     ) -> Result<RecordBatch> {
         let row_indexes: Vec<u32> = items.iter().map(|item| item.row).collect();
         let element_indexes: Vec<u32> = items.iter().map(|item| item.element).collect();
-        let mut columns = gather_rows(outer, &UInt32Array::from(row_indexes), FAILED)?;
-        columns.extend(gather_rows(&elements.columns, &UInt32Array::from(element_indexes), FAILED)?);
+        let mut columns = gather_rows(outer, &UInt32Array::from(row_indexes), FAILURE_MESSAGE)?;
+        columns.extend(gather_rows(&elements.columns, &UInt32Array::from(element_indexes), FAILURE_MESSAGE)?);
 
+        // WITH ORDINALITY numbers the items of each array from 1.
         if self.plan.numbered {
             let numbers = items.iter().map(|item| item.element as i32 - elements.offsets[item.row as usize] + 1);
             columns.push(Arc::new(Int32Array::from(Vec::from_iter(numbers))));
         }
 
         columns.push(Arc::new(Int32Array::from(Vec::from_iter(items.iter().map(|item| item.row as i32)))));
-        RecordBatch::try_new(self.item_schema.clone(), columns).internal(|| FAILED.into())
+        RecordBatch::try_new(self.item_schema.clone(), columns).internal(|| FAILURE_MESSAGE.into())
     }
 }
 
-impl StreamOperator for ArrayAggregateOperator {
+impl StreamOperator for PerRowArrayAggregateOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let forwarded_columns = self.plan.passed;
         let array_column = self.plan.array_column(batch.num_columns());
         let array = batch.column(array_column);
-        let outer = &batch.columns()[self.plan.passed..array_column];
+        let outer = &batch.columns()[forwarded_columns..array_column];
         let elements = UnnestElements::from_list_or_map(array)?;
 
         let mut items = Vec::new();
@@ -79,24 +90,27 @@ impl StreamOperator for ArrayAggregateOperator {
             items.extend(row_elements.map(|element| ItemPosition { row: row as u32, element: element as u32 }));
         }
 
-        let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, false)?;
+        let retracting = false;
+        let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, retracting)?;
         accumulators.resize(batch.num_rows());
 
         // Each item gets a copy of its row's values, so only some items are built at a time.
         let widest_bytes = estimate_row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
         for chunk in items.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
             let item_rows = self.build_item_rows(outer, &elements, chunk)?;
+            // The subquery's WHERE clause may reject all of these items.
             let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(context.now_ms))? else { continue };
 
             let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
             let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
+            // Order-dependent aggregates, such as FIRST_VALUE, see the items in array order.
             let first_sequence = u64::from(chunk[0].element);
             accumulators.update(&groups, arguments.columns(), None, first_sequence, RowSelection::All(groups.len()))?;
         }
 
-        let mut columns = batch.columns()[..self.plan.passed].to_vec();
+        let mut columns = batch.columns()[..forwarded_columns].to_vec();
         columns.extend(accumulators.build_results(&Vec::from_iter(0..batch.num_rows() as u32))?);
         columns.extend_from_slice(&batch.columns()[array_column + 1..]);
-        context.emit(&self.output, columns, FAILED)
+        context.emit(&self.output, columns, FAILURE_MESSAGE)
     }
 }

@@ -1,6 +1,9 @@
 //! The first step of `ML_DRIFT`: emits each row once per model input, with the histogram bin that the input's value
 //! falls into. The bins are those recorded with the model version that is in production. A window aggregate then counts
 //! the rows in each bin.
+//!
+//! `ML_DRIFT` compares the distribution of live inputs with the recorded one. An input's "profile" holds its bins and
+//! the expected share of rows in each. The "champion" is the model version in production.
 
 use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
@@ -34,16 +37,18 @@ impl StreamOperator for DriftBinsOperator {
         let row_count = batch.num_rows();
         let version = model.served.champion.as_ref().map(|champion| i64::from(champion.number));
 
-        for (input, (name, arg)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
-            let profile = model.profile.get(input);
+        for (input_index, (name, column)) in self.plan.features.iter().zip(&self.plan.args).enumerate() {
+            let profile = model.profile.get(input_index);
             let encoded_shares =
                 profile.map(|profile| profile.shares.iter().flat_map(|share| share.to_le_bytes()).collect::<Vec<_>>());
-            let values = batch.column(*arg).as_primitive::<Float64Type>();
+            let values = batch.column(*column).as_primitive::<Float64Type>();
+            // Without a profile, all values fall into the first bin.
             let bins = values.iter().map(|value| match value {
                 Some(value) if !value.is_nan() => profile.map_or(0, |profile| bin(profile, value) as i64),
                 _ => plan::Bins::MISSING,
             });
 
+            // The input's name, the model version, the expected shares and the row's bin.
             let appended_columns: [ArrayRef; 4] = [
                 Arc::new(StringArray::from_iter_values(repeat_n(name, row_count))),
                 Arc::new(repeat_n(version, row_count).collect::<Int64Array>()),

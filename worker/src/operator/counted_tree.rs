@@ -3,6 +3,9 @@
 //!
 //! Every operation takes logarithmic time. Empty nodes are removed, but sparse ones are not merged: they only give back
 //! their spare capacity. A small multiset is a single vector.
+//!
+//! A value's count is the number of rows that have it, and ranks count rows: in `{a: 2, b: 1}`, ranks 0 and 1 are `a`,
+//! and rank 2 is `b`. A count is negative while a retraction has arrived before its row, and is then read as 0.
 
 use crate::keys::prefetch;
 use std::cmp::Ordering;
@@ -27,6 +30,7 @@ enum Node<T> {
 struct Child<T> {
     /// No value in this child is smaller, and all values in earlier children are. Unused for the first child.
     lower_bound: T,
+    /// The sum of the positive counts in this subtree.
     rows: i64,
     node: Node<T>,
 }
@@ -84,6 +88,7 @@ impl<T: Clone> CountedTree<T> {
                         rows_seen += child.rows.max(0);
                         rows_seen > rank
                     })?;
+                    // The search continues inside this child, so its own rows have not been passed yet.
                     rows_seen -= child.rows;
                     node = &child.node;
                 }
@@ -201,6 +206,7 @@ impl<T: Clone> Node<T> {
 /// An iterator over the values of a [`CountedTree`] and their counts.
 pub struct CountedValues<'a, T> {
     entries: Iter<'a, (T, i64)>,
+    /// For each inner node above the current leaf, the children that are still to visit.
     path: Vec<Iter<'a, Child<T>>>,
 }
 

@@ -1,5 +1,8 @@
 //! GROUP BY without a window, and SELECT DISTINCT. The output is a changelog: per input batch and key at most one +I,
 //! one -U/+U pair or one -D, and nothing if the result is unchanged and no state downstream has a TTL.
+//!
+//! For each batch, the operator computes the results of the touched keys before and after adding the rows, and emits
+//! the differences. A "group" is a key's index (its slot) in the in-memory state and the accumulators.
 
 mod changed;
 #[cfg(test)]
@@ -42,6 +45,7 @@ pub struct GroupAggregateOperator {
     signs: Vec<i8>,
     /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
     repeats_results: bool,
+    /// The number of retractions for keys that had no row to retract.
     unmatched_retractions: u64,
 }
 
@@ -163,6 +167,7 @@ impl GroupAggregateOperator {
         old_results: &[ArrayRef],
         new_results: &[ArrayRef],
     ) -> Vec<bool> {
+        // `old_results` cover only the groups that existed, and `new_results` all touched ones. Align them.
         let mut new_indexes = Vec::with_capacity(existing_count);
         new_indexes.extend((0..self.touched_groups.len()).filter(|i| self.state.has_value(self.touched_groups[*i])));
 
@@ -183,6 +188,7 @@ impl GroupAggregateOperator {
             // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
             let was_emitted = self.state.has_value(*group);
             let has_rows = !self.plan.retracting || self.state.values.row_counts[*group as usize] > 0;
+            // The new results follow the old ones, of which there is one per entry of `has_changed`.
             let new_index = has_changed.len() as u32 + key_index;
 
             match (was_emitted, has_rows) {
@@ -207,7 +213,8 @@ impl GroupAggregateOperator {
         changelog
     }
 
-    /// If the changelog `inserts_every_group`, the touched keys and their new results are already its rows.
+    /// Builds the keys, results and row kinds of the changelog. With `inserts_every_group`, it has exactly one insert
+    /// per touched key, so no rows have to be selected.
     fn build_output_columns(
         &self,
         changelog: Changelog,

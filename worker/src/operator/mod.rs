@@ -203,7 +203,7 @@ pub fn build(
             return Err(Error::not_built("TRACK (cargo feature `vision`)"));
         }
         OperatorKind::ArrayAggregate(spec) => {
-            Box::new(array_aggregate::ArrayAggregateOperator::new(spec, input(0)?, output)?)
+            Box::new(array_aggregate::PerRowArrayAggregateOperator::new(spec, input(0)?, output)?)
         }
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),

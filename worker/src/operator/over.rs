@@ -2,7 +2,8 @@
 //! buffered until the watermark has passed it, or until the watermark equals its time and the sources have nothing more
 //! to read for now.
 //!
-//! See `stored` for a key's state, and `retention` for when a key is removed.
+//! Without any OVER calls, the operator only sorts rows by time. `plan.sorts` is set if it does so for an ORDER BY.
+//! A "slot" is a key's index in memory. See `stored` for a key's state, and `retention` for when a key is removed.
 
 mod by_value;
 mod fire;
@@ -38,7 +39,7 @@ use stored::{BufferedOverRow, OverWindowValues};
 const VERSION: u8 = 1;
 
 /// How often the store is scanned for expired keys if the job has no state TTL.
-const SWEEP_MS: u64 = 240_000;
+const SWEEP_INTERVAL_MS: u64 = 240_000;
 
 /// Computes OVER aggregates in time order: emits each row with aggregates over the preceding rows of its key.
 pub struct OverWindowOperator {
@@ -47,7 +48,8 @@ pub struct OverWindowOperator {
     state: KeyedState<OverWindowValues>,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
     tie_breaker: Option<RowFormat>,
-    /// The last batch of an operator that only sorts by time, until the next watermark, batch or checkpoint.
+    /// The last batch, whose rows are not in the keyed state yet. An operator that only sorts holds it until the next
+    /// watermark, batch or checkpoint, because a watermark often releases most rows without their being stored.
     pending: Option<TimedBatch>,
     /// The current watermark: rows at or before it are late.
     watermark: i64,
@@ -100,7 +102,7 @@ impl OverWindowOperator {
         }
     }
 
-    /// Stores the pending rows by key.
+    /// Moves the pending rows into the state of their keys, dropping those that are late for their key.
     fn move_pending_rows_to_state(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(()) };
         let row_indexes = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
@@ -121,7 +123,7 @@ impl OverWindowOperator {
                     self.untimely.count_late(1, time_ms, self.watermark);
                     continue;
                 }
-                // The row is not late, but newer ones were emitted while the input was idle. It follows them.
+                // The row is not late, but newer ones were emitted while the input was idle. It is ordered after them.
                 time_ms = emitted_ms;
             }
             self.state.values.buffer_row(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
@@ -136,6 +138,7 @@ impl OverWindowOperator {
     fn advance_processing_time(&mut self, now_ms: i64) {
         self.state.advance_ttl_clock(now_ms);
         if self.plan.time == TimeDomain::Processing {
+            // Rows can still arrive in the current millisecond, so only the previous one is complete.
             self.state.values.reached_ms = self.state.now_ms().saturating_sub(1);
         }
     }
@@ -172,11 +175,13 @@ impl StreamOperator for OverWindowOperator {
 
         self.move_pending_rows_to_state(context.store)?;
         self.pending = Some(TimedBatch { batch, rows: timely_rows });
+        // The previous batch was stored above. This one stays pending only if it is just sorted by event time.
         let only_sorts = self.plan.calls.is_empty() && self.tie_breaker.is_none();
         if !only_sorts || self.plan.time == TimeDomain::Processing {
             self.move_pending_rows_to_state(context.store)?;
         }
         if self.plan.time == TimeDomain::Processing {
+            // In processing time, rows arrive in order, so none has to wait.
             return self.emit_due_rows(i64::MAX, context);
         }
         Ok(())
@@ -218,8 +223,9 @@ impl StreamOperator for OverWindowOperator {
         if self.plan.time == TimeDomain::Processing {
             self.remove_expired_keys();
         }
+        // Keys that are only on disk have no scheduled removal, so a scan must find them.
         if self.plan.ttl_ms.is_none() && self.state.values.retention != OverKeyRetention::Never {
-            self.state.sweep_expired_entries(SWEEP_MS, context.store)?;
+            self.state.sweep_expired_entries(SWEEP_INTERVAL_MS, context.store)?;
         }
         self.state.on_clock(context.now_ms, context.store)
     }
@@ -248,6 +254,7 @@ impl StreamOperator for OverWindowOperator {
         }
 
         self.newest_emitted_ms = if blobs.is_empty() { i64::MIN } else { earliest_timely_ms };
+        // The watermark is the last time that is late.
         self.advance_watermark(self.newest_emitted_ms.saturating_sub(1));
         self.state.restore(store, blobs.is_empty())
     }

@@ -1,8 +1,8 @@
-//! Finds the fractions at which PERCENTILE reads an aggregate's result.
+//! An optimization for `PERCENTILE(x, 0.95)`: finds the fractions (here 0.95) that a query needs of an aggregate.
 //!
-//! PERCENTILE is planned as COLLECT, followed by a Calc that searches the collected map. If nothing else reads the map,
-//! the aggregate emits only the few values around those fractions, and a result costs the same for any number of rows.
-//! The plan and the state are those of a full COLLECT.
+//! PERCENTILE is planned as COLLECT, which yields a map from each value to its count, followed by a Calc (a projection)
+//! that searches the map. If nothing else reads the map, the aggregate emits only the few values around those
+//! fractions, and a result costs the same for any number of rows. The plan and the state are those of a full COLLECT.
 
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;

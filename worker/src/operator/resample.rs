@@ -1,8 +1,10 @@
-//! `RESAMPLE`: emits one row per key at each sample point, derived from the key's rows before and after that point.
+//! `RESAMPLE`: turns irregular rows into one row per key at each of a series of evenly spaced times, the sample points.
+//! With a step of 10 s and rows at 3, 7 and 25 s, points 10 and 20 repeat the row from 7 s, and point 30 that from 25
+//! s. Columns in `plan.linear` are interpolated instead; output then waits `plan.delay_ms()` for the next row.
 //!
-//! Only the last row between two points is retained, plus the first for linear interpolation. So memory grows with the
-//! keys and the points that wait for the watermark, not with the rows. A row that arrives after its point counts as
-//! late, but is still used for later points.
+//! Only the last row between two points is retained, plus the first for interpolation. So memory grows with the keys
+//! and the points that wait for the watermark, not with the rows. A row that arrives after its point was emitted counts
+//! as late, but is still used for later points.
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
@@ -28,7 +30,7 @@ use std::sync::Arc;
 
 struct ResampleInputRow {
     time_ms: i64,
-    /// The first of `RESAMPLE`'s evenly spaced output times at or after the row's time.
+    /// The first sample point at or after the row's time.
     point_ms: i64,
     row: Box<[u8]>,
 }
@@ -43,8 +45,8 @@ struct ResampleKeyState {
 }
 
 impl ResampleKeyState {
-    /// Adds an input row. `first_point_ms` is the first output time for which it can be used. With `keeps_first`, the
-    /// first row after each output time is retained too, for interpolation.
+    /// Adds an input row. `first_point_ms` is the first sample point for which it can be used. With `keeps_first`, the
+    /// first row after each sample point is retained too, for interpolation.
     fn add_row(&mut self, input: ResampleInputRow, first_point_ms: i64, keeps_first: bool) {
         if self.rows.is_empty() {
             self.next_point_ms = first_point_ms;
@@ -58,7 +60,8 @@ impl ResampleKeyState {
         self.row_bytes += input.row.len();
         self.rows.insert(index, input);
 
-        // The point may now have one row too many. Among rows with equal times, the last to arrive wins.
+        // The point may now have one row too many: its first row, or the middle one if the first is retained. A first
+        // row is still replaced by a later arrival with the same time. The point's last row is never removed.
         let first = self.rows.partition_point(|row| row.point_ms < point_ms);
         let is_first_replaced =
             self.row_belongs_to_point(first + 1, point_ms) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
@@ -84,31 +87,32 @@ impl ResampleKeyState {
         }
     }
 
-    /// The newest row at or before the next output time.
+    /// The newest row at or before the next sample point.
     fn row_before_next_point(&self) -> &ResampleInputRow {
         let index_after = self.rows.partition_point(|row| row.time_ms <= self.next_point_ms);
         &self.rows[index_after.saturating_sub(1)]
     }
 
-    /// The oldest row after the next output time, or the last row if there is none.
+    /// The oldest row after the next sample point, or the last row if there is none.
     fn row_after_next_point(&self) -> &ResampleInputRow {
         let index_after = self.rows.partition_point(|row| row.time_ms <= self.next_point_ms);
         &self.rows[index_after.min(self.rows.len() - 1)]
     }
 
-    /// Whether the key's last row is still carried forward to the next output time.
+    /// Whether the key's last row is still carried forward to the next sample point.
     fn has_value_at_next_point(&self, forget_after_ms: i64, jumps: &TimeJumps) -> bool {
         self.value_age_ms() <= forget_after_ms && !self.is_before_time_jump(jumps)
     }
 
-    /// Drops the row that is no longer carried forward, and skips the output times until the key's next row.
+    /// Drops the row that is no longer carried forward, and skips the sample points until the key's next row.
     fn skip_to_next_row(&mut self) {
         self.drop_rows_superseded_at(self.next_point_ms);
         self.remove_row(0);
+        // A key without rows is removed, so its next point does not matter.
         self.next_point_ms = self.rows.front().map_or(0, |next| next.point_ms);
     }
 
-    /// Where the next output time lies between the rows around it, from 0 to 1. None if it is not between two rows, or
+    /// Where the next sample point lies between the rows around it, from 0 to 1. None if it is not between two rows, or
     /// they are more than `max_gap_ms` apart.
     fn interpolation_fraction(&self, max_gap_ms: i64) -> Option<f64> {
         let before_ms = self.row_before_next_point().time_ms;
@@ -119,7 +123,7 @@ impl ResampleKeyState {
         Some((self.next_point_ms - before_ms) as f64 / (after_ms - before_ms) as f64)
     }
 
-    /// Whether event time jumps by years after the next output time, which has no row of its own.
+    /// Whether the next sample point lies in a gap of years between rows, which is not filled.
     fn is_before_time_jump(&self, jumps: &TimeJumps) -> bool {
         let before = self.row_before_next_point();
         let next = self.rows.iter().find(|row| row.time_ms > self.next_point_ms);
@@ -194,11 +198,13 @@ impl ResampleOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<ResampleOperator> {
+        // The sample points are the ends of TUMBLE windows that are one step long.
         let points = SliceBoundaries::from_window(
             &WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 },
             plan.zone.as_deref(),
         )?;
-        // An explicit `forget_after` applies to gaps of any length.
+        // By default, no value is carried across a jump of event time by years, as when a device's clock is set. If the
+        // query sets `forget_after`, only that limit applies.
         let has_default_forget_after = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
 
         Ok(ResampleOperator {
@@ -276,7 +282,7 @@ impl ResampleOperator {
         Ok(())
     }
 
-    /// Fills the columns that use linear interpolation, from the rows before and after the output time.
+    /// Fills the columns that use linear interpolation, from the rows before and after the sample point.
     fn interpolate_columns(&self, keys: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
         let columns_after = self.format.decode(keys.iter().map(|key| &*key.row_after_next_point().row), "rows")?;
 
@@ -311,6 +317,7 @@ impl StreamOperator for ResampleOperator {
             };
 
             self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
+            // Subtracting 1 makes a row exactly at a sample point belong to that point.
             let point_ms = self.points.next_local_slice_end_after(time_ms.saturating_sub(1));
             if point_ms < first_open_point_ms {
                 self.untimely.count_late(1, time_ms, self.progress.watermark);
@@ -334,6 +341,7 @@ impl StreamOperator for ResampleOperator {
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.progress.advance_watermark(watermark);
         match watermark {
+            // When the input ends, sampling stops at its newest row.
             END_OF_TIME => self.emit_until(self.progress.newest_ms, context),
             _ => self.emit_until(watermark.saturating_sub(self.plan.delay_ms()), context),
         }
@@ -355,8 +363,8 @@ impl StreamOperator for ResampleOperator {
         self.plan.delay_ms().unsigned_abs()
     }
 
-    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
-        self.progress.pause = pause;
+    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
+        self.progress.pause = idle_clock;
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {

@@ -13,7 +13,7 @@ use super::window_aggregate::timestamp_units_per_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
-use crate::keys::{NO_GROUP, RowSelection, as_i64};
+use crate::keys::{RowSelection, as_i64};
 use crate::state::KeyedStateStore;
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
@@ -22,7 +22,7 @@ use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{PendingSessionRows, SessionWindowValues, parse_stored_sessions};
+use open::{NO_SESSION, PendingSessionRows, SessionWindowValues, parse_stored_sessions};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -41,13 +41,16 @@ pub struct SessionWindowOperator {
     key_groups: Range<u16>,
     state: KeyedState<SessionWindowValues>,
     watermark: i64,
+    /// Extrapolates event time from processing time while the input is idle.
+    #[deprecated(note = "RENAME pause idle_clock")]
     pause: IdleEventTime,
     /// The latest processing time that the operator has seen.
     now: i64,
     /// The latest end of a session that has fired.
     last_fired_end: Option<i64>,
     untimely: UntimelyRowCounts,
-    // Buffers, reused from batch to batch.
+    /// For each row of the current batch, its key's slot (index in memory). This buffer and the next are reused.
+    #[deprecated(note = "RENAME groups key_slots")]
     groups: Vec<u32>,
     time_buffer: Vec<i64>,
 }
@@ -88,11 +91,12 @@ impl SessionWindowOperator {
         self.plan.time == TimeDomain::Processing
     }
 
-    /// Adds each row to a session of its key, which `groups` must hold. Returns the indexes of the late rows.
+    /// Adds each row to a session of its key, whose slot must be in `key_slots`. Returns the indexes of the late rows.
     fn add_rows_to_sessions(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
         let mut pending = PendingSessionRows {
             columns: batch.columns(),
             first_sequence: self.state.values.next_sequence,
+            // In processing time, no row is late.
             watermark: if self.uses_processing_time() { i64::MIN } else { self.watermark },
             rows: Vec::with_capacity(batch.num_rows()),
             sessions: Vec::with_capacity(batch.num_rows()),
@@ -139,8 +143,8 @@ impl SessionWindowOperator {
     }
 
     fn fire_ended_sessions(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        // Timers are rounded up to a multiple of their granularity, so also look that much further for the timers of
-        // sessions that end by `time + 1`.
+        // A session fires at its last millisecond, so those that end by `time + 1` are due. Their timers were rounded
+        // up to the granularity, and may be up to that much later.
         let timer_limit = time.saturating_add(1).saturating_add(self.state.values.timer_granularity - 1);
 
         // Spilled keys with due timers are loaded and fired one batch at a time.
@@ -148,6 +152,7 @@ impl SessionWindowOperator {
             let keys = self.state.values.spilled_timers.take_due_keys(timer_limit, BATCH_ROWS, context.store)?;
             if !keys.is_empty() {
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+                // A stored timer may be stale. While this limit is set, keys without a due session are not loaded.
                 self.state.values.due_by = Some(timer_limit);
                 self.state.find_or_load_encoded_keys(&keys, context.store)?;
                 self.state.values.due_by = None;
@@ -184,7 +189,8 @@ impl SessionWindowOperator {
         for session in ended {
             self.last_fired_end = self.last_fired_end.max(Some(session.end));
             let key = self.state.values.close_session(session.index);
-            if self.state.values.heads[key as usize] == NO_GROUP {
+            let was_last_session = self.state.values.heads[key as usize] == NO_SESSION;
+            if was_last_session {
                 self.state.remove(key);
             } else {
                 self.state.mark_changed(key);
@@ -209,14 +215,14 @@ impl SessionWindowOperator {
     /// loaded into memory.
     fn rebuild_stored_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         SpilledSessionTimers::delete_stored_timers(self.key_groups.clone(), store)?;
-        for group in self.key_groups.clone() {
-            let (from, to) = cold::session_store_key_range(group);
+        for key_group in self.key_groups.clone() {
+            let (from, to) = cold::session_store_key_range(key_group);
             let mut scan = ChunkedStoreScan::new(from, to);
             while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
                 for (key, value) in entries {
                     let sessions = &mut self.state.values;
-                    for (_, last) in parse_stored_sessions(&value)?.times {
-                        sessions.spilled_timers.set_timer(&key, sessions.compute_timer_time(last), store)?;
+                    for (_, last_row_ms) in parse_stored_sessions(&value)?.times {
+                        sessions.spilled_timers.set_timer(&key, sessions.compute_timer_time(last_row_ms), store)?;
                     }
                 }
             }
@@ -260,6 +266,7 @@ impl StreamOperator for SessionWindowOperator {
         if !self.uses_processing_time() {
             return self.fire_and_advance_watermark(watermark, context);
         }
+        // Processing-time sessions ignore watermarks, except to fire the last sessions of a bounded input.
         if watermark == END_OF_TIME {
             self.on_clock(context)?;
             return self.fire_and_advance_watermark(END_OF_TIME, context);
@@ -279,13 +286,14 @@ impl StreamOperator for SessionWindowOperator {
         self.pause.begin_idle_period(if self.uses_processing_time() { None } else { since_ms });
     }
 
-    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
-        self.pause = pause;
+    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
+        self.pause = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.uses_processing_time() {
             self.now = self.now.max(context.now_ms);
+            // Rows can still arrive in the current millisecond, so only the previous one is complete.
             return self.fire_and_advance_watermark(self.now.saturating_sub(1), context);
         }
 
@@ -351,6 +359,7 @@ impl StreamOperator for SessionWindowOperator {
         self.state.memory_bytes()
     }
 
+    /// Discards a restored watermark that lies in the future, which would make all new rows late.
     fn rewind_to_clock(&mut self, now_ms: i64) {
         if ef_proto::clock::is_ahead(self.watermark, now_ms) {
             self.watermark = i64::MIN;

@@ -1,5 +1,8 @@
-//! Event time for operators that generate rows to fill gaps in their input: the instants at which they emit, and how
-//! far they have come.
+//! Computes the instants at which `RESAMPLE` and time-series aggregates emit rows: the boundaries between slices, the
+//! consecutive time spans of which windows are composed.
+//!
+//! Slices are measured in local time, but event time is an instant (UTC milliseconds). Daylight saving makes them
+//! differ: if clocks jump from 02:00 to 03:00, a slice that should end at 02:30 ends at the jump.
 
 mod jumps;
 mod progress;
@@ -62,6 +65,7 @@ impl SliceBoundaries {
         let mut boundary = local_start.saturating_sub(offset.max(offset_at_start));
         loop {
             let next = self.next_boundary_after(boundary);
+            // Stop when the next boundary is after the instant, or does not advance because the time has saturated.
             if !(boundary + 1..=instant).contains(&next) {
                 return boundary;
             }

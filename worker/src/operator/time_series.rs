@@ -1,9 +1,11 @@
-//! Time-series aggregates: sorts each key's readings by event time and emits partial results, which the downstream
-//! aggregate sums.
+//! The first step of time-series aggregates, such as a counter's increase or a time-weighted mean, which depend on the
+//! order of a key's rows ("readings"). This operator sorts the readings by event time and keeps a running state (a
+//! "tally") per key and aggregate. It emits partial results, which an ordinary aggregate downstream sums. With windows,
+//! there is one for each slice, a time span of which windows are composed.
 //!
-//! A reading is buffered until the watermark has passed it. So a key's state is its running aggregates plus the
-//! readings within the watermark delay, however long the windows are. A row is late if a newer row of its key has been
-//! aggregated, or its window slice has been emitted.
+//! A reading is buffered until the watermark has passed it. So a key's state is its tallies plus the readings within
+//! the watermark delay, however long the windows are. A reading is late if a newer one of its key has been aggregated,
+//! or its slice has been emitted.
 
 mod series;
 mod tally;
@@ -64,14 +66,18 @@ impl TimeSeriesOperator {
         };
 
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
+        // Unless the query sets `max_age`, the last value of a silent key is carried forward for a limited number of
+        // windows.
         let default_max_age_ms = grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX));
         for aggregate in &mut aggregates {
             aggregate.max_age_ms = aggregate.max_age_ms.or(default_max_age_ms);
         }
 
         let has_counter = aggregates.iter().any(|aggregate| aggregate.measure.is_counter());
+        // A counter reading exactly at the end of a slice still counts for it, so the slice must wait 1 ms longer.
         let delay_ms = if grid.is_some() && has_counter { 1 } else { 0 };
-        let slicer = if plan.passes { plan.window.as_ref().and_then(WindowSlicer::from_window) } else { None };
+        let forwards_readings = plan.passes;
+        let slicer = if forwards_readings { plan.window.as_ref().and_then(WindowSlicer::from_window) } else { None };
         let zone = WindowTimeZone::from_name(plan.zone.as_deref())?;
         Ok(TimeSeriesOperator {
             jumps: TimeJumps::new(grid.map(|grid| grid.step_ms)),
@@ -90,6 +96,7 @@ impl TimeSeriesOperator {
     fn is_late_downstream(&mut self, time_ms: i64) -> bool {
         let Some((slicer, zone)) = &mut self.downstream_windows else { return false };
         let downstream_watermark = self.progress.watermark.saturating_sub(self.settings.delay_ms);
+        // Nothing is late before the first watermark.
         if downstream_watermark == i64::MIN {
             return false;
         }
@@ -101,6 +108,8 @@ impl TimeSeriesOperator {
     /// Advances event time to `time` and emits what is due.
     fn advance_event_time(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let until_ms = time.saturating_sub(self.settings.delay_ms);
+        // Record the last millisecond of the newest complete slice: one that ends by `until_ms + 1`. A time of
+        // `i64::MIN` means that there is no watermark yet.
         if let TimeSeriesPeriods::Slices(boundaries) = &self.settings.periods
             && time != i64::MIN
         {
@@ -233,7 +242,8 @@ impl StreamOperator for TimeSeriesOperator {
         }
         self.state.remove_empty_keys();
 
-        if self.plan.passes {
+        let forwards_readings = self.plan.passes;
+        if forwards_readings {
             self.forward_readings(&batch, context)?;
         }
         Ok(())
@@ -242,6 +252,7 @@ impl StreamOperator for TimeSeriesOperator {
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.progress.advance_watermark(watermark);
         match watermark {
+            // When the input ends, emit everything, but carry no value beyond the newest reading.
             END_OF_TIME => self.emit_until(END_OF_TIME, self.progress.newest_ms, context),
             _ => self.advance_event_time(watermark, context),
         }
@@ -276,8 +287,8 @@ impl StreamOperator for TimeSeriesOperator {
         self.settings.delay_ms.unsigned_abs()
     }
 
-    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
-        self.progress.pause = pause;
+    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
+        self.progress.pause = idle_clock;
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {

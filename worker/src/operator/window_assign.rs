@@ -1,9 +1,9 @@
-//! A window TVF without aggregation: emits each row once per window that it belongs to, with `window_start`,
-//! `window_end` and `window_time` appended.
+//! A window table function without aggregation: emits each row once per window that it belongs to, with `window_start`,
+//! `window_end` and `window_time` (the last millisecond, `end - 1`) appended.
 //!
-//! Rows are not copied: a batch is emitted once for the k-th window of its rows, sharing the input's columns. Rows are
-//! filtered only if some have no k-th window (CUMULATE, NULL times). That changes the order of a window's rows, so
-//! where it matters downstream, each row is copied for all its windows before the next.
+//! A row's windows are numbered by `k`. With rows a and b in two windows each, the output is normally a0 b0, then a1
+//! b1: one batch per `k`, which shares the input's columns unless some rows have no k-th window. But a1 and b0 may be
+//! the same window, whose rows are then reordered. If that matters downstream, rows are copied instead: a0 a1 b0 b1.
 
 use super::batches::gather_rows;
 use super::{DownstreamState, OperatorContext, StreamOperator, UntimelyRowCounts};
@@ -20,6 +20,7 @@ use std::sync::Arc;
 /// A window table function without aggregation: emits each row once per window that it belongs to.
 pub struct WindowAssignOperator {
     windows: WindowGrid,
+    /// Set for windows of months, whose lengths vary.
     calendar: Option<CalendarWindows>,
     time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
@@ -40,8 +41,8 @@ fn max_windows_per_row(grid: WindowGrid) -> i64 {
     grid.size_ms.saturating_add(grid.step_ms - 1) / grid.step_ms
 }
 
-/// The start and end of the k-th window of a row, ordered by latest start, or by shortest length for windows with the
-/// same start.
+/// The start and end of a row's k-th window, or None if it has fewer. HOP windows are counted from the latest start
+/// backwards, and CUMULATE windows from the shortest.
 #[inline]
 fn kth_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64)> {
     let WindowGrid { size_ms, step_ms, offset_ms, cumulates } = grid;
@@ -62,12 +63,12 @@ fn kth_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64
     Some((start, start.checked_add(length.min(size_ms))?))
 }
 
-/// The largest `offset + n * length` that is at most `ts`, for negative times too. None beyond the range of i64.
+/// The largest `offset + n * length` that is at most `time`, for negative times too. None beyond the range of i64.
 #[inline]
-fn floor_to_grid(ts: i64, length: i64, offset: i64) -> Option<i64> {
-    // Reduce the offset first, so that `ts - offset` overflows only at the extremes of `i64`.
+fn floor_to_grid(time: i64, length: i64, offset: i64) -> Option<i64> {
+    // Reduce the offset first, so that `time - offset` overflows only at the extremes of `i64`.
     let offset = offset.rem_euclid(length);
-    ts.checked_sub(ts.checked_sub(offset)?.rem_euclid(length))
+    time.checked_sub(time.checked_sub(offset)?.rem_euclid(length))
 }
 
 fn window_column_time_zone(output: &Schema, column: usize) -> Result<Option<Arc<str>>> {
@@ -195,6 +196,7 @@ impl StreamOperator for WindowAssignOperator {
             return Ok(());
         }
 
+        // Emit row by row, in batches no larger than the input.
         let mut rows_and_windows = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
         while rows_and_windows.peek().is_some() {
             self.emit_rows_with_windows(&batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;

@@ -1,5 +1,8 @@
 //! Window Top-N: the first rows of each key and window in a sort order. They are emitted once, when the watermark
 //! passes the window's end, and then dropped.
+//!
+//! An upstream operator has assigned the windows, and `window_end` is one of the key columns. So each state entry,
+//! addressed by its slot, holds one key's rows in one window.
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
@@ -139,7 +142,8 @@ impl StreamOperator for WindowTopNOperator {
 
             let sort_key = sort_keys.row(row);
             let top_rows = &self.state.entry(slot).rows;
-            // When selecting the newest row by time, the last arrival wins a tie.
+            // `plan.time` is set for deduplication by time, where the last arrival wins a tie. Otherwise the first
+            // does.
             let position = match self.plan.time {
                 None => top_rows.partition_point(|other| *other.sort_key <= *sort_key.as_ref()),
                 Some(_) => top_rows.partition_point(|other| *other.sort_key < *sort_key.as_ref()),

@@ -1,4 +1,7 @@
 //! Multiset accumulators that keep every value: for COLLECT, DISTINCT, and MIN and MAX over a changelog.
+//!
+//! Each group's state (its "cell") is a sorted map from value to row count. To avoid a scan for each result of
+//! `SUM(DISTINCT x)` and the like, it also maintains sums of its distinct values.
 
 use super::AccumulatorRows;
 use super::bitmaps::build_bitmap_from_values;
@@ -32,10 +35,14 @@ pub struct MultisetState<V> {
     counts: CountedTree<V>,
     /// The heap bytes of all entries, maintained incrementally.
     heap_bytes: usize,
-    /// The number of distinct values that have rows, and their sum if they are integers or decimals. It wraps.
+    /// The number of distinct values that have rows.
+    #[deprecated(note = "RENAME distinct distinct_count")]
     distinct: i64,
+    /// The wrapping sum of those values, if they are integers or decimals.
+    #[deprecated(note = "RENAME sum distinct_sum")]
     sum: i128,
     /// Kept for a large multiset whose results are computed in floating point.
+    #[deprecated(note = "RENAME running running_moments")]
     running: Option<Box<RunningMoments>>,
 }
 
@@ -120,8 +127,9 @@ impl<V: AccumulatorValue> MultisetState<V> {
         self.iter_values_with_counts().map(|(value, _)| value)
     }
 
-    /// Calls `visit` with the values on both sides of each fraction and with the greatest value, in order. Each stands
-    /// for all rows since the one before, so that these percentiles are the same as those of all values.
+    /// Visits a reduced multiset that has the same percentiles at these fractions: the values on both sides of each
+    /// fraction, and the greatest value. Each one's count includes the skipped rows before it, so ranks are preserved.
+    /// For the median of 1, 2, 3, 4, 5, it visits 3 with count 3, and 5 with count 2.
     fn visit_percentile_neighbors(&self, fractions: &[f64], visit: &mut dyn FnMut(&V, i64)) {
         let row_count = self.counts.count_rows();
         let mut visited_rows = 0;
@@ -135,6 +143,7 @@ impl<V: AccumulatorValue> MultisetState<V> {
         };
 
         for fraction in fractions {
+            // Positions count from 1, and ranks from 0.
             let position = percentile_place(*fraction, row_count as f64);
             visit_rank(position.floor() as i64 - 1);
             visit_rank(position.ceil() as i64 - 1);
@@ -149,7 +158,7 @@ impl<V: AccumulatorValue> MultisetState<V> {
         }
     }
 
-    /// The sums of a large multiset.
+    /// The sums of the distinct values and of their squares. None if the multiset is small enough to scan.
     fn exact_sums_if_large(&self, ty: &DataType) -> Option<ExactMoments<2>> {
         if self.distinct <= RECOMPUTED_MAX {
             return None;
@@ -178,6 +187,7 @@ impl<V: AccumulatorValue> MultisetState<V> {
             return Ok(moments);
         }
 
+        // The multiset is small, or its sum of squares is not finite.
         let mut moments = VarianceState::default();
         self.iter_distinct_values().try_for_each(|value| moments.add(value.to_f64(ty)))?;
         Ok(moments)
@@ -205,6 +215,7 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
             heap_growth += multiset.heap_bytes as isize - bytes_before;
         })?;
 
+        // Only results that are computed in floating point need the running sums.
         let is_float = matches!(self.call.arg_ty, DataType::Float32 | DataType::Float64);
         let is_variance = matches!(self.call.function, F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp);
         if is_variance || is_float && matches!(self.call.function, F::Sum | F::Avg) {

@@ -1,5 +1,6 @@
-//! The BITMAP aggregates over append-only input. Over a changelog and with DISTINCT, every value is stored instead (see
-//! `bags.rs`).
+//! The BITMAP aggregates, which build and combine sets of 32-bit integers. Over append-only input, each group's state
+//! (its "cell") is one Roaring bitmap. Over a changelog and with DISTINCT, `bags.rs` stores every value instead, and
+//! calls [`build_bitmap_from_values`] for the result.
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, decode_option, encode_option, require_argument};
@@ -176,6 +177,7 @@ pub fn build_bitmap_from_values<'a, V: AccumulatorValue>(
 ) -> Result<Option<Vec<u8>>> {
     let mut bits: Option<RoaringBitmap> = None;
     for (value, count) in values {
+        // A value that is not bytes is an integer argument of BITMAP_BUILD_AGG.
         let Some(bytes) = value.as_bytes() else {
             bits.get_or_insert_default().insert(value.to_i128() as u32);
             continue;

@@ -47,6 +47,8 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         for (i, group) in cells.to.iter().enumerate() {
             let other = &other.cells[cells.from.at(i)];
+            // A sliding window undoes an earlier merge when those rows exit it. Testing the constant removes this
+            // branch for the state types that cannot subtract.
             if K::Cell::SUBTRACTS && cells.subtracts {
                 let cell = &mut self.cells[*group as usize];
                 self.heap_bytes -= cell.heap_bytes();

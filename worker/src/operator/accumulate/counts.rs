@@ -1,11 +1,13 @@
-//! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
+//! ML_COUNTS, the aggregate from which model metrics are computed: counts how often each integer occurs. Each group's
+//! state (its "cell") is a map from integer to count. The result is that map as bytes, and so is the partial result of
+//! a two-phase aggregation.
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, require_argument};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
-use crate::expr::functions::metrics::{MlCounts, read, write};
+use crate::expr::functions::metrics::{MlCounts, read as decode_counts, write as encode_counts};
 use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray};
@@ -15,7 +17,7 @@ use std::sync::Arc;
 const ENTRY_BYTES: usize = 32;
 
 /// The accumulator for ML_COUNTS, which counts how often each number occurs.
-pub struct NumberCounts;
+pub struct NumberCountsAccumulator;
 
 /// One group's state for ML_COUNTS: how often each number has occurred.
 #[derive(Clone, Default)]
@@ -38,11 +40,11 @@ impl AccumulatorState for NumberCountsState {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        InlineBytes::from(write(&self.0).as_slice()).encode(out);
+        InlineBytes::from(encode_counts(&self.0).as_slice()).encode(out);
     }
 
     fn decode(input: &mut &[u8]) -> Result<NumberCountsState> {
-        read(&InlineBytes::decode(input)?).map(NumberCountsState).map_err(Error::corrupt)
+        decode_counts(&InlineBytes::decode(input)?).map(NumberCountsState).map_err(Error::corrupt)
     }
 
     fn heap_bytes(&self) -> usize {
@@ -50,7 +52,7 @@ impl AccumulatorState for NumberCountsState {
     }
 }
 
-impl AccumulatorKind for NumberCounts {
+impl AccumulatorKind for NumberCountsAccumulator {
     type Cell = NumberCountsState;
 
     fn update(
@@ -72,7 +74,7 @@ impl AccumulatorKind for NumberCounts {
     }
 
     fn build_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {
-        Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| write(&cell.0))).collect::<BinaryArray>()))
+        Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| encode_counts(&cell.0))).collect::<BinaryArray>()))
     }
 
     fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
@@ -85,7 +87,7 @@ impl AccumulatorKind for NumberCounts {
             .ok_or_else(|| Error::corrupt("the partial result of ML_COUNTS is not a BYTES column"))?;
         states
             .iter()
-            .map(|bytes| read(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt))
+            .map(|bytes| decode_counts(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt))
             .collect()
     }
 }

@@ -1,5 +1,5 @@
-//! COUNT(DISTINCT x): a hash table of the values, and a running count. The encoded state is that of a multiset
-//! (`bags`).
+//! COUNT(DISTINCT x). Each group's state (its "cell") is a hash table from value to row count, so that rows can be
+//! retracted. It is encoded in the same format as the sorted multiset in `bags.rs`.
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, require_argument};
@@ -69,8 +69,10 @@ impl<V: AccumulatorValue> DistinctCountState<V> {
             }
         }
 
+        // This adds 1 if the value got its first row, and subtracts 1 if it lost its last one.
         self.distinct += i64::from(previous_count + count_change > 0) - i64::from(previous_count > 0);
         if self.counts.is_empty() {
+            // Free the empty table's memory.
             self.counts = HashTable::new();
         }
     }
@@ -101,6 +103,7 @@ impl<V: AccumulatorValue> AccumulatorState for DistinctCountState<V> {
     fn decode(input: &mut &[u8]) -> Result<Self> {
         let len = u32::from_le_bytes(read_bytes(input)?) as usize;
         let mut state = Self::default();
+        // An entry takes at least 8 bytes, which limits the allocation if the length is corrupt.
         state.counts.reserve(len.min(input.len() / 8), hash_entry);
         for _ in 0..len {
             let value = V::decode(input)?;
@@ -118,7 +121,8 @@ impl<V: AccumulatorValue> AccumulatorKind for DistinctCountAccumulator<V> {
     type Cell = DistinctCountState<V>;
 
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
-        // Adding a value to a large table waits for memory, so all of the batch's entries are requested first.
+        // Lookups in a large table miss the CPU cache, so prefetch the entries of all rows. The first row's group
+        // serves as a sample of the table sizes.
         if rows.groups.first().is_some_and(|group| cells[*group as usize].counts.len() > CACHED_MAX) {
             V::for_each_value(require_argument(arg)?, |row, value| {
                 let hash = FixedState::default().hash_one(value);

@@ -1,12 +1,16 @@
 //! An exact sum of doubles. Its value depends only on which numbers are in it: not on their order, and not on those
 //! that were retracted, however large they were and even if they were NaN.
+//!
+//! With plain doubles, `1e20 + 1 - 1e20` is 0. Here each addition's rounding error is kept as a further double, so the
+//! result is 1.
 
 use super::double_double::DoubleDouble;
 use super::value_types::read_bytes;
 use crate::error::Result;
 use smallvec::SmallVec;
 
-/// Numbers from 2^900 on are summed separately and divided by it, so that no sum overflows before it is read.
+/// 2^900 (1023 is the exponent's bias). Terms of this magnitude or more are divided by it and summed separately, so
+/// that no sum overflows before it is read.
 const HUGE: f64 = f64::from_bits((1023 + 900) << 52);
 /// A NaN that no arithmetic yields. It begins a stored sum, where earlier releases stored plain doubles.
 const MARKER: u64 = 0x7ff4_4546_5355_4d31;
@@ -25,6 +29,7 @@ impl Expansion {
         let mut length = 0;
         for index in 0..parts.len() {
             let DoubleDouble { high: sum, low: error } = DoubleDouble::from_exact_sum(carry, parts[index]);
+            // Keep only nonzero errors, without a branch: a zero is overwritten or truncated.
             parts[length] = error;
             length += usize::from(error != 0.0);
             carry = sum;
@@ -42,7 +47,8 @@ impl Expansion {
         for (index, part) in self.parts.iter().enumerate().rev() {
             let DoubleDouble { high: sum, low: error } = DoubleDouble::from_exact_sum(total, *part);
             if error != 0.0 {
-                // Smaller parts matter only if this addition ended exactly between two doubles.
+                // Smaller parts matter only if this addition ended exactly between two doubles. If the next part has
+                // the sign of the error, the true sum is past that midpoint, and rounds to the other double.
                 let neighbour = sum + 2.0 * error;
                 let breaks_tie =
                     index > 0 && (self.parts[index - 1] < 0.0) == (error < 0.0) && neighbour - sum == 2.0 * error;
@@ -144,7 +150,7 @@ impl ExactSum {
         }
     }
 
-    /// Reads a sum, or the `plain_doubles` in which earlier releases stored it.
+    /// Reads a sum. Without the [`MARKER`], it is in the format of earlier releases: `plain_doubles` doubles to add up.
     pub fn decode(input: &mut &[u8], plain_doubles: usize) -> Result<ExactSum> {
         let mut sum = ExactSum::default();
         let Some(rest) = input.strip_prefix(&MARKER.to_le_bytes()) else {
@@ -156,7 +162,8 @@ impl ExactSum {
 
         *input = rest;
         sum.ordinary = Expansion::decode(input)?;
-        if read_bytes(input)? != [0] {
+        let has_rare_values = read_bytes(input)? != [0];
+        if has_rare_values {
             let rare = sum.rare.insert(Box::new(RareValues { huge: Expansion::decode(input)?, counts: [0; 3] }));
             for count in &mut rare.counts {
                 *count = i64::from_le_bytes(read_bytes(input)?);

@@ -1,5 +1,7 @@
-//! MAX_BY and MIN_BY: the MAX or MIN of bytes that encode the order and then the value. Of several rows with the same
-//! order, the one with the smallest value is chosen, so the result does not depend on the order of arrival.
+//! `MAX_BY(value, order)` and `MIN_BY`: the value of the row with the greatest or least `order`.
+//!
+//! Each row is encoded as bytes that sort by order and then by value, and an ordinary MAX or MIN accumulator does the
+//! rest. Among rows with the same order the smallest value wins, so the result does not depend on arrival order.
 
 use super::kinds::require_argument;
 use super::{Accumulator, AccumulatorRows, MergedCells, create_accumulator};
@@ -80,6 +82,7 @@ impl Accumulator for ExtremeByAccumulator {
     fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
         let extremes = self.inner.build_results(groups)?;
         let rows = extremes.as_binary::<i32>().iter().map(|row| row.unwrap_or(&self.encoded_null));
+        // The decoded columns are the order and the value. Only the value is returned.
         Ok(self.format.decode(rows, "cannot read the result of MAX_BY or MIN_BY")?.remove(1))
     }
 

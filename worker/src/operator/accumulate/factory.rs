@@ -1,16 +1,18 @@
 //! Chooses the accumulator of an aggregate call, by its function, its argument type and whether rows can be retracted.
+//!
+//! `F::Own` is a user-defined aggregate. A [`Feature`] is an optional part that a build may omit.
 
 use super::bags::MultisetAccumulator;
 use super::bitmaps::{AND, BitmapBuildAccumulator, BitmapCombineAccumulator, OR, XOR};
 use super::cell_column::box_accumulator;
-use super::counts::NumberCounts;
+use super::counts::NumberCountsAccumulator;
 use super::distinct_count::DistinctCountAccumulator;
 use super::first_last::FirstLastAccumulator;
 use super::kinds::CountAccumulator;
 use super::lists::ArrayAggAccumulator;
 use super::min_max::{BytesMinMaxAccumulator, MinMaxAccumulator};
 use super::nested::NestedValueAccumulator;
-use super::retractable::RetractableAccumulator;
+use super::retractable::{CORRELATION_SUMS, RetractableAccumulator, SINGLE_SUM, VARIANCE_SUMS};
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::user_defined::UserDefinedAccumulator;
 use super::value_types::AccumulatorValue;
@@ -21,6 +23,10 @@ use ef_proto::features::Feature;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 use std::marker::PhantomData;
+
+/// The values of the const parameter that selects which extreme an accumulator keeps.
+const MIN: bool = false;
+const MAX: bool = true;
 
 /// Whether the aggregate counts the rows of each distinct value, even without retractions.
 pub(super) fn keeps_distinct_values(call: &AggregateCall) -> bool {
@@ -43,7 +49,7 @@ pub(super) fn create_accumulator(call: &AggregateCall, retracting: bool) -> Resu
         F::MlCounts if call.distinct => {
             Err(Error::invalid("aggregates that compute model metrics do not support DISTINCT"))
         }
-        F::MlCounts => Ok(box_accumulator(NumberCounts)),
+        F::MlCounts => Ok(box_accumulator(NumberCountsAccumulator)),
 
         F::MaxBy | F::MinBy | F::Corr | F::RegrSlope if !Feature::Readings.is_built() => {
             Err(Feature::Readings.missing())
@@ -52,7 +58,9 @@ pub(super) fn create_accumulator(call: &AggregateCall, retracting: bool) -> Resu
         F::Corr | F::RegrSlope if call.distinct => {
             Err(Error::invalid(format!("{} does not take DISTINCT", call.sql())))
         }
-        F::Corr | F::RegrSlope if retracting => Ok(box_accumulator(RetractableAccumulator::<5> { call: call.clone() })),
+        F::Corr | F::RegrSlope if retracting => {
+            Ok(box_accumulator(RetractableAccumulator::<CORRELATION_SUMS> { call: call.clone() }))
+        }
         F::Corr | F::RegrSlope => Ok(box_accumulator(correlation::CorrelationAccumulator { function: call.function })),
 
         _ if is_nested && (call.distinct || call.function != F::Count) => {
@@ -103,21 +111,21 @@ fn create_running_accumulator(call: AggregateCall, retracting: bool) -> Result<B
         F::Count => box_accumulator(CountAccumulator),
 
         F::Sum | F::Avg if is_decimal => box_accumulator(SumAvgAccumulator::<i128>::new(call)),
-        F::Sum | F::Avg if is_float && retracting => box_accumulator(RetractableAccumulator::<1> { call }),
+        F::Sum | F::Avg if is_float && retracting => box_accumulator(RetractableAccumulator::<SINGLE_SUM> { call }),
         F::Sum | F::Avg if is_float => box_accumulator(SumAvgAccumulator::<f64>::new(call)),
         F::Sum | F::Avg => box_accumulator(SumAvgAccumulator::<i64>::new(call)),
 
         F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => {
-            box_accumulator(RetractableAccumulator::<2> { call })
+            box_accumulator(RetractableAccumulator::<VARIANCE_SUMS> { call })
         }
         F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => box_accumulator(VarianceAccumulator { call }),
 
-        F::Min if is_bytes => box_accumulator(BytesMinMaxAccumulator::<false> { call }),
-        F::Max if is_bytes => box_accumulator(BytesMinMaxAccumulator::<true> { call }),
-        F::Min if is_decimal => box_accumulator(MinMaxAccumulator::<i128, false> { call, value: PhantomData }),
-        F::Max if is_decimal => box_accumulator(MinMaxAccumulator::<i128, true> { call, value: PhantomData }),
-        F::Min => box_accumulator(MinMaxAccumulator::<i64, false> { call, value: PhantomData }),
-        F::Max => box_accumulator(MinMaxAccumulator::<i64, true> { call, value: PhantomData }),
+        F::Min if is_bytes => box_accumulator(BytesMinMaxAccumulator::<MIN> { call }),
+        F::Max if is_bytes => box_accumulator(BytesMinMaxAccumulator::<MAX> { call }),
+        F::Min if is_decimal => box_accumulator(MinMaxAccumulator::<i128, MIN> { call, value: PhantomData }),
+        F::Max if is_decimal => box_accumulator(MinMaxAccumulator::<i128, MAX> { call, value: PhantomData }),
+        F::Min => box_accumulator(MinMaxAccumulator::<i64, MIN> { call, value: PhantomData }),
+        F::Max => box_accumulator(MinMaxAccumulator::<i64, MAX> { call, value: PhantomData }),
 
         F::BitmapBuild => box_accumulator(BitmapBuildAccumulator),
         F::BitmapOr => box_accumulator(BitmapCombineAccumulator::<OR>),

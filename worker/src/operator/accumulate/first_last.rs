@@ -1,5 +1,8 @@
 //! FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging window slices and retractions preserve
 //! arrival order. Without retractions only one value is stored. A retraction removes the oldest equal value.
+//!
+//! Usually that value is near the front of the queue. If it is not, the group switches to lazy removal: retractions are
+//! only counted, and a retracted value is removed when it reaches either end, or when most values are retracted.
 
 use super::AccumulatorRows;
 use super::distinct_count::DistinctCountState;
@@ -24,9 +27,9 @@ pub struct FirstLastAccumulator<V> {
 /// One group's state for FIRST_VALUE or LAST_VALUE.
 #[derive(Clone, Default)]
 pub struct FirstLastState<V> {
-    /// The values with their sequence numbers, in arrival order. The first and the last one are never retracted.
+    /// The values with their sequence numbers, in arrival order. Retracted values may remain, but not at either end.
     values: VecDeque<(u64, V)>,
-    /// Set once a value to retract was not among the oldest.
+    /// Set while retracted values are removed lazily.
     counts: Option<Box<ValueCounts<V>>>,
     heap_bytes: usize,
     is_last_value: bool,
@@ -39,6 +42,7 @@ pub struct FirstLastState<V> {
 struct ValueCounts<V> {
     live: DistinctCountState<V>,
     retracted: DistinctCountState<V>,
+    /// The sum of the counts in `retracted`.
     retractions: usize,
 }
 
@@ -78,6 +82,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
         if self.counts.is_none() {
             match self.values.iter().take(SCANNED_MAX).position(|(_, stored)| stored.equals(value)) {
                 Some(index) => return self.remove(index),
+                // All values were searched, so there is nothing to retract.
                 None if self.values.len() <= SCANNED_MAX => return,
                 None => {}
             }
@@ -149,6 +154,7 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
             return Ok(());
         }
 
+        // An empty state does not know yet which function it belongs to.
         self.is_last_value = other.is_last_value;
         self.keeps_all_values = other.keeps_all_values;
         self.remove_retracted_values();

@@ -1,6 +1,9 @@
 //! The trait that aggregate functions implement, and COUNT as the simplest one. Each defines a group's
 //! [`AccumulatorState`], how rows update it, and the result. Each `update` is one loop over a batch, specialised by
 //! type.
+//!
+//! A group is the index of a grouping key, and its state is called a cell. Partial results are cells as columns, which
+//! the first phase of a two-phase aggregation sends to the second.
 
 use super::AccumulatorRows;
 use super::columns::as_count_array;

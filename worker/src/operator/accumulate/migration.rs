@@ -1,5 +1,8 @@
 //! Migrates accumulator state written for one list of aggregates to another list. The state of aggregates in both lists
 //! is copied unchanged.
+//!
+//! A group's stored state is the concatenation of its aggregates' states, without lengths. So each old state is
+//! decoded, into an accumulator with the single group 0, to find where it ends.
 
 use super::{Accumulator, create_accumulator};
 use crate::error::{Error, ErrorCode, Result};

@@ -3,6 +3,9 @@
 //!
 //! SQL semantics: COUNT of no rows is 0 and every other aggregate is NULL; NULLs are skipped; integers wrap and
 //! decimals fail on overflow. The caller assigns rows to groups.
+//!
+//! A group is the dense index of a grouping key. Partial results are states as columns, which the first phase of a
+//! two-phase aggregation sends to the second. Encoded state is bytes, for checkpoints and spilling.
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::expr::known_as;
@@ -85,6 +88,7 @@ impl Aggregate {
         let not_null = match self.call.arg.map(|arg| &columns[arg]) {
             // A column of type NULL has no null buffer, although all its rows are NULL.
             Some(arg) if arg.data_type() == &arrow_schema::DataType::Null => Some(BooleanBuffer::new_unset(arg.len())),
+            // ARRAY_AGG collects NULLs too.
             Some(_) if self.call.function == F::ArrayAgg => None,
             Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
             None => None,
@@ -103,6 +107,7 @@ impl Aggregate {
             && self.call.function == F::Collect
             && !self.call.distinct
         {
+            // Decimals are stored as `i128`, and all other numbers as `i64`.
             if let Some(results) = self.collect_percentile_values::<i64>(groups, fractions) {
                 return results;
             }

@@ -1,5 +1,5 @@
-//! Fixed-width accumulator state: counts, sums and means, variances, and MIN and MAX of fixed-width values. There is
-//! one cell per group, so that a row touches one cache line.
+//! The traits for the state of one aggregate in one group (a "cell"), and the cells of fixed width: counts, sums,
+//! variances, and MIN and MAX. A cell keeps its fields together, so that a row touches one cache line.
 
 use super::value_types::{AccumulatorValue, read_bytes};
 use crate::error::{Error, Result};

@@ -1,5 +1,5 @@
 //! Floating-point aggregates over rows that can be retracted: SUM, AVG, the variances, CORR and REGR_SLOPE. Their sums
-//! are exact, so a row that has left has no effect on later results.
+//! are exact, so a retracted row has no effect on later results.
 
 use super::AccumulatorRows;
 use super::columns::as_f64;
@@ -16,6 +16,13 @@ use arrow_array::{Array, ArrayRef};
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
 
+/// SUM and AVG keep the sum of x.
+pub const SINGLE_SUM: usize = 1;
+/// Variances keep the sums of x and x².
+pub const VARIANCE_SUMS: usize = 2;
+/// CORR and REGR_SLOPE keep the sums of x, y, x², y² and xy.
+pub const CORRELATION_SUMS: usize = 5;
+
 /// Whether an aggregate's state is made of floating-point sums of all its rows.
 pub fn has_float_sum_state(call: &AggregateCall) -> bool {
     if call.distinct {
@@ -29,7 +36,7 @@ pub fn has_float_sum_state(call: &AggregateCall) -> bool {
     }
 }
 
-/// A row count and `N` sums: of x; of x and x²; or of x, y, x², y² and xy.
+/// A row count and `N` sums. `N` is [`SINGLE_SUM`], [`VARIANCE_SUMS`] or [`CORRELATION_SUMS`].
 #[derive(Clone)]
 pub struct ExactMoments<const N: usize> {
     count: i64,
@@ -65,6 +72,7 @@ impl<const N: usize> ExactMoments<N> {
     pub fn to_variance(&self) -> VarianceState {
         let rows = self.count.max(1) as f64;
         let sum = self.sums[0].to_double_double();
+        // The squared deviations from the mean add up to Σx² - (Σx)² / n.
         let deviations = self.sums[N - 1].to_double_double().minus(sum.square().divided_by(rows));
         VarianceState { count: self.count, mean: sum.high / rows, squared_deviations: deviations.high }
     }
@@ -74,7 +82,8 @@ impl<const N: usize> ExactMoments<N> {
     }
 }
 
-/// As in earlier releases, the count follows a single sum and precedes several.
+/// The encoding stays compatible with earlier releases. They wrote a single sum as one double before the count, and
+/// several sums as two doubles each after the count.
 impl<const N: usize> AccumulatorState for ExactMoments<N> {
     fn merge(&mut self, other: &Self) -> Result<()> {
         self.count += other.count;
@@ -83,7 +92,7 @@ impl<const N: usize> AccumulatorState for ExactMoments<N> {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let (sums_before_count, sums_after_count) = self.sums.split_at(usize::from(N == 1));
+        let (sums_before_count, sums_after_count) = self.sums.split_at(usize::from(N == SINGLE_SUM));
         sums_before_count.iter().for_each(|sum| sum.encode(out));
         out.extend(self.count.to_le_bytes());
         sums_after_count.iter().for_each(|sum| sum.encode(out));
@@ -91,7 +100,7 @@ impl<const N: usize> AccumulatorState for ExactMoments<N> {
 
     fn decode(input: &mut &[u8]) -> Result<Self> {
         let mut moments = Self::default();
-        let (sums_before_count, sums_after_count) = moments.sums.split_at_mut(usize::from(N == 1));
+        let (sums_before_count, sums_after_count) = moments.sums.split_at_mut(usize::from(N == SINGLE_SUM));
         for sum in sums_before_count {
             *sum = ExactSum::decode(input, 1)?;
         }
@@ -117,7 +126,7 @@ impl<const N: usize> AccumulatorKind for RetractableAccumulator<N> {
         arg: Option<&ArrayRef>,
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
-        if N > 2 {
+        if N == CORRELATION_SUMS {
             let pairs = require_argument(arg)?.as_struct();
             let ys = pairs.column(0).as_primitive::<Float64Type>();
             let xs = pairs.column(1).as_primitive::<Float64Type>();
@@ -142,11 +151,11 @@ impl<const N: usize> AccumulatorKind for RetractableAccumulator<N> {
     /// Rounds the exact sums, and lets the function's append-only accumulator compute the results from them.
     fn build_results(&self, cells: &mut dyn Iterator<Item = &ExactMoments<N>>) -> Result<ArrayRef> {
         match N {
-            1 => {
+            SINGLE_SUM => {
                 let sums: Vec<_> = cells.map(ExactMoments::to_sum).collect();
                 SumAvgAccumulator::<f64>::new(self.call.clone()).build_results(&mut sums.iter())
             }
-            2 => {
+            VARIANCE_SUMS => {
                 let variances: Vec<_> = cells.map(ExactMoments::to_variance).collect();
                 VarianceAccumulator { call: self.call.clone() }.build_results(&mut variances.iter())
             }

@@ -1,21 +1,26 @@
-//! The aggregates of a window that moves over slices, at a cost per window that does not depend on the number of
-//! slices.
+//! The aggregates of a window that slides over slices (consecutive time spans), at a cost per window that does not
+//! depend on the number of slices. This is the "two stacks" algorithm.
 //!
-//! The window's slices are divided at a pivot. Newer slices are merged into one running total as they enter. Older
-//! slices are given once, and then only leave, in a way that depends on the aggregate ([`SlideMethod`]). A result
-//! depends only on the slices and the pivot, so floating-point sums are the same after a restart.
+//! A time called the pivot divides the slices, as in `a b c | d e`. The newer ones are merged into a running total,
+//! `de`. For the older ones, each suffix is precomputed: `c`, `bc`, `abc`. The window is `abc + de`, and the next one
+//! is `bc + def`, so nothing has to be subtracted. Aggregates with large states use another [`SlideMethod`].
+//!
+//! A result depends only on the slices and the pivot, so floating-point sums are the same after a restart.
 
 use super::{Accumulator, GroupAccumulators, keeps_distinct_values};
 use crate::error::Result;
 use crate::keys::RowSelection;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 
+/// Ends a key's list of suffixes: the key is in no further slice before the pivot.
 const NO_SUFFIX: u32 = u32::MAX;
 
-/// Which states a merge combines: that of the other accumulator's group `from.at(i)` goes into group `to[i]`.
+/// Which states a merge combines: the other accumulator's i-th source group goes into the i-th target group.
 #[derive(Clone, Copy)]
 pub(super) struct MergedCells<'a> {
+    #[deprecated(note = "RENAME to target_groups")]
     pub to: &'a [u32],
+    #[deprecated(note = "RENAME from source_groups")]
     pub from: RowSelection<'a>,
     /// Whether an earlier merge is undone.
     pub subtracts: bool,
@@ -57,7 +62,8 @@ fn find_calls_with_method(methods: &[SlideMethod], method: SlideMethod) -> impl 
     (0..methods.len()).filter(move |call| methods[*call] == method)
 }
 
-/// The accumulators of a HOP or CUMULATE window, for each key. Slices name their groups' keys in `keys`.
+/// The accumulators of a HOP or CUMULATE window, for each key. A slice numbers its keys in its own way, so it is passed
+/// with `keys`, which maps those numbers to the key indexes used here.
 pub struct SlidingAccumulators {
     methods: Vec<SlideMethod>,
     /// The whole window. Without older slices it is the running total; otherwise [`Self::compute_window`] completes it.
@@ -104,6 +110,7 @@ impl SlidingAccumulators {
 
     /// Adds a slice before the pivot. These come first, from the newest to the oldest.
     pub fn add_slice_before_pivot(&mut self, keys: &[u32], slice: &GroupAccumulators) -> Result<()> {
+        // Each key of the slice gets a new suffix, at the head of its linked list.
         let first_suffix = self.next_suffix.len() as u32;
         let new_suffixes: Vec<u32> = (first_suffix..first_suffix + keys.len() as u32).collect();
         for (key, suffix) in keys.iter().zip(&new_suffixes) {
@@ -114,6 +121,7 @@ impl SlidingAccumulators {
             if *method != SlideMethod::MergeAgain {
                 self.total.accumulator_mut(call).merge(MergedCells::from_all_groups(keys), slice.accumulator(call))?;
             }
+            // `total` now covers this slice up to the pivot, so the new suffixes are copies of it.
             if *method == SlideMethod::Suffixes {
                 self.suffixes.accumulator_mut(call).resize(self.next_suffix.len());
                 self.suffixes
@@ -158,6 +166,7 @@ impl SlidingAccumulators {
         &mut self,
         slices: &mut dyn Iterator<Item = (&[u32], &GroupAccumulators)>,
     ) -> Result<()> {
+        // Without older slices, none has been removed, so the running total is still right.
         if !self.has_older_slices() || !self.methods.contains(&SlideMethod::MergeAgain) {
             return Ok(());
         }

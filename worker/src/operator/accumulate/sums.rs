@@ -1,4 +1,5 @@
-//! The accumulators for SUM, AVG, STDDEV and VAR.
+//! The accumulators for SUM, AVG, STDDEV and VAR. A "cell" is the state of one group. Partial results are cells as
+//! columns, which the first phase of a two-phase aggregation sends to the second.
 
 use super::AccumulatorRows;
 use super::columns::{
@@ -134,6 +135,7 @@ where
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<SumState<S>>> {
         let counts = match self.call.function {
             F::Avg => as_count_array(&states[1])?.values().to_vec(),
+            // SUM only needs to know whether there was any value, so a count of 0 or 1 is enough.
             _ => (0..states[0].len()).map(|row| i64::from(states[0].is_valid(row))).collect(),
         };
         let mut buffer = Vec::new();

@@ -1,5 +1,8 @@
 //! User-defined aggregate functions: a WebAssembly module adds rows to states, merges states and computes results. The
 //! states are opaque bytes, stored here.
+//!
+//! The module exports one function per operation, named with the suffix [`ADD`], [`REMOVE`], [`MERGE`] or [`RESULT`].
+//! Each call handles many groups (grouping keys) at once, and receives their states as a column.
 
 use super::kinds::{decode_option, encode_option, no_partial_result_error};
 use super::value_types::AccumulatorValue;
@@ -30,10 +33,13 @@ pub struct UserDefinedAccumulator {
 }
 
 const UNTOUCHED: u32 = u32::MAX;
+/// Marks a group in `touched_indexes` that has a state queued for merging. A merge needs no index.
+const QUEUED: u32 = 0;
 
 impl UserDefinedAccumulator {
     pub fn new(call: &AggregateCall) -> Result<UserDefinedAccumulator> {
-        let function = ModuleFunction::find(call.own.as_deref().unwrap_or_default())?;
+        let function_name = call.own.as_deref().unwrap_or_default();
+        let function = ModuleFunction::find(function_name)?;
         Ok(UserDefinedAccumulator {
             function,
             ty: call.ty.clone(),
@@ -84,6 +90,7 @@ impl UserDefinedAccumulator {
         rows: &AccumulatorRows<'_>,
         selection: &BooleanArray,
     ) -> Result<()> {
+        // The module receives only the states of the touched groups, and for each row an index into those.
         let mut touched_groups = Vec::new();
         let mut group_index_by_row = Vec::new();
         for (i, group) in rows.groups.iter().enumerate() {
@@ -104,6 +111,7 @@ impl UserDefinedAccumulator {
 
         let row_count = group_index_by_row.len();
         let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(group_index_by_row))];
+        // The function's arguments are packed into one ROW column.
         for field in arg.map(|row| row.as_struct().columns()).unwrap_or_default() {
             let selected = if row_count == field.len() {
                 Ok(field.clone())
@@ -130,9 +138,11 @@ impl Accumulator for UserDefinedAccumulator {
 
     /// Applies all additions before the retractions, so that no row is retracted before it was added.
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
-        self.apply_selected_rows(ADD, arg, rows, &select_rows_by_sign(rows, true))?;
+        let additions = select_rows_by_sign(rows, true);
+        self.apply_selected_rows(ADD, arg, rows, &additions)?;
         if rows.signs.is_some() {
-            self.apply_selected_rows(REMOVE, arg, rows, &select_rows_by_sign(rows, false))?;
+            let retractions = select_rows_by_sign(rows, false);
+            self.apply_selected_rows(REMOVE, arg, rows, &retractions)?;
         }
         Ok(())
     }
@@ -156,7 +166,7 @@ impl Accumulator for UserDefinedAccumulator {
                 self.merge_queued_states(&mut queued_groups, &mut queued_states)?;
             }
 
-            self.touched_indexes[*group as usize] = 0;
+            self.touched_indexes[*group as usize] = QUEUED;
             queued_groups.push(*group);
             queued_states.push(Some(other_state));
         }

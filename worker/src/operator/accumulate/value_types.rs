@@ -26,6 +26,7 @@ pub fn ordered_bits_to_float(bits: i64) -> f64 {
     f64::from_bits(flip_magnitude_if_negative(bits) as u64)
 }
 
+/// Read as integers, the bits of negative doubles sort in reverse. Inverting all but the sign bit corrects that.
 #[inline(always)]
 const fn flip_magnitude_if_negative(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64
@@ -53,6 +54,7 @@ pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
     }
     /// The value as a double; only for numbers.
     fn to_f64(&self, ty: &DataType) -> f64;
+    /// The value of an integer, or the unscaled value of a decimal. Meaningless for other types.
     fn to_i128(&self) -> i128;
 }
 

@@ -30,24 +30,26 @@ impl KeyedValues for GroupAggregateValues {
     }
 
     fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
+        // Append-only input keeps no row counts. A key that exists has at least one row.
         out.extend_from_slice(&self.row_counts.get(slot as usize).copied().unwrap_or(1).to_le_bytes());
         out.extend_from_slice(&changed_ms.to_le_bytes());
         self.accumulators.encode_group(slot, out);
     }
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let row_count = read_header_field(value, 0)?;
+        let row_count = read_header_field(value, ROW_COUNT_OFFSET)?;
         if self.retracting {
             self.row_counts[slot as usize] = row_count;
         }
 
         let max_sequence = self.accumulators.merge_encoded_state(slot, &mut &value[HEADER_BYTES..])?;
+        // Rows are numbered in arrival order, and new ones must follow all stored ones.
         self.next_sequence = self.next_sequence.max(max_sequence + 1);
         Ok(())
     }
 
     fn decode_last_change_ms(value: &[u8]) -> Result<i64> {
-        read_header_field(value, 8)
+        read_header_field(value, LAST_CHANGE_OFFSET)
     }
 
     fn reset_slot(&mut self, slot: u32) {
@@ -70,6 +72,8 @@ impl KeyedValues for GroupAggregateValues {
 
 /// The size of a stored value's header, which is two `i64`s before the accumulators.
 const HEADER_BYTES: usize = 16;
+const ROW_COUNT_OFFSET: usize = 0;
+const LAST_CHANGE_OFFSET: usize = 8;
 
 /// Reads the `i64` at this offset of a stored value's header.
 fn read_header_field(value: &[u8], offset: usize) -> Result<i64> {

@@ -1,6 +1,9 @@
 //! OVER windows ordered by a non-time column, such as `SUM(v) OVER (PARTITION BY k ORDER BY v)`. Any later row may
 //! change earlier results, so all rows of a key are retained and the output is a changelog: after each input batch,
 //! only the changed results are emitted.
+//!
+//! The planner describes this operator as a Top-N with OVER calls. Each key that a batch touches is recomputed from its
+//! first row; all frames start at UNBOUNDED PRECEDING.
 
 use super::frames::FrameState;
 use crate::error::{ErrorContext, Result};
@@ -20,6 +23,8 @@ use std::collections::BTreeMap;
 
 /// The estimated memory per row in addition to its data.
 const ROW_OVERHEAD_BYTES: usize = 48;
+/// Keys are computed one at a time, so the accumulators hold the state of a single group.
+const ONLY_GROUP: u32 = 0;
 
 struct SortedOverRow {
     /// The row's encoded sort key.
@@ -157,8 +162,10 @@ impl NonTimeOverOperator {
         max_parallelism: u16,
     ) -> Result<NonTimeOverOperator> {
         let describe_failure = || "rows with these columns cannot be stored in an OVER window's state".to_string();
+        // A changelog's last column is the row kind, which is not stored. The output always has one.
         let data_columns = input.len() - usize::from(plan.retracting);
-        let mut frames = FrameState::create_per_distinct_frame(&plan.calls, false)?;
+        let is_processing_time = false;
+        let mut frames = FrameState::create_per_distinct_frame(&plan.calls, is_processing_time)?;
         frames.iter_mut().for_each(|frame| frame.resize(1));
 
         Ok(NonTimeOverOperator {
@@ -218,7 +225,7 @@ fn compute_running_aggregates(
     columns: &[ArrayRef],
     budget: BatchBudget,
 ) -> Result<Vec<Vec<ArrayRef>>> {
-    frame.reset(0);
+    frame.reset(ONLY_GROUP);
     let mut results_by_call: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(rows.len()); frame.calls.len()];
     let mut offset = 0;
     let mut result_bytes = 0;
@@ -227,10 +234,10 @@ fn compute_running_aggregates(
     let is_range = frame.unit() == FrameUnit::Range;
     for peers in rows.chunk_by(|a, b| is_range && a.sort_key == b.sort_key) {
         let peer_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, peers.len())).collect();
-        frame.update_accumulators(&vec![0; peers.len()], &peer_columns, &[])?;
+        frame.update_accumulators(&vec![ONLY_GROUP; peers.len()], &peer_columns, &[])?;
         offset += peers.len();
 
-        let results = frame.build_results(&[0], None)?;
+        let results = frame.build_results(&[ONLY_GROUP], None)?;
         budget.charge_columns(&mut result_bytes, &results)?;
         for (row_results, result) in results_by_call.iter_mut().zip(results) {
             row_results.extend(std::iter::repeat_n(result, peers.len()));
@@ -273,6 +280,7 @@ impl StreamOperator for NonTimeOverOperator {
         let mut changes = Vec::new();
         for (slot, removed_rows) in touched_keys {
             for SortedOverRow { row, result, .. } in removed_rows {
+                // A row that was added and removed within this batch was never emitted, and needs no deletion.
                 if let Some(result) = result {
                     changes.push(OverOutputChange { kind: RowKind::Delete, row, result });
                 }

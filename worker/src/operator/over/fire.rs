@@ -1,4 +1,11 @@
-//! Fires an OVER window: emits the rows that event time has reached, each with its aggregates.
+//! Fires an OVER window: emits the "due" rows, those that event time has reached, each with its aggregates.
+//!
+//! A key's frame slides across its due rows in steps. In each step, rows enter and exit the frame, and one result is
+//! read. Keys are independent, so the n-th steps of all keys are applied together, as a round. A key is identified by
+//! its slot in the state, which is also its group in the accumulators.
+//!
+//! Due rows are listed key by key, but emitted in time order: output row `i` is due row `output_order[i]`. An operator
+//! that only sorts may also have "pending" rows: its last batch, which is not stored by key yet.
 
 use super::OverWindowOperator;
 use super::frames::{FrameState, OverFrameStep};
@@ -33,6 +40,7 @@ struct FrameChanges {
 
 impl FrameChanges {
     fn apply_to_frame(&self, rows: Range<usize>, frame: &mut FrameState) -> Result<()> {
+        // The range is clamped for the unread columns, which are empty.
         let columns: Vec<ArrayRef> = self
             .columns
             .iter()
@@ -49,7 +57,7 @@ fn describe_combine_failure() -> String {
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
     pub(super) fn emit_due_rows(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        let released = self.take_due_pending_rows(until_ms);
+        let due_pending = self.take_due_pending_rows(until_ms);
         self.move_pending_rows_to_state(context.store)?;
 
         // Process several keys together, but limit their rows to bound memory.
@@ -58,13 +66,14 @@ impl OverWindowOperator {
         for slot in self.state.values.take_due_keys(until_ms) {
             row_count += self.state.values.keys[slot as usize].find_due_rows(until_ms).len();
             slots.push(slot);
-            if row_count >= BATCH_ROWS && released.is_none() {
+            // Pending rows must be merged with the due rows of all keys at once, so that output cannot be split.
+            if row_count >= BATCH_ROWS && due_pending.is_none() {
                 self.emit_due_rows_of_keys(&std::mem::take(&mut slots), None, until_ms, context)?;
                 row_count = 0;
             }
         }
 
-        self.emit_due_rows_of_keys(&slots, released, until_ms, context)?;
+        self.emit_due_rows_of_keys(&slots, due_pending, until_ms, context)?;
         self.state.remove_empty_keys();
         Ok(())
     }
@@ -85,16 +94,16 @@ impl OverWindowOperator {
         Some(TimedBatch { batch: pending.batch.clone(), rows })
     }
 
-    /// Emits one batch: these keys' stored rows up to this time, merged with the `released` pending rows.
+    /// Emits one batch: these keys' stored rows up to this time, merged with the due pending rows.
     fn emit_due_rows_of_keys(
         &mut self,
         slots: &[u32],
-        released: Option<TimedBatch>,
+        due_pending: Option<TimedBatch>,
         until_ms: i64,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let due_rows = self.state.values.list_due_rows(slots, until_ms);
-        if due_rows.is_empty() && released.is_none() {
+        if due_rows.is_empty() && due_pending.is_none() {
             return Ok(());
         }
         self.newest_emitted_ms = due_rows.iter().map(|row| row.time_ms).fold(self.newest_emitted_ms, i64::max);
@@ -111,6 +120,7 @@ impl OverWindowOperator {
             }
         }
 
+        // The frames are moved out, so that they can be updated while the rows in `values` are read.
         let mut frames = std::mem::take(&mut values.frames);
         for (frame_index, frame) in frames.iter_mut().enumerate() {
             let steps = values.plan_frame_steps(frame, slots, until_ms);
@@ -129,8 +139,8 @@ impl OverWindowOperator {
         values.frames = frames;
 
         columns.extend(results.into_iter().flatten());
-        if let Some(released) = released {
-            columns = released
+        if let Some(due_pending) = due_pending {
+            columns = due_pending
                 .merge_in_time_order(&columns, output_order.iter().map(|row| due_rows[*row as usize].time_ms))?;
         }
         context.emit(&self.output, columns, "cannot build the output of an OVER window")?;
@@ -161,6 +171,7 @@ impl OverWindowOperator {
 impl OverWindowValues {
     /// Unschedules the keys that have rows to emit up to this time, and returns their slots.
     fn take_due_keys(&mut self, until_ms: i64) -> Vec<u32> {
+        // `(until_ms + 1, 0)` is the smallest (time, slot) entry that is not due.
         let not_due = if until_ms == i64::MAX { BTreeSet::new() } else { self.due_keys.split_off(&(until_ms + 1, 0)) };
         let mut slots: Vec<u32> =
             std::mem::replace(&mut self.due_keys, not_due).into_iter().map(|(_, slot)| slot).collect();
@@ -192,6 +203,7 @@ impl OverWindowValues {
             .filter(|position| position.index >= offset)
             .map(|position| OverRowPosition { slot: position.slot, index: position.index - offset });
         let values = self.decode_rows(lagged_positions)?.swap_remove(lag.column);
+        // The index is NULL for a row that has fewer than `offset` predecessors.
         let value_indexes = null_padding_indexes(positions.iter().map(|position| position.index >= offset));
 
         let default_column = match lag.default {

@@ -1,5 +1,10 @@
 //! The frames of an OVER window. Aggregates with the same frame are computed together. A bounded frame retracts rows as
 //! they exit it; an unbounded frame only adds rows.
+//!
+//! A frame slides across a key's "due" rows, those that are ready to be emitted, in steps. With `ROWS 2 PRECEDING`, the
+//! step to row 5 adds row 5 and retracts row 2. Rows are addressed by their index among the key's retained rows, and a
+//! key by its index in the accumulators, its group. `frame.preceding` counts rows for ROWS and milliseconds for RANGE,
+//! and is None for UNBOUNDED PRECEDING.
 
 use super::truncated_state_error;
 use crate::error::Result;
@@ -82,6 +87,7 @@ impl FrameState {
 
     fn new(frame_calls: FrameCalls, is_processing_time: bool) -> Result<FrameState> {
         let FrameCalls { mut frame, calls, aggregates } = frame_calls;
+        // Without peers (rows of equal time), these RANGE frames are the same as ROWS frames.
         if is_processing_time && frame.preceding.is_none_or(|ms| ms == 0) {
             frame.unit = FrameUnit::Rows;
         }
@@ -182,6 +188,7 @@ impl FrameState {
     pub fn restore_frame_start(&mut self, group: u32, times: &[i64]) -> usize {
         let frame_start = match (self.frame.unit, self.frame.preceding, times.last()) {
             (_, None, _) | (_, _, None) => times.len(),
+            // The frame holds the preceding rows and the current one.
             (FrameUnit::Rows, Some(rows), _) => times.len().saturating_sub(rows as usize + 1),
             (FrameUnit::Range, Some(ms), Some(last_ms)) => {
                 let earliest_ms = last_ms.saturating_sub_unsigned(ms);
@@ -209,6 +216,7 @@ impl FrameState {
             return;
         }
 
+        // Reserve a u32 length prefix, and fill it in once the length is known.
         let length_offset = out.len();
         out.extend_from_slice(&[0; 4]);
         self.accumulators.encode_group(group, out);

@@ -1,6 +1,8 @@
-//! Decides when an OVER window removes a key: at once if it only sorts rows, and, if all frames are bounded by time,
-//! when event time has passed the key's last row by 1.5 times the longest frame. Late rows thus see the same state as
-//! in Flink.
+//! Decides when an OVER window drops the state of a key whose rows have all been emitted.
+//!
+//! An operator without OVER calls only sorts, and drops it at once. If all frames are bounded by time, it is dropped
+//! when event time has passed the key's last row by 1.5 times the longest frame. That is Flink's rule, so late rows see
+//! the same state as there. Any other frame may need old rows at any time, so the key stays.
 
 use super::OverWindowOperator;
 use super::stored::OverWindowValues;
@@ -83,12 +85,14 @@ impl OverWindowOperator {
                 }
 
                 key.removal_ms = None;
+                // The key has new rows. Its removal is scheduled again when they have been emitted.
                 if !key.has_emitted_all_rows() {
                     continue;
                 }
                 if values.retention.has_expired(key.last_row_ms(), values.reached_ms) {
                     expired_slots.push(slot)
                 } else {
+                    // A newer row has extended the key's retention.
                     values.schedule_removal_if_drained(slot)
                 }
             }

@@ -3,6 +3,9 @@
 //! Stored value: last change (i64), the number of emitted rows (u32, with the flag [`HAS_BOUNDED_ACCUMULATORS`] in its
 //! highest bit), the frames' accumulators with a u32 length prefix, then for each row its time (i64), length (u32) and
 //! bytes in Arrow's row format.
+//!
+//! A "slot" is a key's index in memory. A buffered row is "due" when event time has reached it. After it is emitted, it
+//! stays for as long as a frame or a LAG reaches back to it.
 
 use super::frames::FrameState;
 use super::retention::OverKeyRetention;
@@ -32,7 +35,7 @@ pub struct BufferedOverRow {
 
 impl BufferedOverRow {
     pub fn memory_bytes(&self) -> usize {
-        // A queue is between half full and full.
+        // The factor 3/2 accounts for the queue's spare capacity: it is between half full and full.
         self.bytes.allocated_bytes() + size_of::<BufferedOverRow>() * 3 / 2
     }
 }
@@ -156,13 +159,14 @@ impl OverWindowValues {
         let deferred_rows = std::mem::take(&mut self.deferred_rows);
         for (slot, rows) in time_order::group_by_key_in_time_order(deferred_rows, |row| row.time_ms) {
             let key = &mut self.keys[slot as usize];
+            // The merge may give the key an older first row to emit, and so an earlier due time.
             self.due_keys.remove(&(key.rows[key.emitted_rows].time_ms, slot));
             time_order::merge_by_time_from_index(&mut key.rows, key.emitted_rows, rows, |row| row.time_ms);
             self.due_keys.insert((key.rows[key.emitted_rows].time_ms, slot));
         }
     }
 
-    /// Returns the row count of a stored value and the time of its last row.
+    /// Scans a stored value without loading it: does it have rows to emit, and what is the time of its last row?
     fn summarize_stored_rows(&self, value: &[u8]) -> Result<StoredRowsSummary> {
         let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
         for frame in &self.frames {
@@ -323,6 +327,7 @@ struct OverValueHeader<'a> {
 
 impl OverValueHeader<'_> {
     fn parse(value: &[u8]) -> Result<OverValueHeader<'_>> {
+        // Skip the time of the last change.
         let mut body = value.get(8..).ok_or_else(truncated_state_error)?;
         let count_and_flag = body.try_get_u32_le().map_err(|_| truncated_state_error())?;
         Ok(OverValueHeader {

@@ -1,12 +1,13 @@
-//! Spilled sessions, which exist only in the store, and the layout of the store's keys.
+//! Timers for session windows that were spilled to the state store, so that they fire although they are not in memory.
+//! The store has two kinds of entries, distinguished by a tag byte:
 //!
-//! Sessions: key group (u16 BE) ‖ 0 ‖ the key's bytes → session count (u32), their first and last times (i64), their
-//! accumulators.
-//! Timers: key group ‖ 1 ‖ due time (i64 BE, sign flipped) ‖ the key's bytes → empty.
+//! Sessions: the key is key group (u16 BE), tag 0, grouping key. The value is the session count (u32), the times of
+//! each session's first and last row (i64), and their accumulators.
 //!
-//! A session gets a stored timer only when it is spilled, and keeps it when it is reloaded. So a timer may be stale,
-//! but every spilled session has one. Memory holds only the due times and their key groups: about 32 times per gap,
-//! however many sessions there are.
+//! Timers: the key is key group, tag 1, due time (i64 BE, sign flipped), grouping key. The value is empty.
+//!
+//! A session gets a stored timer when it is spilled, and keeps it when it is reloaded, so a timer may be stale. Memory
+//! holds only the due times and their key groups. Due times are rounded to 1/32 of the session gap, so they are few.
 
 use crate::error::{Error, Result};
 use crate::operator::group_set::KeyGroupSet;

@@ -1,8 +1,12 @@
 //! The open sessions of each key, with their aggregates and timers. [`super::cold`] has their layout in the store.
+//!
+//! All sessions are in one vector, and those of a key form a linked list of indexes into it. A key is identified by its
+//! slot, its index in memory. Each session has one timer, which is not moved when the session grows: it is set again if
+//! it fires too early.
 
 use super::cold::{self, SpilledSessionTimers};
 use crate::error::{Error, ErrorContext, Result};
-use crate::keys::{NO_GROUP, RowSelection};
+use crate::keys::RowSelection;
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::state::{KeySlots, KeyedValues};
 use crate::state::KeyedStateStore;
@@ -10,11 +14,19 @@ use arrow_array::{Array, ArrayRef, UInt32Array};
 use ef_proto::plan::AggregateCall;
 use std::collections::BTreeMap;
 
+/// Ends a key's linked list of sessions.
+pub const NO_SESSION: u32 = u32::MAX;
+/// Timers are rounded up to this many distinct times per session gap, so that sessions share them.
+const TIMER_TIMES_PER_GAP: i64 = 32;
+/// The stored size of the times of a session's first and last row.
+const SESSION_TIMES_BYTES: usize = 16;
+
 /// An open session window. Its index in the list of sessions is also its group index in the accumulators.
 #[derive(Clone, Copy)]
 pub struct OpenSessionWindow {
     pub start: i64,
     /// The time of the session's last row; the session ends `gap` later.
+    #[deprecated(note = "RENAME last last_row_ms")]
     pub last: i64,
     pub key: u32,
     /// The next session in the key's unordered linked list.
@@ -28,6 +40,7 @@ pub struct OpenSessionWindow {
 pub struct SessionWindowValues {
     pub gap: i64,
     /// For each key in memory, the head of its linked list of session windows.
+    #[deprecated(note = "RENAME heads first_session_by_key")]
     pub heads: Vec<u32>,
     pub sessions: Vec<OpenSessionWindow>,
     free_indexes: Vec<u32>,
@@ -40,6 +53,7 @@ pub struct SessionWindowValues {
     pub next_sequence: u64,
     pub spilled_timers: SpilledSessionTimers,
     /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
+    #[deprecated(note = "RENAME due_by load_only_if_due_by")]
     pub due_by: Option<i64>,
 }
 
@@ -72,7 +86,7 @@ impl SessionWindowValues {
             aggregates: aggregates.to_vec(),
             accumulators: GroupAccumulators::new(aggregates, false)?,
             timers: BTreeMap::new(),
-            timer_granularity: (gap / 32).max(1),
+            timer_granularity: (gap / TIMER_TIMES_PER_GAP).max(1),
             next_sequence: 0,
             spilled_timers: SpilledSessionTimers::default(),
             due_by: None,
@@ -86,6 +100,7 @@ impl SessionWindowValues {
     /// The time of the timer for a session window: its end, rounded up to the timer granularity.
     pub fn compute_timer_time(&self, last_row_time: i64) -> i64 {
         let end = last_row_time.saturating_add(self.gap);
+        // `-end mod granularity` is the distance to the next multiple.
         end.saturating_add(end.wrapping_neg().rem_euclid(self.timer_granularity))
     }
 
@@ -139,18 +154,19 @@ impl SessionWindowValues {
     ) -> Result<Option<u32>> {
         // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.heads[key as usize];
-        if head != NO_GROUP {
+        if head != NO_SESSION {
             let session = &mut self.sessions[head as usize];
-            if session.next == NO_GROUP && time >= session.start && time <= session.last.saturating_add(self.gap) {
+            if session.next == NO_SESSION && time >= session.start && time <= session.last.saturating_add(self.gap) {
                 session.last = session.last.max(time);
                 return Ok(Some(head));
             }
         }
 
+        // On its own, the row would form the session `[time, end)`. It joins every session that touches this range.
         let end = time.saturating_add(self.gap);
         let mut assigned: Option<u32> = None;
         let mut candidate = head;
-        while candidate != NO_GROUP {
+        while candidate != NO_SESSION {
             let session = self.sessions[candidate as usize];
             if time <= session.last.saturating_add(self.gap) && end >= session.start {
                 match assigned {
@@ -170,6 +186,7 @@ impl SessionWindowValues {
             candidate = session.next;
         }
 
+        // The row is late if it joins no session, and the watermark has reached the last millisecond of its own.
         if assigned.is_none() && end.saturating_sub(1) <= pending.watermark {
             return Ok(None);
         }
@@ -235,6 +252,7 @@ impl SessionWindowValues {
             for index in entry.remove() {
                 let session = self.sessions[index as usize];
                 if !session.is_open {
+                    // The session was merged into another, and only this timer still referred to it.
                     self.free_indexes.push(index);
                 } else if self.session_end(index).saturating_sub(1) <= time {
                     ended.push(EndedSession { end: self.session_end(index), start: session.start, index });
@@ -267,7 +285,7 @@ impl SessionWindowValues {
     fn iter_key_sessions(&self, slot: u32) -> impl Iterator<Item = (u32, OpenSessionWindow)> {
         let mut next = self.heads[slot as usize];
         std::iter::from_fn(move || {
-            if next == NO_GROUP {
+            if next == NO_SESSION {
                 return None;
             }
             let index = next;
@@ -296,7 +314,7 @@ impl KeyedValues for SessionWindowValues {
     const ALWAYS_RECORDS_CHANGE_TIME: bool = false;
 
     fn resize(&mut self, slots: usize) {
-        self.heads.resize(slots, NO_GROUP);
+        self.heads.resize(slots, NO_SESSION);
     }
 
     fn encode_slot_value(&self, slot: u32, _changed_ms: i64, out: &mut Vec<u8>) {
@@ -324,11 +342,12 @@ impl KeyedValues for SessionWindowValues {
     }
 
     fn are_all_keys_in_memory(&self) -> bool {
+        // While due keys are being loaded, their timers are already deleted but their sessions are still on disk.
         self.spilled_timers.is_empty() && self.due_by.is_none()
     }
 
     fn reset_slot(&mut self, slot: u32) {
-        self.heads[slot as usize] = NO_GROUP;
+        self.heads[slot as usize] = NO_SESSION;
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
@@ -351,6 +370,7 @@ impl KeyedValues for SessionWindowValues {
 /// follow.
 pub fn measure_header_and_count_sessions(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
     if cold::extract_grouping_key(key)?.is_none() {
+        // This entry is a timer, which has no accumulators.
         return Ok((value.len(), 0));
     }
     let stored = parse_stored_sessions(value)?;
@@ -367,11 +387,15 @@ pub struct StoredSessions<'a> {
 
 pub fn parse_stored_sessions(value: &[u8]) -> Result<StoredSessions<'_>> {
     let (session_count, body) = value.split_first_chunk::<4>().ok_or_else(truncated_state_error)?;
-    let times_bytes =
-        (u32::from_le_bytes(*session_count) as usize).checked_mul(16).ok_or_else(truncated_state_error)?;
+    let times_bytes = (u32::from_le_bytes(*session_count) as usize)
+        .checked_mul(SESSION_TIMES_BYTES)
+        .ok_or_else(truncated_state_error)?;
     let (encoded_times, accumulators) = body.split_at_checked(times_bytes).ok_or_else(truncated_state_error)?;
 
-    let times = encoded_times.chunks_exact(16).map(|pair| (decode_time(&pair[..8]), decode_time(&pair[8..]))).collect();
+    let times = encoded_times
+        .chunks_exact(SESSION_TIMES_BYTES)
+        .map(|pair| (decode_time(&pair[..8]), decode_time(&pair[8..])))
+        .collect();
     Ok(StoredSessions { times, accumulators })
 }
 

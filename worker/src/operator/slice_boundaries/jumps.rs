@@ -1,4 +1,6 @@
-//! Detects gaps in event time that are too long to fill with generated rows.
+//! Detects gaps in event time that are too long to fill. `RESAMPLE` and time-series aggregates repeat a key's last
+//! value at every step until its next reading. When a device's clock is set from 1970 to the present, that would
+//! generate a flood of useless rows.
 
 use crate::frame::END_OF_TIME;
 
@@ -27,6 +29,7 @@ impl TimeJumps {
 
     /// Records that the input is complete up to this time.
     pub fn record_input_complete_until(&mut self, time_ms: i64) {
+        // The final watermark marks the end of the input, and is not a real time.
         if time_ms != END_OF_TIME {
             self.complete_until_ms = self.complete_until_ms.max(time_ms);
         }
@@ -34,6 +37,7 @@ impl TimeJumps {
 
     /// Whether event time jumps after `from_ms`, for a key whose next reading is at `next_ms`.
     pub fn is_jump_between(&self, from_ms: i64, next_ms: i64) -> bool {
+        // Only the part of the gap in which no reading can still arrive counts.
         next_ms.min(self.complete_until_ms).saturating_sub(from_ms) > self.max_gap_ms
     }
 }

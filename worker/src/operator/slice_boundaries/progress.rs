@@ -11,6 +11,8 @@ pub struct EventTimeProgress {
     /// as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
     pub watermark: i64,
+    /// Extrapolates event time from processing time while the input is idle.
+    #[deprecated(note = "RENAME pause idle_clock")]
     pub pause: IdleEventTime,
 }
 
@@ -31,6 +33,7 @@ impl EventTimeProgress {
         self.pause.end_idle_period();
         self.watermark = self.watermark.max(watermark);
         if watermark != END_OF_TIME {
+            // A watermark is at least 1 ms behind the newest row.
             self.newest_ms = self.newest_ms.max(watermark + 1);
         }
     }

@@ -1,5 +1,10 @@
 //! One key's time-series state: the readings that wait for the watermark, and the running aggregates of earlier
 //! readings. This module does no I/O and reads no clock.
+//!
+//! A reading is one row's value for one aggregate, and a tally is that aggregate's running state. Tallies are emitted
+//! as partial results per period, such as a slice: one of the consecutive time spans of which windows are composed. A
+//! slice `[start, end)` is due at its last millisecond, `end - 1`. Time-weighted aggregates carry a value forward until
+//! the next reading, so a slice can have a result without a reading.
 
 use super::tally::{TimeSeriesTally, read_f64};
 use crate::error::Result;
@@ -24,6 +29,7 @@ struct BufferedReading {
     time_ms: i64,
     /// The reading's value; NaN if the row has none for this aggregate.
     value: f64,
+    /// The index of the aggregate in the settings.
     aggregate: u32,
 }
 
@@ -45,7 +51,10 @@ pub struct TimeSeriesState {
     tallies: Vec<TimeSeriesTally>,
 }
 
+/// The time of something that is not scheduled, or of a reading that does not exist.
 const NEVER: i64 = i64::MAX;
+/// The value of `aggregated_until_ms` before the first reading of a key or a session.
+const NOTHING_AGGREGATED: i64 = i64::MIN;
 
 impl Default for TimeSeriesState {
     fn default() -> TimeSeriesState {
@@ -53,7 +62,7 @@ impl Default for TimeSeriesState {
             waiting: Vec::new(),
             is_sorted: true,
             oldest_waiting_ms: NEVER,
-            aggregated_until_ms: i64::MIN,
+            aggregated_until_ms: NOTHING_AGGREGATED,
             due_ms: NEVER,
             has_row: false,
             tallies: Vec::new(),
@@ -84,6 +93,7 @@ impl TimeSeriesState {
         if self.tallies.is_empty() {
             self.tallies = vec![TimeSeriesTally::EMPTY; settings.aggregates.len()];
         }
+        // Keep the buffer small: aggregate what the watermark has passed, but nothing beyond the open slice.
         if self.oldest_waiting_ms <= watermark {
             let has_slices = matches!(settings.periods, TimeSeriesPeriods::Slices(_));
             self.aggregate_readings_until(settings, if has_slices { watermark.min(self.due_ms) } else { watermark });
@@ -146,7 +156,7 @@ impl TimeSeriesState {
     /// The last time at which a row belongs to the open session.
     fn session_end_ms(&self, settings: &TimeSeriesSettings) -> i64 {
         match settings.periods {
-            TimeSeriesPeriods::Sessions(gap_ms) if self.aggregated_until_ms != i64::MIN => {
+            TimeSeriesPeriods::Sessions(gap_ms) if self.aggregated_until_ms != NOTHING_AGGREGATED => {
                 self.aggregated_until_ms.saturating_add(gap_ms)
             }
             _ => NEVER,
@@ -201,13 +211,14 @@ impl TimeSeriesState {
     fn reset_if_session_ended(&mut self, settings: &TimeSeriesSettings, time_ms: i64) {
         let session_end_ms = self.session_end_ms(settings);
         if session_end_ms <= time_ms && session_end_ms != NEVER {
-            self.aggregated_until_ms = i64::MIN;
+            self.aggregated_until_ms = NOTHING_AGGREGATED;
             self.tallies = vec![TimeSeriesTally::EMPTY; settings.aggregates.len()];
         }
     }
 
-    /// Called after [`TimeSeriesState::close_due_period`]: ends the validity of the key's values if event time jumps by
-    /// years before its next reading. `declared`: the aggregates as in the SQL. Those with their own `max_age` keep it.
+    /// Stops carrying the key's values forward if event time jumps by years before its next reading. Called after
+    /// [`TimeSeriesState::close_due_period`]. `declared` are the aggregates as written in the SQL, without defaults:
+    /// those with an explicit `max_age` are exempt.
     pub fn expire_values_at_time_jump(
         &mut self,
         settings: &TimeSeriesSettings,
@@ -222,14 +233,17 @@ impl TimeSeriesState {
         let mut carries_value = false;
         for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&settings.aggregates).zip(declared) {
             if declared.max_age_ms.is_some() {
-                carries_value |= aggregate.measure.holds();
+                let is_time_weighted = aggregate.measure.holds();
+                carries_value |= is_time_weighted;
             } else if tally.is_value_valid_at(aggregate, self.due_ms) {
+                // Backdating the reading makes it older than any `max_age`.
                 tally.last_reading_ms = i64::MIN;
                 has_expired = true;
             }
         }
 
         jumps.count += u64::from(has_expired);
+        // With no value left to carry forward, skip the slices until the next reading.
         if has_expired && !carries_value {
             self.due_ms = self.oldest_reading_due_ms(settings, self.due_ms);
         }
@@ -245,6 +259,7 @@ impl TimeSeriesState {
             let aggregate = &settings.aggregates[reading.aggregate as usize];
             if aggregate.measure.is_counter() && !reading.value.is_nan() {
                 self.tallies[reading.aggregate as usize].add_reading(aggregate, end_ms, reading.value);
+                // The next slice must not count the value again.
                 reading.value = f64::NAN;
             }
         }

@@ -1,5 +1,9 @@
 //! Computes each time-series aggregate from one key's readings in time order, as specified in
 //! `docs/guides/time-series.md`.
+//!
+//! A tally sums an amount, whose meaning depends on the function (`aggregate.measure`). Time-weighted functions sum
+//! value × duration, treating each value as current until the next reading. Counter functions sum the growth between
+//! readings, allowing for resets and rollovers. `Changes` counts the readings that differ from the previous one.
 
 use crate::error::Result;
 use crate::operator::keyed::take_i64;
@@ -46,7 +50,7 @@ impl TimeSeriesTally {
 
     /// Whether the last reading still counts as the current value at this time.
     pub fn is_value_valid_at(&self, aggregate: &TimeSeriesCall, time_ms: i64) -> bool {
-        aggregate.measure.holds() && self.has_value() && time_ms < self.value_expiry_ms(aggregate)
+        is_time_weighted(aggregate) && self.has_value() && time_ms < self.value_expiry_ms(aggregate)
     }
 
     fn value_expiry_ms(&self, aggregate: &TimeSeriesCall) -> i64 {
@@ -64,7 +68,7 @@ impl TimeSeriesTally {
     #[inline]
     pub fn carry_value_forward(&mut self, aggregate: &TimeSeriesCall, until_ms: i64) {
         let until_ms = until_ms.min(self.value_expiry_ms(aggregate));
-        if aggregate.measure.holds() && self.has_value() && until_ms > self.aggregated_until_ms {
+        if is_time_weighted(aggregate) && self.has_value() && until_ms > self.aggregated_until_ms {
             self.add_to_partial_result(self.value * until_ms.saturating_sub(self.aggregated_until_ms) as f64, until_ms);
         }
     }
@@ -76,6 +80,7 @@ impl TimeSeriesTally {
             let is_change = aggregate.measure == TimeSeriesFunction::Changes && self.has_value() && value != self.value;
             self.value = value;
             self.aggregated_until_ms = time_ms;
+            // Adding even 0 records that there was a reading, so that the result is not NULL.
             self.add_to_partial_result(if is_change { 1.0 } else { 0.0 }, time_ms);
         } else if self.has_value() {
             let increase = self.advance_counter(aggregate, value);
@@ -104,6 +109,7 @@ impl TimeSeriesTally {
         let increase = if value >= self.value {
             value - self.value
         } else if value == 0.0 || value > COUNTER_DIP_RATIO * self.value {
+            // A zero or a small dip may be a glitch, as in 100, 0, 101. The next reading decides.
             self.unconfirmed = value;
             return confirmed_increase;
         } else {
@@ -145,6 +151,12 @@ impl TimeSeriesTally {
         let amount = read_f64(bytes)?;
         Ok(TimeSeriesTally { last_reading_ms, value, unconfirmed, aggregated_until_ms, amount, duration_ms })
     }
+}
+
+/// Whether the aggregate treats a reading's value as current until the next reading.
+#[inline]
+fn is_time_weighted(aggregate: &TimeSeriesCall) -> bool {
+    aggregate.measure.holds()
 }
 
 /// None unless the counter has a rollover limit and has dropped by more than half of it.

@@ -1,6 +1,10 @@
-//! Groups the rows of a batch by their window slice.
+//! Groups the rows of a batch by slice, so that each slice's accumulators are updated once per batch. A slice is one of
+//! the consecutive time spans of which windows are composed.
+//!
+//! With slices of 10 ms, the times `[12, 3, 15]` give the spans `0..10` and `10..20`, `rows = [1, 0, 2]` and `ends =
+//! [1, 3]`.
 
-use super::pane::SliceSpan;
+use super::slice_state::TimeSpan;
 use super::slicer::WindowSlicer;
 
 /// The slice index of a row without a slice, because its time is NULL.
@@ -13,7 +17,7 @@ const SAFE_TIME_LIMIT: u64 = 1 << 60;
 #[derive(Default)]
 pub struct BatchSlices {
     /// The slices in time order. Some may have no rows.
-    spans: Vec<SliceSpan>,
+    spans: Vec<TimeSpan>,
     /// The index of each row's slice.
     slice_by_row: Vec<u32>,
     /// The rows, ordered by slice and then by arrival.
@@ -24,7 +28,7 @@ pub struct BatchSlices {
 
 impl BatchSlices {
     /// Groups rows whose slices are given, one for each row.
-    pub fn group_rows_by_span(&mut self, row_spans: &[Option<SliceSpan>]) {
+    pub fn group_rows_by_span(&mut self, row_spans: &[Option<TimeSpan>]) {
         // Neighboring rows mostly have the same slice, so each run of them is looked up once.
         let runs = row_spans.chunk_by(|a, b| a == b);
 
@@ -43,8 +47,8 @@ impl BatchSlices {
         self.sort_rows_by_slice();
     }
 
-    /// Groups rows by their times, without a branch that depends on their order. Returns false, and does nothing, if
-    /// the slices differ in length or the times are far apart.
+    /// The fast path: finds each row's slice by one division, at the same speed for rows in any order. Returns false,
+    /// and does nothing, if the slices differ in length or the times are far apart.
     pub fn try_group_rows_by_time(&mut self, times: &[i64], slicer: &WindowSlicer) -> bool {
         let Some(Ok(slice_length)) = slicer.slice_length().map(u32::try_from) else { return false };
         let (min_time, max_time) =
@@ -56,6 +60,7 @@ impl BatchSlices {
         let first_start = slicer.slice_start(slicer.slice_end(min_time));
         let Ok(time_range) = u32::try_from(max_time.saturating_sub(first_start)) else { return false };
         let last_index = time_range / slice_length;
+        // Every slice in the time range is listed, even an empty one. That does not pay with more slices than rows.
         if first_start > min_time || last_index as usize > times.len() {
             return false;
         }
@@ -63,7 +68,7 @@ impl BatchSlices {
         self.spans.clear();
         self.spans.extend((0..=i64::from(last_index)).map(|index| {
             let start = first_start + index * i64::from(slice_length);
-            SliceSpan { start, end: start + i64::from(slice_length) }
+            TimeSpan { start, end: start + i64::from(slice_length) }
         }));
 
         self.slice_by_row.clear();
@@ -82,6 +87,7 @@ impl BatchSlices {
         let BatchSlices { spans, slice_by_row, rows, ends } = self;
         rows.clear();
         ends.clear();
+        // Usually all rows are in the same slice, and there is nothing to sort.
         if spans.len() == 1 && !slice_by_row.contains(&NO_SLICE) {
             rows.extend(0..slice_by_row.len() as u32);
             ends.push(rows.len() as u32);
@@ -114,7 +120,7 @@ impl BatchSlices {
     }
 
     /// The slices that have rows, each with its part of [`BatchSlices::rows`].
-    pub fn iter(&self) -> impl Iterator<Item = (SliceSpan, std::ops::Range<usize>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (TimeSpan, std::ops::Range<usize>)> {
         let mut start = 0;
         self.spans.iter().zip(&self.ends).filter_map(move |(span, end)| {
             let rows = start..*end as usize;

@@ -5,7 +5,7 @@
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
 //! It is written only if there are such windows.
 
-use super::pane::SliceSpan;
+use super::slice_state::TimeSpan;
 use crate::error::{Error, Result};
 use crate::operator::group_set::KeyGroupSet;
 use std::collections::BTreeSet;
@@ -16,25 +16,28 @@ const VERSION_EARLY_FIRED: u8 = 3;
 
 /// The number of fields of an encoded span: its end and its start.
 const SPAN_FIELDS: usize = 2;
-/// The words of a set of all 65,536 possible key groups.
+/// A set of key groups is a bit set. This many 64-bit words hold all 65,536 possible key groups.
 const WORDS_PER_SET_MAX: u64 = 1024;
 
 /// A window aggregate's non-keyed checkpoint state.
 #[derive(Debug, Default)]
 pub struct WindowAggregateBlob {
+    /// The time up to which the subtask had fired its windows.
     pub progress: i64,
+    /// The number of rows received, which is the next row's arrival sequence number.
     pub next_sequence: u64,
-    pub early_fired: BTreeSet<SliceSpan>,
+    /// The windows that fired ahead of the watermark, while the input was idle.
+    pub early_fired: BTreeSet<TimeSpan>,
     /// Each window slice with the key groups in which the store has entries for it, limited to the key groups being
     /// restored.
-    pub slices: Vec<(SliceSpan, KeyGroupSet)>,
+    pub slices: Vec<(TimeSpan, KeyGroupSet)>,
 }
 
 pub fn encode_checkpoint_blob(
     progress: i64,
     next_sequence: u64,
-    early_fired: &BTreeSet<SliceSpan>,
-    slices: &[(SliceSpan, &KeyGroupSet)],
+    early_fired: &BTreeSet<TimeSpan>,
+    slices: &[(TimeSpan, &KeyGroupSet)],
 ) -> Vec<u8> {
     let mut blob = Vec::new();
     if early_fired.is_empty() {
@@ -63,7 +66,7 @@ fn write_u64(value: u64, blob: &mut Vec<u8>) {
     blob.extend_from_slice(&value.to_le_bytes());
 }
 
-fn write_span(span: SliceSpan, blob: &mut Vec<u8>) {
+fn write_span(span: TimeSpan, blob: &mut Vec<u8>) {
     write_u64(span.end as u64, blob);
     write_u64(span.start as u64, blob);
 }
@@ -115,6 +118,6 @@ fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggrega
     Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices })
 }
 
-fn decode_span(fields: &[u64]) -> SliceSpan {
-    SliceSpan { end: fields[0] as i64, start: fields[1] as i64 }
+fn decode_span(fields: &[u64]) -> TimeSpan {
+    TimeSpan { end: fields[0] as i64, start: fields[1] as i64 }
 }

@@ -1,7 +1,10 @@
 //! Counts the open windows and their keys at each checkpoint, to show users which state a change to the job's SQL would
 //! drop.
+//!
+//! State is kept per slice, one of the consecutive time spans of which windows are composed. Overlapping windows share
+//! slices, and a key may be in several slices of a window. So (key, window) pairs are listed and deduplicated.
 
-use super::{SliceSpan, WindowAggregateOperator};
+use super::{TimeSpan, WindowAggregateOperator};
 use ef_proto::checkpoint::StateSummary;
 
 /// The maximum number of (key, window) pairs that are counted exactly for the state statistics, which takes half a
@@ -9,9 +12,11 @@ use ef_proto::checkpoint::StateSummary;
 const EXACT_COUNT_MAX: usize = 1 << 14;
 
 impl WindowAggregateOperator {
+    /// Each key has its own windows, so the summary's `windows` is the number of distinct (key, window) pairs.
     pub(super) fn summarize_state(&self) -> StateSummary {
         let Some(mut key_windows) = self.list_open_windows_per_key() else {
-            let key_counts = self.panes.values().map(|pane| pane.keys.len() as u64);
+            // There are too many pairs to list, so estimate from the number of keys in each slice.
+            let key_counts = self.slices.values().map(|slice| slice.keys.len() as u64);
             return StateSummary {
                 windows: key_counts.clone().sum(),
                 keys: key_counts.max().unwrap_or(0),
@@ -22,33 +27,41 @@ impl WindowAggregateOperator {
 
         key_windows.sort_unstable();
         key_windows.dedup();
-        let windows = key_windows.len() as u64;
+        let pair_count = key_windows.len() as u64;
 
         key_windows.dedup_by_key(|(key_hash, _)| *key_hash);
-        let keys = key_windows.len() as u64;
+        let key_count = key_windows.len() as u64;
 
-        StateSummary { windows, keys, rows: 0, at_least: self.panes.values().any(|pane| pane.is_spilled) }
+        // Keys that are only on disk were not counted.
+        let is_lower_bound = self.slices.values().any(|slice| slice.is_spilled);
+        StateSummary { windows: pair_count, keys: key_count, rows: 0, at_least: is_lower_bound }
     }
 
     /// The key hash and span of each window that has not been emitted yet. None if there are too many.
-    fn list_open_windows_per_key(&self) -> Option<Vec<(u64, SliceSpan)>> {
+    fn list_open_windows_per_key(&self) -> Option<Vec<(u64, TimeSpan)>> {
         let mut key_windows = Vec::new();
-        for (span, pane) in self.panes.iter().filter(|(_, pane)| !pane.keys.is_empty()) {
+        for (span, slice) in self.slices.iter().filter(|(_, slice)| !slice.keys.is_empty()) {
             for window in self.iter_unfired_windows(*span).filter(|window| !self.early_fired.windows.contains(window)) {
-                if key_windows.len() + pane.keys.len() > EXACT_COUNT_MAX {
+                if key_windows.len() + slice.keys.len() > EXACT_COUNT_MAX {
                     return None;
                 }
-                key_windows.extend((0..pane.keys.bound() as u32).map(|group| (pane.keys.hash_of(group), window)));
+                key_windows
+                    .extend((0..slice.keys.bound() as u32).map(|key_index| (slice.keys.hash_of(key_index), window)));
             }
         }
         Some(key_windows)
     }
 
     /// The windows that contain this slice and have not fired yet.
-    pub(super) fn iter_unfired_windows(&self, span: SliceSpan) -> impl Iterator<Item = SliceSpan> {
+    pub(super) fn iter_unfired_windows(&self, span: TimeSpan) -> impl Iterator<Item = TimeSpan> {
         let last_end = self.last_window_end(span);
         let window_ends = std::iter::successors(Some(self.next_unfired_window_end(span)), move |end| {
-            self.slicer.map(|slicer| slicer.next_window_end(span.end, end - 1))
+            // Ask which window would be next if this one had fired, which it does at its last millisecond. Without a
+            // slicer, each slice is a whole window and has no next one.
+            self.slicer.map(|slicer| {
+                let last_millisecond = end - 1;
+                slicer.next_window_end(span.end, last_millisecond)
+            })
         });
 
         window_ends

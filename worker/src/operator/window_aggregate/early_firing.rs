@@ -1,23 +1,31 @@
-//! Windows that fired early, while the input was idle and the watermark had not reached their end. Their state is
-//! retained: if more rows arrive for one, it is emitted again with all its rows when event time passes its end.
+//! Fires windows while the input is idle. The watermark is stalled then, so event time is extrapolated from processing
+//! time, and a window fires "early" when that reaches its last millisecond, `end - 1`. Its state is retained: if more
+//! rows arrive for it, it is emitted again with all its rows.
+//!
+//! State is kept per slice, a time span of which windows are composed. `is_sliced` is false if an upstream operator
+//! assigned the windows; each slice is then a whole window.
 
 use super::blob::WindowAggregateBlob;
-use super::pane::SliceSpan;
+use super::slice_state::TimeSpan;
 use super::{OperatorContext, WindowAggregateOperator};
 use crate::error::Result;
 use std::collections::BTreeSet;
 
+/// A due time that makes the next clock tick look for ended windows.
+pub const DUE_AT_ONCE: i64 = i64::MIN;
+
 /// The windows that fired before the watermark reached their end, because the input was idle.
 #[derive(Debug)]
 pub struct EarlyFiredWindows {
-    pub windows: BTreeSet<SliceSpan>,
+    pub windows: BTreeSet<TimeSpan>,
     /// No window can fire early before event time reaches this value.
+    #[deprecated(note = "RENAME due next_due_ms")]
     pub due: i64,
 }
 
 impl Default for EarlyFiredWindows {
     fn default() -> EarlyFiredWindows {
-        EarlyFiredWindows { windows: BTreeSet::new(), due: i64::MIN }
+        EarlyFiredWindows { windows: BTreeSet::new(), due: DUE_AT_ONCE }
     }
 }
 
@@ -29,18 +37,18 @@ impl EarlyFiredWindows {
         self.windows.retain(|window| !subtasks.iter().any(|subtask| has_unfired_rows(subtask, *window, is_sliced)));
     }
 
-    /// Makes the windows that include this pane fire again, because it gets new rows.
-    pub fn reopen_windows_including(&mut self, pane: SliceSpan, is_sliced: bool) {
-        self.due = i64::MIN;
+    /// Makes the windows that include this slice fire again, because it gets new rows.
+    pub fn reopen_windows_including(&mut self, slice: TimeSpan, is_sliced: bool) {
+        self.due = DUE_AT_ONCE;
         if !self.windows.is_empty() {
-            self.windows.retain(|window| !window.includes_pane(pane, is_sliced));
+            self.windows.retain(|window| !window.includes_slice(slice, is_sliced));
         }
     }
 }
 
-fn has_unfired_rows(subtask: &WindowAggregateBlob, window: SliceSpan, is_sliced: bool) -> bool {
+fn has_unfired_rows(subtask: &WindowAggregateBlob, window: TimeSpan, is_sliced: bool) -> bool {
     !subtask.early_fired.contains(&window)
-        && subtask.slices.iter().any(|(span, _)| window.includes_pane(*span, is_sliced))
+        && subtask.slices.iter().any(|(span, _)| window.includes_slice(*span, is_sliced))
 }
 
 impl WindowAggregateOperator {
@@ -59,9 +67,10 @@ impl WindowAggregateOperator {
             self.progress = self.progress.max(last_fired_end - 1);
         }
 
+        // Find the ended windows that have not fired early yet, and the time at which the next one ends.
         let mut ended_windows = Vec::new();
         let mut next_due = i64::MAX;
-        for span in self.panes.keys() {
+        for span in self.slices.keys() {
             for window in self.iter_unfired_windows(*span) {
                 if window.end - 1 > time {
                     next_due = next_due.min(window.end - 1);
@@ -73,6 +82,7 @@ impl WindowAggregateOperator {
             }
         }
 
+        // A window was listed once for each of its slices.
         ended_windows.sort_unstable();
         ended_windows.dedup();
         for window in ended_windows {

@@ -1,8 +1,15 @@
 //! Fires windows: merges a window's slices, emits the result and drops the slices that no later window needs.
+//!
+//! A slice holds the accumulators of one time span, and each key in it has an index, its group. A window `[start, end)`
+//! consists of consecutive slices, and fires when time reaches its last millisecond, `end - 1`. If an upstream operator
+//! assigned the windows, there is no `slicer` and each slice is a whole window.
+//!
+//! Loading a spilled slice yields the highest arrival sequence number in it. `next_sequence` is kept above that, so
+//! that FIRST_VALUE and the like order new rows after stored ones.
 
 use super::merged::{PivotedWindow, slices_between};
-use super::pane::{SliceSpan, WindowPane};
-use super::{SPARE_PANES_MAX, WindowAggregateOperator};
+use super::slice_state::{SliceState, TimeSpan};
+use super::{SPARE_SLICES_MAX, WindowAggregateOperator};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::keys::KeyTable;
@@ -13,7 +20,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Receives the keys of a slice that is being removed.
-type PaneConsumer<'a> = dyn Fn(&WindowAggregateOperator, &WindowPane, &mut OperatorContext<'_>) -> Result<()> + 'a;
+type SliceConsumer<'a> = dyn Fn(&WindowAggregateOperator, &SliceState, &mut OperatorContext<'_>) -> Result<()> + 'a;
 
 impl WindowAggregateOperator {
     /// Fires, in order, every window that ends by `time` (its last millisecond, end - 1, is reached).
@@ -26,12 +33,13 @@ impl WindowAggregateOperator {
     /// Fires the windows that have ended by `time`, and returns the end of the last one.
     pub(super) fn fire_ended_windows(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<Option<i64>> {
         let mut last_fired_end = None;
-        while let Some(span) = self.panes.first_key_value().map(|(span, _)| *span) {
+        while let Some(span) = self.slices.first_key_value().map(|(span, _)| *span) {
             let end = self.next_unfired_window_end(span);
             if end - 1 > time {
                 break;
             }
             self.fire_window(span, end, context)?;
+            // The oldest slice may belong to further windows. Advancing the progress selects the next of them.
             if self.slicer.is_some() {
                 self.progress = self.progress.max(end - 1);
             }
@@ -40,13 +48,13 @@ impl WindowAggregateOperator {
         Ok(last_fired_end)
     }
 
-    /// The slice of a window that has rows in only one.
-    fn find_sole_slice(&self, window: SliceSpan) -> Option<SliceSpan> {
+    /// If exactly one slice of the window has rows, returns its span. Such a window needs no merging.
+    fn find_sole_slice(&self, window: TimeSpan) -> Option<TimeSpan> {
         if self.slicer.is_none() {
             return Some(window);
         }
 
-        let mut spans = self.panes.range(slices_between(window.start, window.end)).map(|(span, _)| *span);
+        let mut spans = self.slices.range(slices_between(window.start, window.end)).map(|(span, _)| *span);
         let first = spans.next()?;
         if spans.next().is_none() { Some(first) } else { None }
     }
@@ -54,7 +62,7 @@ impl WindowAggregateOperator {
     /// Emits the window that ends at `end` and drops the slices that no later window needs.
     pub(super) fn fire_window(
         &mut self,
-        first_slice: SliceSpan,
+        first_slice: TimeSpan,
         end: i64,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
@@ -63,11 +71,11 @@ impl WindowAggregateOperator {
 
         if !has_fired_early {
             if let Some(span) = self.find_sole_slice(window)
-                && self.panes[&span].is_spilled
+                && self.slices[&span].is_spilled
                 && self.last_window_end(span) == Some(end)
             {
                 // No later window needs this spilled slice, so it is emitted while it is removed, part by part.
-                self.drain_slice(span, context, &|operator, part, context| operator.emit_pane(part, window, context))?;
+                self.drain_slice(span, context, &|operator, part, context| operator.emit_slice(part, window, context))?;
             } else {
                 self.merge_and_emit_window(window, context)?;
             }
@@ -77,8 +85,8 @@ impl WindowAggregateOperator {
     }
 
     /// Emits a window from its slices without dropping them.
-    pub(super) fn merge_and_emit_window(&mut self, window: SliceSpan, context: &mut OperatorContext<'_>) -> Result<()> {
-        let SliceSpan { start, end } = window;
+    pub(super) fn merge_and_emit_window(&mut self, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
+        let TimeSpan { start, end } = window;
         let pivoted =
             PivotedWindow { start, pivot: self.slicer.map_or(start, |slicer| slicer.choose_merge_pivot(start)), end };
         if self.slicer.is_some() && self.should_emit_from_disk(window) {
@@ -86,19 +94,21 @@ impl WindowAggregateOperator {
         }
 
         if let Some(span) = self.find_sole_slice(window) {
-            let pane = self.panes.get_mut(&span).expect("the slice of the window");
-            if pane.is_spilled {
-                self.next_sequence = self.next_sequence.max(1 + pane.load_spilled_state(span, context.store)?);
+            let slice = self.slices.get_mut(&span).expect("the slice of the window");
+            if slice.is_spilled {
+                self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(span, context.store)?);
             }
-            return self.emit_pane(&self.panes[&span], window, context);
+            return self.emit_slice(&self.slices[&span], window, context);
         }
 
-        let entering = self.panes.range_mut(slices_between(self.merge_table.prepare_slide_to(pivoted), end));
-        for (span, pane) in entering.filter(|(_, pane)| pane.is_spilled) {
-            self.next_sequence = self.next_sequence.max(1 + pane.load_spilled_state(*span, context.store)?);
+        // The merge table may still hold the slices shared with the previous window. Only the others must be loaded.
+        let merged_until = self.merge_table.prepare_slide_to(pivoted);
+        let entering = self.slices.range_mut(slices_between(merged_until, end));
+        for (span, slice) in entering.filter(|(_, slice)| slice.is_spilled) {
+            self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(*span, context.store)?);
         }
 
-        let groups = self.merge_table.slide_to_window(&mut self.panes, pivoted)?;
+        let groups = self.merge_table.slide_to_window(&mut self.slices, pivoted)?;
         self.emit_window(
             &self.merge_table.keys,
             self.merge_table.accumulators.last_computed_window(),
@@ -106,7 +116,7 @@ impl WindowAggregateOperator {
             window,
             context,
         )?;
-        self.merge_table.clear_if_mostly_stale(groups.len(), &mut self.panes);
+        self.merge_table.clear_if_mostly_stale(groups.len(), &mut self.slices);
         Ok(())
     }
 
@@ -114,34 +124,35 @@ impl WindowAggregateOperator {
     /// parts of whole key groups.
     fn drain_slice(
         &mut self,
-        span: SliceSpan,
+        span: TimeSpan,
         context: &mut OperatorContext<'_>,
-        consume: &PaneConsumer<'_>,
+        consume: &SliceConsumer<'_>,
     ) -> Result<()> {
-        let mut pane = self.panes.remove(&span).expect("a slice of the operator");
-        self.merge_table.remove_oldest_slice(span, &pane)?;
-        if pane.is_spilled {
-            pane.write_to_store(span, self.max_parallelism, context.store)?;
-            let key_groups = std::mem::take(&mut pane.stored_key_groups);
-            pane.clear();
+        let mut slice = self.slices.remove(&span).expect("a slice of the operator");
+        self.merge_table.remove_oldest_slice(span, &slice)?;
+        if slice.is_spilled {
+            // Write what is in memory first, so that the store has the whole slice.
+            slice.write_to_store(span, self.max_parallelism, context.store)?;
+            let key_groups = std::mem::take(&mut slice.stored_key_groups);
+            slice.clear();
             for key_group in key_groups.iter() {
-                if pane.keys.len() >= BATCH_ROWS {
-                    consume(self, &pane, context)?;
-                    pane.delete_from_store(span, self.max_parallelism, context.store)?;
-                    pane.clear();
+                if slice.keys.len() >= BATCH_ROWS {
+                    consume(self, &slice, context)?;
+                    slice.delete_from_store(span, self.max_parallelism, context.store)?;
+                    slice.clear();
                 }
-                self.next_sequence = self.next_sequence.max(1 + pane.load_key_group(key_group, span, context.store)?);
+                self.next_sequence = self.next_sequence.max(1 + slice.load_key_group(key_group, span, context.store)?);
             }
         }
 
-        consume(self, &pane, context)?;
+        consume(self, &slice, context)?;
         if self.uses_disk_store {
-            pane.delete_from_store(span, self.max_parallelism, context.store)?;
+            slice.delete_from_store(span, self.max_parallelism, context.store)?;
         }
 
-        pane.clear();
-        if self.spare_panes.len() < SPARE_PANES_MAX {
-            self.spare_panes.push(pane);
+        slice.clear();
+        if self.spare_slices.len() < SPARE_SLICES_MAX {
+            self.spare_slices.push(slice);
         }
         Ok(())
     }
@@ -149,11 +160,11 @@ impl WindowAggregateOperator {
     /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
     fn drop_expired_slices(
         &mut self,
-        first_slice: SliceSpan,
+        first_slice: TimeSpan,
         fired_end: i64,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        while let Some(span) = self.panes.keys().next().copied() {
+        while let Some(span) = self.slices.keys().next().copied() {
             let is_needed = match self.slicer {
                 Some(slicer) => slicer.last_window_end(span.end).is_some_and(|last_end| last_end > fired_end),
                 None => span != first_slice,
@@ -166,9 +177,9 @@ impl WindowAggregateOperator {
         Ok(())
     }
 
-    fn emit_pane(&self, pane: &WindowPane, window: SliceSpan, context: &mut OperatorContext<'_>) -> Result<()> {
-        let all_groups: Vec<u32> = (0..pane.keys.bound() as u32).collect();
-        self.emit_window(&pane.keys, &pane.accumulators, &all_groups, window, context)
+    fn emit_slice(&self, slice: &SliceState, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
+        let all_groups: Vec<u32> = (0..slice.keys.bound() as u32).collect();
+        self.emit_window(&slice.keys, &slice.accumulators, &all_groups, window, context)
     }
 
     pub(super) fn emit_window(
@@ -176,10 +187,11 @@ impl WindowAggregateOperator {
         keys: &KeyTable,
         accumulators: &GroupAccumulators,
         groups: &[u32],
-        window: SliceSpan,
+        window: TimeSpan,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let mut groups = Cow::Borrowed(groups);
+        // Right after a restore, skip the keys whose previous subtask had already emitted this window.
         if !self.restored.is_empty() {
             groups = Cow::Owned(self.list_unemitted_groups(keys, &groups, window.end)?);
         }
@@ -198,7 +210,9 @@ impl WindowAggregateOperator {
     /// Builds a `window_start` or `window_end` column.
     fn build_window_bound_column(&self, time: i64, rows: usize) -> ArrayRef {
         let array = TimestampMillisecondArray::from(vec![time; rows]);
-        Arc::new(if self.plan.ltz && self.plan.zone.is_none() { array.with_timezone("UTC") } else { array })
+        // Windows that are aligned to a time zone have local times as their bounds.
+        let is_timestamp_ltz = self.plan.ltz && self.plan.zone.is_none();
+        Arc::new(if is_timestamp_ltz { array.with_timezone("UTC") } else { array })
     }
 
     /// Builds a `window_time` column.
@@ -209,21 +223,26 @@ impl WindowAggregateOperator {
 
     /// Emits the window slices up to `until` as partial results.
     pub(super) fn flush_partial_results(&mut self, until: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(span) = self.panes.keys().next().copied()
+        while let Some(span) = self.slices.keys().next().copied()
             && span.end.saturating_sub(1) <= until
         {
-            self.drain_slice(span, context, &|operator, pane, context| {
-                operator.emit_partial_results(pane, span.end, context)
+            self.drain_slice(span, context, &|operator, slice, context| {
+                operator.emit_partial_results(slice, span.end, context)
             })?;
         }
         Ok(())
     }
 
-    fn emit_partial_results(&self, pane: &WindowPane, slice_end: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        let all_groups: Vec<u32> = (0..pane.keys.bound() as u32).collect();
+    fn emit_partial_results(
+        &self,
+        slice: &SliceState,
+        slice_end: i64,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let all_groups: Vec<u32> = (0..slice.keys.bound() as u32).collect();
         for groups in all_groups.chunks(BATCH_ROWS) {
-            let mut columns = pane.keys.export(groups)?;
-            columns.extend(pane.accumulators.build_partial_results(groups)?);
+            let mut columns = slice.keys.export(groups)?;
+            columns.extend(slice.accumulators.build_partial_results(groups)?);
 
             // Insert `slice_end` before the last column, the row count.
             columns.insert(columns.len() - 1, Arc::new(Int64Array::from(vec![slice_end; groups.len()])));

@@ -1,10 +1,12 @@
-//! Merges the slices of a HOP or CUMULATE window. The table moves from one window to the next, so only the slices that
-//! enter or leave are read. Each slice caches its groups' indexes in the table, and keys are not hashed again.
+//! Merges the slices (consecutive time spans) of a HOP or CUMULATE window into one table with a result per key. The
+//! table slides from one window to the next, so only the slices that enter or exit are read. A key's index in a table
+//! is its group; each slice caches its keys' groups in the merge table, so keys are not hashed again.
 //!
-//! The table is no part of the state. It is rebuilt when the pivot moves, which is once per window size, and when a
-//! slice that it holds gets a row behind the watermark.
+//! A time in the window, the pivot, divides its slices: those before it can be removed again, while those after it are
+//! added to a running total. The table is rebuilt when the pivot moves, which is once per window size, and when a
+//! merged slice gets another row. It is not checkpointed.
 
-use super::pane::{SliceSpan, WindowPane};
+use super::slice_state::{SliceState, TimeSpan};
 use crate::error::Result;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
 use crate::operator::accumulate::SlidingAccumulators;
@@ -26,9 +28,9 @@ pub struct PivotedWindow {
 }
 
 /// The range of the slices that end after `start` and by `end`.
-pub fn slices_between(start: i64, end: i64) -> (Bound<SliceSpan>, Bound<SliceSpan>) {
+pub fn slices_between(start: i64, end: i64) -> (Bound<TimeSpan>, Bound<TimeSpan>) {
     // Among the spans with the same end, one that starts at `i64::MAX` sorts last.
-    (Excluded(SliceSpan { end: start, start: i64::MAX }), Included(SliceSpan { end: end.max(start), start: i64::MAX }))
+    (Excluded(TimeSpan { end: start, start: i64::MAX }), Included(TimeSpan { end: end.max(start), start: i64::MAX }))
 }
 
 /// The keys and accumulators into which the slices of a window are merged when it fires.
@@ -37,7 +39,7 @@ pub struct SliceMergeTable {
     pub accumulators: SlidingAccumulators,
     /// For each grouping key, the number of merged slices that have it.
     slice_counts: Vec<u32>,
-    /// The time range whose slices are merged.
+    /// The time range whose slices are merged. None if the table must be rebuilt.
     current_window: Option<PivotedWindow>,
     /// How many groups of slices have entered the table.
     #[cfg(test)]
@@ -73,31 +75,33 @@ impl SliceMergeTable {
     /// Moves to `window`, and returns the groups that have rows in it. Its slices must be in memory.
     pub fn slide_to_window(
         &mut self,
-        panes: &mut BTreeMap<SliceSpan, WindowPane>,
+        slices: &mut BTreeMap<TimeSpan, SliceState>,
         window: PivotedWindow,
     ) -> Result<Vec<u32>> {
         let merged_until = self.prepare_slide_to(window);
+        // Remove the slices that exit the window, or all of them if the table is rebuilt.
         if let Some(current) = self.current_window {
-            for (span, pane) in panes.range(slices_between(current.start, window.start)) {
-                self.remove_oldest_slice(*span, pane)?;
+            for (span, slice) in slices.range(slices_between(current.start, window.start)) {
+                self.remove_oldest_slice(*span, slice)?;
             }
         } else {
             self.accumulators.clear();
             self.slice_counts.fill(0);
         }
 
-        self.register_pane_keys(panes.range_mut(slices_between(merged_until, window.end)))?;
+        // Add the slices that enter. The accumulators need those before the pivot from the newest to the oldest.
+        self.register_slice_keys(slices.range_mut(slices_between(merged_until, window.end)))?;
         self.accumulators.resize(self.keys.bound());
-        for (_, pane) in panes.range(slices_between(merged_until, window.pivot)).rev() {
-            self.accumulators.add_slice_before_pivot(&pane.merge_table_groups, &pane.accumulators)?;
+        for (_, slice) in slices.range(slices_between(merged_until, window.pivot)).rev() {
+            self.accumulators.add_slice_before_pivot(&slice.merge_table_groups, &slice.accumulators)?;
         }
-        for (_, pane) in panes.range(slices_between(merged_until.max(window.pivot), window.end)) {
-            self.accumulators.add_slice_after_pivot(&pane.merge_table_groups, &pane.accumulators)?;
+        for (_, slice) in slices.range(slices_between(merged_until.max(window.pivot), window.end)) {
+            self.accumulators.add_slice_after_pivot(&slice.merge_table_groups, &slice.accumulators)?;
         }
 
-        let mut all_slices = panes
+        let mut all_slices = slices
             .range(slices_between(window.start, window.end))
-            .map(|(_, pane)| (pane.merge_table_groups.as_slice(), &pane.accumulators));
+            .map(|(_, slice)| (slice.merge_table_groups.as_slice(), &slice.accumulators));
         self.accumulators.recompute_non_sliding_aggregates(&mut all_slices)?;
         self.current_window = Some(window);
 
@@ -108,34 +112,35 @@ impl SliceMergeTable {
     }
 
     /// Counts the keys of the slices that enter the window, and looks up those whose index is not cached yet.
-    fn register_pane_keys(&mut self, entering_panes: RangeMut<'_, SliceSpan, WindowPane>) -> Result<()> {
+    fn register_slice_keys(&mut self, entering_slices: RangeMut<'_, TimeSpan, SliceState>) -> Result<()> {
         let mut hashes = Vec::new();
         let mut groups = Vec::new();
-        for (_, pane) in entering_panes {
-            let uncached: Vec<u32> = (pane.merge_table_groups.len() as u32..pane.keys.bound() as u32).collect();
+        for (_, slice) in entering_slices {
+            // A slice only ever appends keys, so the cache covers a prefix of them.
+            let uncached: Vec<u32> = (slice.merge_table_groups.len() as u32..slice.keys.bound() as u32).collect();
             if !uncached.is_empty() {
-                let columns = pane.keys.export(&uncached)?;
+                let columns = slice.keys.export(&uncached)?;
                 hash_rows(&columns, &mut hashes)?;
                 self.keys.intern(&columns, &hashes, RowSelection::All(uncached.len()), &mut groups)?;
-                pane.merge_table_groups.extend_from_slice(&groups);
+                slice.merge_table_groups.extend_from_slice(&groups);
                 self.slice_counts.resize(self.keys.bound(), 0);
             }
 
-            pane.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] += 1);
+            slice.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] += 1);
             #[cfg(test)]
             {
-                self.merged_groups += pane.merge_table_groups.len();
+                self.merged_groups += slice.merge_table_groups.len();
             }
         }
         Ok(())
     }
 
-    fn contains_slice(&self, span: SliceSpan) -> bool {
+    fn contains_slice(&self, span: TimeSpan) -> bool {
         self.current_window.is_some_and(|window| window.start < span.end && span.end <= window.end)
     }
 
     /// Takes the oldest slice out of the table, if it is there.
-    pub fn remove_oldest_slice(&mut self, span: SliceSpan, pane: &WindowPane) -> Result<()> {
+    pub fn remove_oldest_slice(&mut self, span: TimeSpan, slice: &SliceState) -> Result<()> {
         let Some(current_window) = self.current_window else { return Ok(()) };
         if !self.contains_slice(span) {
             return Ok(());
@@ -149,24 +154,24 @@ impl SliceMergeTable {
         }
 
         self.current_window = Some(PivotedWindow { start: span.end, ..current_window });
-        pane.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] -= 1);
-        self.accumulators.remove_oldest_slice(&pane.merge_table_groups, &pane.accumulators)
+        slice.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] -= 1);
+        self.accumulators.remove_oldest_slice(&slice.merge_table_groups, &slice.accumulators)
     }
 
-    /// Notes that a slice gets rows.
-    pub fn invalidate_if_slice_is_merged(&mut self, span: SliceSpan) {
+    /// Called when a slice gets rows: if it was merged already, the table lacks them and must be rebuilt.
+    pub fn invalidate_if_slice_is_merged(&mut self, span: TimeSpan) {
         if self.contains_slice(span) {
             self.current_window = None;
         }
     }
 
     /// Clears the key table once most of its keys are stale. `live_keys` is the number of keys in the last window.
-    pub fn clear_if_mostly_stale(&mut self, live_keys: usize, panes: &mut BTreeMap<SliceSpan, WindowPane>) {
+    pub fn clear_if_mostly_stale(&mut self, live_keys: usize, slices: &mut BTreeMap<TimeSpan, SliceState>) {
         if self.keys.bound() > 2 * live_keys + STALE_KEYS_MAX {
             self.keys.clear();
             self.slice_counts.clear();
             self.current_window = None;
-            panes.values_mut().for_each(|pane| pane.merge_table_groups.clear());
+            slices.values_mut().for_each(|slice| slice.merge_table_groups.clear());
         }
     }
 

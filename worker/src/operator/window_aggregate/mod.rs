@@ -1,12 +1,14 @@
-//! Window aggregation by key. Each row is added to one slice. When the watermark passes a window's last millisecond,
-//! its slices are merged per key and emitted once, in order of window end.
+//! Aggregates rows by key in TUMBLE, HOP and CUMULATE windows. Time is cut into slices, so that each window consists of
+//! whole slices and each row is added to only one. A window `[start, end)` fires when the watermark reaches its last
+//! millisecond, `end - 1`: its slices are merged per key and emitted. Only windows that have rows cause work.
 //!
-//! A row is late exactly if the last window of its slice has fired; until then it counts for the open windows. Late
-//! rows are counted and, if a late output is planned, forwarded unchanged. A watermark jump costs work only for windows
-//! that have rows.
+//! A row is late exactly if the last window of its slice has fired. Late rows are counted and, if a late output is
+//! planned, forwarded unchanged.
 //!
-//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the
-//! watermark passes its end. Later rows for it that still belong to an open window are emitted with the next watermark.
+//! The work may be divided among several operators, each with an [`AggregationPhase`]. Only `Single` and `Global` fire
+//! windows. The others emit each slice as partial results when the watermark passes its end: `Local` before a shuffle,
+//! `Slices` at a site (an edge deployment), and `Merge` at a site that combines the results of its child sites. Later
+//! rows for that slice that still belong to an open window are emitted with the next watermark.
 
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
@@ -29,28 +31,31 @@ mod count;
 mod early_firing;
 mod fire;
 mod merged;
-mod pane;
 mod restore;
 mod restored_progress;
 mod rows;
+mod slice_state;
 pub(super) mod slicer;
 mod spilled;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
-pub(super) use pane::parse_store_key;
-use pane::{SliceSpan, WindowPane};
 use restored_progress::RestoredProgress;
+pub(super) use slice_state::parse_store_key;
+use slice_state::{SliceState, TimeSpan};
 use slicer::WindowSlicer;
 
 /// The local phase of a two-phase aggregation flushes its partial results when it holds more than this many groups, or
-/// more than `LOCAL_BYTES`.
-const LOCAL_GROUPS: usize = 1 << 16;
-const LOCAL_BYTES: usize = 8 << 20;
+/// more than `LOCAL_BYTES_MAX`.
+const LOCAL_GROUPS_MAX: usize = 1 << 16;
+const LOCAL_BYTES_MAX: usize = 8 << 20;
 
 /// The number of emptied window slices whose key tables and accumulators are kept for reuse.
-const SPARE_PANES_MAX: usize = 16;
+const SPARE_SLICES_MAX: usize = 16;
+/// The value of a watermark or another clock that has not advanced yet.
+const NO_TIME_YET: i64 = i64::MIN;
 
 /// The COUNT that is appended to the aggregates of partial results: the number of input rows that they cover.
+#[deprecated(note = "RENAME ROWS ROW_COUNT_CALL")]
 pub const ROWS: AggregateCall = AggregateCall {
     own: None,
     function: AggregateFunction::Count,
@@ -74,16 +79,20 @@ pub struct WindowAggregateOperator {
     max_parallelism: u16,
     key_groups: Range<u16>,
     /// The keys and accumulators of each slice that has rows.
-    panes: BTreeMap<SliceSpan, WindowPane>,
-    spare_panes: Vec<WindowPane>,
+    slices: BTreeMap<TimeSpan, SliceState>,
+    /// Emptied slices, whose allocations are reused.
+    spare_slices: Vec<SliceState>,
     merge_table: SliceMergeTable,
     fractions: PercentileFractions,
-    /// Windows that end at or before this time have fired.
+    /// The local time up to which windows have fired: those with `end - 1 <= progress`.
     progress: i64,
     restored: RestoredProgress,
-    /// The restored windows belong to a clock that was ahead.
+    /// Whether the checkpoint was taken while the system clock was ahead. If so, the operator starts by emitting the
+    /// restored windows and resetting its event time.
     must_rewind: bool,
     watermark: i64,
+    /// Extrapolates event time from processing time while the input is idle.
+    #[deprecated(note = "RENAME pause idle_clock")]
     pause: IdleEventTime,
     /// Whether the input has just become idle.
     has_become_idle: bool,
@@ -96,14 +105,17 @@ pub struct WindowAggregateOperator {
     now: i64,
     /// The number of rows received so far, which is the next arrival sequence number.
     next_sequence: u64,
+    /// Counts the rows that are late or have a NULL time.
     untimely: UntimelyRowCounts,
     uses_disk_store: bool,
+    /// The operator's memory budget, in bytes.
     memory_share: usize,
     /// Whether a window that was read from disk was small, and nothing has been spilled since.
     fits_in_memory: bool,
     scratch: SliceAssignBuffers,
 }
 
+/// Buffers that are reused from batch to batch.
 #[derive(Default)]
 struct SliceAssignBuffers {
     hashes: Vec<u64>,
@@ -139,7 +151,7 @@ impl WindowAggregateOperator {
             plan.aggregates.push(ROWS);
         }
 
-        let merged = SliceMergeTable::new(&key_types, &plan.aggregates)?;
+        let merge_table = SliceMergeTable::new(&key_types, &plan.aggregates)?;
         let time_zone = WindowTimeZone::from_name(plan.zone.as_deref())?;
         Ok(WindowAggregateOperator {
             plan,
@@ -149,20 +161,20 @@ impl WindowAggregateOperator {
             schema: output.to_arrow(),
             max_parallelism,
             key_groups,
-            panes: BTreeMap::new(),
-            spare_panes: Vec::new(),
-            merge_table: merged,
+            slices: BTreeMap::new(),
+            spare_slices: Vec::new(),
+            merge_table,
             fractions: PercentileFractions::default(),
-            progress: i64::MIN,
+            progress: NO_TIME_YET,
             restored: RestoredProgress::default(),
             must_rewind: false,
-            watermark: i64::MIN,
+            watermark: NO_TIME_YET,
             pause: IdleEventTime::default(),
             has_become_idle: false,
             is_idle: false,
             last_fired_end: None,
             early_fired: EarlyFiredWindows::default(),
-            now: i64::MIN,
+            now: NO_TIME_YET,
             next_sequence: 0,
             untimely: UntimelyRowCounts::default(),
             uses_disk_store: false,
@@ -207,8 +219,8 @@ impl StreamOperator for WindowAggregateOperator {
             // No watermark will follow, and the next phase does not wait for one.
             self.flush_partial_results(END_OF_TIME, context)?;
         } else if self.plan.phase == AggregationPhase::Local {
-            let groups: usize = self.panes.values().map(|pane| pane.keys.len()).sum();
-            if groups > LOCAL_GROUPS || self.memory_bytes() > LOCAL_BYTES {
+            let groups: usize = self.slices.values().map(|slice| slice.keys.len()).sum();
+            if groups > LOCAL_GROUPS_MAX || self.memory_bytes() > LOCAL_BYTES_MAX {
                 self.flush_partial_results(END_OF_TIME, context)?;
             }
         }
@@ -242,7 +254,7 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn may_hold_result_at(&self, time: i64) -> bool {
-        let Some(oldest_slice) = self.panes.keys().next() else { return false };
+        let Some(oldest_slice) = self.slices.keys().next() else { return false };
         self.next_unfired_window_end(*oldest_slice).saturating_sub(1) <= self.time_zone.watermark_to_local(time)
     }
 
@@ -250,12 +262,12 @@ impl StreamOperator for WindowAggregateOperator {
         if self.uses_processing_time() {
             return None;
         }
-        let oldest_slice = self.panes.keys().next()?;
+        let oldest_slice = self.slices.keys().next()?;
         Some(self.time_zone.local_to_instant(self.next_unfired_window_end(*oldest_slice) - 1))
     }
 
     fn windows_closed_until_ms(&self) -> Option<i64> {
-        if self.uses_processing_time() || self.progress == i64::MIN {
+        if self.uses_processing_time() || self.progress == NO_TIME_YET {
             return None;
         }
         Some(self.time_zone.local_to_instant(self.progress).saturating_add(1))
@@ -268,7 +280,7 @@ impl StreamOperator for WindowAggregateOperator {
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
         let fires_while_idle = !self.uses_processing_time() && !self.plan.phase.is_partial();
         self.pause.begin_idle_period(if fires_while_idle { since_ms } else { None });
-        self.early_fired.due = i64::MIN;
+        self.early_fired.due = early_firing::DUE_AT_ONCE;
         self.has_become_idle = true;
         self.is_idle = true;
     }
@@ -282,13 +294,14 @@ impl StreamOperator for WindowAggregateOperator {
         self.memory_share = bytes;
     }
 
-    fn set_idle_event_time(&mut self, pause: IdleEventTime) {
-        self.pause = pause;
+    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
+        self.pause = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.uses_processing_time() {
             self.advance_processing_time(context.now_ms);
+            // Rows can still arrive in the current millisecond, so only the previous one is complete.
             return self.fire_and_advance_progress(
                 self.time_zone.watermark_to_local(context.now_ms.saturating_sub(1)),
                 context,
@@ -313,7 +326,8 @@ impl StreamOperator for WindowAggregateOperator {
         // Emit the partial results when the input becomes idle, because downstream windows no longer wait for this
         // operator.
         let has_become_idle = std::mem::take(&mut self.has_become_idle);
-        if self.plan.phase == AggregationPhase::Local || self.plan.phase.keeps_slices() && has_become_idle {
+        let runs_at_site = self.plan.phase.keeps_slices();
+        if self.plan.phase == AggregationPhase::Local || (runs_at_site && has_become_idle) {
             self.flush_partial_results(END_OF_TIME, context)?;
         }
         Ok(())
@@ -325,10 +339,10 @@ impl StreamOperator for WindowAggregateOperator {
         if self.plan.phase == AggregationPhase::Local {
             return Ok(Vec::new());
         }
-        for (span, pane) in &mut self.panes {
-            pane.write_to_store(*span, self.max_parallelism, store)?;
+        for (span, slice) in &mut self.slices {
+            slice.write_to_store(*span, self.max_parallelism, store)?;
         }
-        let slices: Vec<_> = self.panes.iter().map(|(span, pane)| (*span, &pane.stored_key_groups)).collect();
+        let slices: Vec<_> = self.slices.iter().map(|(span, slice)| (*span, &slice.stored_key_groups)).collect();
         Ok(blob::encode_checkpoint_blob(self.progress, self.next_sequence, &self.early_fired.windows, &slices))
     }
 
@@ -340,8 +354,9 @@ impl StreamOperator for WindowAggregateOperator {
         self.restore_checkpoint(store, blobs)
     }
 
-    /// A pause advances `progress` by another amount in each of several chained windows. After a restart, their clocks
-    /// must start from the same time again, or a window would fire before its input.
+    /// The watermark is stored apart from `progress`, which idle input advances by a different amount in each of
+    /// several chained window operators. After a restart they must extrapolate from the same time again, or a window
+    /// would fire before its input.
     fn snapshot_watermark(&self) -> Option<i64> {
         (!self.plan.phase.is_partial()).then_some(self.watermark)
     }
@@ -350,11 +365,11 @@ impl StreamOperator for WindowAggregateOperator {
         self.watermark = watermark;
     }
 
-    /// If the clock was set back by less than a window, the present may be in an open window, which must not fire
-    /// early.
+    /// Detects restored progress that lies in the future. One window size is tolerated: the present may then be in an
+    /// open window, which must not fire early.
     fn rewind_to_clock(&mut self, now_ms: i64) {
         let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
-        self.must_rewind = !matches!(self.progress, i64::MIN | END_OF_TIME)
+        self.must_rewind = !matches!(self.progress, NO_TIME_YET | END_OF_TIME)
             && ef_proto::clock::is_ahead(
                 self.time_zone.local_to_instant(self.progress).saturating_sub(size_ms),
                 now_ms,
@@ -362,12 +377,12 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        for (span, pane) in self.panes.iter_mut().filter(|(_, pane)| !pane.keys.is_empty()) {
-            pane.write_to_store(*span, self.max_parallelism, store)?;
-            pane.release_memory_after_spill(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
+        for (span, slice) in self.slices.iter_mut().filter(|(_, slice)| !slice.keys.is_empty()) {
+            slice.write_to_store(*span, self.max_parallelism, store)?;
+            slice.release_memory_after_spill(SliceState::new(&self.key_types, &self.plan.aggregates)?);
         }
         self.fits_in_memory = false;
-        self.spare_panes.clear();
+        self.spare_slices.clear();
         self.merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         Ok(())
     }
@@ -377,7 +392,7 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.panes.values().map(WindowPane::memory_bytes).sum::<usize>() + self.merge_table.memory_bytes()
+        self.slices.values().map(SliceState::memory_bytes).sum::<usize>() + self.merge_table.memory_bytes()
     }
 
     fn untimely_row_counts(&self) -> UntimelyRowCounts {
@@ -387,15 +402,15 @@ impl StreamOperator for WindowAggregateOperator {
 
 impl WindowAggregateOperator {
     /// Returns the keys and accumulators of a window slice, creating empty ones if the slice is new.
-    fn get_or_create_pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
-        match self.panes.entry(span) {
+    fn get_or_create_slice(&mut self, span: TimeSpan) -> Result<&mut SliceState> {
+        match self.slices.entry(span) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
-                let pane = match self.spare_panes.pop() {
-                    Some(pane) => pane,
-                    None => WindowPane::new(&self.key_types, &self.plan.aggregates)?,
+                let slice = match self.spare_slices.pop() {
+                    Some(slice) => slice,
+                    None => SliceState::new(&self.key_types, &self.plan.aggregates)?,
                 };
-                Ok(entry.insert(pane))
+                Ok(entry.insert(slice))
             }
         }
     }

@@ -1,17 +1,21 @@
-//! Restores a window aggregate from a checkpoint: first its progress, then its slices. With a disk store, the slices
-//! stay on disk until a window needs them.
+//! Restores a window aggregate from a checkpoint: first its progress (the time up to which windows had fired), then its
+//! slices (the accumulators of each time span). With a disk store, the slices stay on disk until a window needs them.
+//! After rescaling, the state may come from several checkpointed subtasks.
 
-use super::WindowAggregateOperator;
 use super::blob::{self, WindowAggregateBlob};
-use super::pane::{self, LOAD_CHUNK_ENTRIES, SliceSpan};
+use super::slice_state::{self, LOAD_CHUNK_ENTRIES, TimeSpan};
+use super::{NO_TIME_YET, WindowAggregateOperator};
 use crate::error::Result;
 use crate::state::{KeyedStateStore, StateStoreKind};
+
+/// An upper bound for a scan of the whole store.
+const AFTER_ALL_KEYS: [u8; 32] = [0xff; 32];
 
 /// Consecutive store entries of one slice, which are loaded together.
 #[derive(Default)]
 struct SliceChunk {
     /// None before the first entry.
-    span: Option<SliceSpan>,
+    span: Option<TimeSpan>,
     /// Each grouping key with its encoded accumulators.
     entries: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -29,6 +33,8 @@ impl WindowAggregateOperator {
             subtasks.push(blob::decode_checkpoint_blob(blob, &stored_key_groups)?);
         }
 
+        // Remember which windows each subtask had emitted, so that none is emitted twice. A pre-aggregation emits no
+        // windows.
         if !self.plan.phase.is_partial() {
             self.restored.record_subtasks(&subtasks);
         }
@@ -46,18 +52,19 @@ impl WindowAggregateOperator {
 
         if let Some(progress) = subtasks.iter().map(|subtask| subtask.progress).min() {
             self.progress = progress;
-            self.watermark = if progress == i64::MIN { progress } else { self.time_zone.local_to_instant(progress) };
-            self.early_fired.restore(subtasks, self.slicer.is_some());
+            self.watermark = if progress == NO_TIME_YET { progress } else { self.time_zone.local_to_instant(progress) };
+            let is_sliced = self.slicer.is_some();
+            self.early_fired.restore(subtasks, is_sliced);
         }
     }
 
-    /// Creates an empty pane for each stored slice, which records in which key groups its entries are.
+    /// Creates an empty state for each stored slice, which records in which key groups its entries are.
     fn register_spilled_slices(&mut self, subtasks: &[WindowAggregateBlob]) -> Result<()> {
         for (span, key_groups) in subtasks.iter().flat_map(|subtask| &subtask.slices) {
             if !key_groups.is_empty() {
-                let pane = self.get_or_create_pane(*span)?;
-                pane.is_spilled = true;
-                pane.stored_key_groups.extend(key_groups);
+                let slice = self.get_or_create_slice(*span)?;
+                slice.is_spilled = true;
+                slice.stored_key_groups.extend(key_groups);
             }
         }
         Ok(())
@@ -65,24 +72,25 @@ impl WindowAggregateOperator {
 
     fn load_all_slices(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut chunk = SliceChunk::default();
-        store.scan(&[], &[0xff; 32], &mut |store_key, value| {
-            let (span, key) = pane::parse_store_key(store_key)?;
+        store.scan(&[], &AFTER_ALL_KEYS, &mut |store_key, value| {
+            let (span, key) = slice_state::parse_store_key(store_key)?;
             if chunk.span != Some(span) || chunk.entries.len() == LOAD_CHUNK_ENTRIES {
-                self.move_chunk_into_pane(&mut chunk)?;
+                self.move_chunk_into_slice(&mut chunk)?;
                 chunk.span = Some(span);
             }
             chunk.entries.push((key.to_vec(), value.to_vec()));
             Ok(true)
         })?;
 
-        self.move_chunk_into_pane(&mut chunk)?;
+        self.move_chunk_into_slice(&mut chunk)?;
         store.forget_restored();
         Ok(())
     }
 
-    fn move_chunk_into_pane(&mut self, chunk: &mut SliceChunk) -> Result<()> {
+    fn move_chunk_into_slice(&mut self, chunk: &mut SliceChunk) -> Result<()> {
         if let Some(span) = chunk.span {
-            let max_sequence = self.get_or_create_pane(span)?.merge_stored_entries(&chunk.entries)?;
+            let max_sequence = self.get_or_create_slice(span)?.merge_stored_entries(&chunk.entries)?;
+            // Rows are numbered in arrival order, and new ones must follow all restored ones.
             self.next_sequence = self.next_sequence.max(1 + max_sequence);
             chunk.entries.clear();
         }

@@ -1,10 +1,12 @@
-//! Subtasks that fire windows by the clock, in a pause or in processing time, may be at different windows when a
-//! checkpoint is taken. A restored subtask continues from the latest of them. It first emits the windows in between,
-//! but only for the keys of the subtasks that had not emitted them, because overlapping windows still have their
-//! slices.
+//! Prevents lost and duplicate windows when a subtask restores the state of several. Subtasks that fire windows by
+//! their own clock (in processing time, or while the input is idle) may be at different windows at a checkpoint.
+//!
+//! Suppose that subtask A had fired up to 10:00, and B up to 10:05. The restored subtask first fires the windows in
+//! between, but only for A's keys. B's keys must be filtered out, because their state is still there for later,
+//! overlapping windows. A "group" is a key's index in a table; a "key group" is a hash partition, as in Flink.
 
-use super::WindowAggregateOperator;
 use super::blob::WindowAggregateBlob;
+use super::{NO_TIME_YET, WindowAggregateOperator};
 use crate::error::Result;
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{KeyTable, hash_rows};
@@ -29,6 +31,7 @@ struct SubtaskProgress {
 impl RestoredProgress {
     pub fn record_subtasks(&mut self, subtasks: &[WindowAggregateBlob]) {
         self.subtasks.clear();
+        // A subtask whose input had ended has no windows left, and must not make all others fire.
         for subtask in subtasks.iter().filter(|subtask| subtask.progress != END_OF_TIME) {
             let mut key_groups = KeyGroupSet::default();
             subtask.slices.iter().for_each(|(_, slice_key_groups)| key_groups.extend(slice_key_groups));
@@ -40,7 +43,8 @@ impl RestoredProgress {
         self.subtasks.is_empty()
     }
 
-    /// Whether the window was emitted for this key group before the checkpoint.
+    /// Whether the window was emitted for this key group before the checkpoint. A window fires at its last millisecond,
+    /// `window_end - 1`.
     fn has_emitted(&self, window_end: i64, key_group: u16) -> bool {
         let owners = self.subtasks.iter().filter(|subtask| subtask.key_groups.contains(key_group));
         owners.map(|subtask| subtask.fired_until).min().is_some_and(|fired_until| window_end - 1 <= fired_until)
@@ -78,7 +82,8 @@ impl WindowAggregateOperator {
         Ok(hashes)
     }
 
-    /// Emits the open windows, whose rows have times from a wrong clock, and starts again without a time.
+    /// Recovers from a checkpoint that was taken while the system clock was ahead: emits all open windows and resets
+    /// event time, so that rows with correct times are not late.
     pub(super) fn emit_all_and_reset_time(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.plan.phase.is_partial() {
             self.flush_partial_results(END_OF_TIME, context)?;
@@ -88,8 +93,8 @@ impl WindowAggregateOperator {
 
         self.merge_table = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         self.early_fired = Default::default();
-        self.progress = i64::MIN;
-        self.watermark = i64::MIN;
+        self.progress = NO_TIME_YET;
+        self.watermark = NO_TIME_YET;
         self.last_fired_end = None;
         Ok(())
     }
@@ -100,7 +105,7 @@ impl WindowAggregateOperator {
             return Ok(());
         };
         if self.uses_processing_time() {
-            // Another machine's clock may have been wrong.
+            // The clock of the machine that took the checkpoint may have been ahead, so stop before the present.
             latest = latest.min(self.time_zone.watermark_to_local(context.now_ms.saturating_sub(1)));
         }
 

@@ -1,6 +1,12 @@
 //! Assigns rows to slices, detects late rows and adds the others to their slices' accumulators.
+//!
+//! A slice is one of the consecutive time spans of which windows are composed. If an upstream operator attached the
+//! window bounds as columns, there is no `slicer` and each slice is a whole window.
+//!
+//! In the `Global` and `Merge` phases of a two-phase aggregation, the input rows are partial results with these
+//! columns: the keys, the accumulator states, `slice_end`, and the number of original rows.
 
-use super::pane::SliceSpan;
+use super::slice_state::TimeSpan;
 use super::slicer::WindowSlicer;
 use super::{SliceAssignBuffers, WindowAggregateOperator, timestamp_units_per_ms};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -11,19 +17,23 @@ use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
 use std::borrow::Cow;
 
+/// The positions of the last two columns of partial results, counted from the end.
+const SLICE_END_FROM_END: usize = 2;
+const ROW_COUNT_FROM_END: usize = 1;
+
 impl WindowAggregateOperator {
-    /// End of the last window that the slice belongs to.
-    pub(super) fn last_window_end(&self, span: SliceSpan) -> Option<i64> {
+    /// The end of the last window that the slice belongs to. None if it lies in a gap between HOP windows.
+    pub(super) fn last_window_end(&self, span: TimeSpan) -> Option<i64> {
         self.slicer.map_or(Some(span.end), |slicer| slicer.last_window_end(span.end))
     }
 
-    pub(super) fn next_unfired_window_end(&self, span: SliceSpan) -> i64 {
+    pub(super) fn next_unfired_window_end(&self, span: TimeSpan) -> i64 {
         self.slicer.map_or(span.end, |slicer| slicer.next_window_end(span.end, self.progress))
     }
 
     /// The span of the window that contains this slice and has this end.
-    pub(super) fn window_ending_at(&self, end: i64, slice: SliceSpan) -> SliceSpan {
-        SliceSpan { end, start: self.slicer.map_or(slice.start, |slicer| slicer.window_start(end)) }
+    pub(super) fn window_ending_at(&self, end: i64, slice: TimeSpan) -> TimeSpan {
+        TimeSpan { end, start: self.slicer.map_or(slice.start, |slicer| slicer.window_start(end)) }
     }
 
     fn require_slicer(&self) -> Result<WindowSlicer> {
@@ -31,31 +41,34 @@ impl WindowAggregateOperator {
         self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, message))
     }
 
-    fn is_late(&self, span: SliceSpan) -> bool {
+    fn is_late(&self, span: TimeSpan) -> bool {
         // If an upstream operator assigned the processing-time windows, they have always ended before their rows arrive
         // here. So do not treat the rows as late; they are emitted at the next clock tick.
         if self.uses_processing_time() && self.slicer.is_none() {
             return false;
         }
+        // The local phase leaves the decision to the global one. A window has fired once the operator's progress has
+        // reached its last millisecond, `end - 1`.
         self.plan.phase != AggregationPhase::Local
             && self.last_window_end(span).is_some_and(|end| end - 1 <= self.progress)
     }
 
-    fn describe_late_row(&self, span: SliceSpan) -> LateRow {
+    fn describe_late_row(&self, span: TimeSpan) -> LateRow {
         LateRow {
             window_end_ms: self.last_window_end(span).unwrap_or(span.end),
+            // With a time zone, `progress` is a local time and cannot be compared with the watermark.
             event_time_ms: if self.time_zone.is_local() { self.progress } else { self.progress.max(self.watermark) },
         }
     }
 
     /// Groups the batch's rows by window slice, in `scratch.slices`.
     fn group_rows_by_slice(&mut self, batch: &RecordBatch) -> Result<()> {
-        let row_spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
+        let row_spans: Vec<Option<TimeSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
             // Partial results carry the end of their slice.
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
                 let slicer = self.require_slicer()?;
-                let ends = as_bigint_array(batch.column(batch.num_columns() - 2))?;
-                ends.values().iter().map(|&end| Some(SliceSpan { end, start: slicer.slice_start(end) })).collect()
+                let ends = as_bigint_array(batch.column(batch.num_columns() - SLICE_END_FROM_END))?;
+                ends.values().iter().map(|&end| Some(TimeSpan { end, start: slicer.slice_start(end) })).collect()
             }
             (WindowKind::Attached { start, end }, ..) => {
                 read_window_spans(batch.column(*start), batch.column(*end), &mut self.scratch.time_buffer)?
@@ -63,7 +76,7 @@ impl WindowAggregateOperator {
             (_, _, TimeDomain::Processing) => {
                 let slicer = self.require_slicer()?;
                 let end = slicer.slice_end(self.now);
-                vec![Some(SliceSpan { end, start: slicer.slice_start(end) }); batch.num_rows()]
+                vec![Some(TimeSpan { end, start: slicer.slice_start(end) }); batch.num_rows()]
             }
             (_, _, TimeDomain::Event { column }) => return self.group_rows_by_event_time(batch.column(column)),
         };
@@ -93,8 +106,8 @@ impl WindowAggregateOperator {
         }
 
         // The previous row's slice is reused if it fits. It starts as an empty range.
-        let mut span = SliceSpan { start: i64::MAX, end: i64::MIN };
-        let row_spans: Vec<Option<SliceSpan>> = times
+        let mut span = TimeSpan { start: i64::MAX, end: i64::MIN };
+        let row_spans: Vec<Option<TimeSpan>> = times
             .iter()
             .enumerate()
             .map(|(row, time)| {
@@ -114,7 +127,7 @@ impl WindowAggregateOperator {
     }
 
     /// Rows without a span have a NULL time, and are only counted.
-    fn group_rows_by_span(&mut self, row_spans: &[Option<SliceSpan>]) {
+    fn group_rows_by_span(&mut self, row_spans: &[Option<TimeSpan>]) {
         self.scratch.slices.group_rows_by_span(row_spans);
         self.untimely.null_time_rows += (row_spans.len() - self.scratch.slices.rows.len()) as u64;
     }
@@ -124,6 +137,7 @@ impl WindowAggregateOperator {
         self.group_rows_by_slice(batch)?;
         let slices = &self.scratch.slices;
         let late_slices = || slices.iter().filter(|(span, _)| self.is_late(*span));
+        // The late row that arrived first is reported to the user as an example.
         let Some((first_late_slice, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
             return Ok(Vec::new());
         };
@@ -141,7 +155,7 @@ impl WindowAggregateOperator {
         self.untimely.late_rows += match self.plan.phase {
             // A partial result stands for several rows.
             AggregationPhase::Global | AggregationPhase::Merge => {
-                let counts = as_bigint_array(batch.column(batch.num_columns() - 1))?;
+                let counts = as_bigint_array(batch.column(batch.num_columns() - ROW_COUNT_FROM_END))?;
                 late_rows.iter().map(|row| counts.value(*row as usize) as u64).sum()
             }
             _ => late_rows.len() as u64,
@@ -201,37 +215,40 @@ impl WindowAggregateOperator {
     /// Adds rows to one window slice. `scratch.hashes` must hold the hashes of `keys`.
     fn add_rows_to_slice(
         &mut self,
-        span: SliceSpan,
+        span: TimeSpan,
         columns: &[ArrayRef],
         keys: &[ArrayRef],
         rows: RowSelection<'_>,
         first_sequence: u64,
     ) -> Result<()> {
         if self.pause.is_idle() || !self.early_fired.windows.is_empty() {
-            self.early_fired.reopen_windows_including(span, self.slicer.is_some());
+            let is_sliced = self.slicer.is_some();
+            self.early_fired.reopen_windows_including(span, is_sliced);
         }
 
         self.merge_table.invalidate_if_slice_is_merged(span);
-        self.get_or_create_pane(span)?;
-        let pane = self.panes.get_mut(&span).expect("made above");
+        // The slice is looked up again after it is created, so that only one field of `self` stays borrowed.
+        self.get_or_create_slice(span)?;
+        let slice = self.slices.get_mut(&span).expect("made above");
         let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;
-        pane.find_or_create_groups(keys, hashes, rows, groups)?;
+        slice.find_or_create_groups(keys, hashes, rows, groups)?;
 
         match self.plan.phase {
             AggregationPhase::Global => {
-                pane.accumulators.merge_partial_results(groups, &columns[self.plan.keys.len()..])?
+                slice.accumulators.merge_partial_results(groups, &columns[self.plan.keys.len()..])?
             }
             AggregationPhase::Merge => {
-                // The row count is an accumulator here, and follows `slice_end`.
+                // This phase emits partial results again, so it sums the row counts like any other accumulator. Only
+                // `slice_end` is not a state column.
                 let mut states = columns[self.plan.keys.len()..].to_vec();
-                states.remove(states.len() - 2);
-                pane.accumulators.merge_partial_results(groups, &states)?;
+                states.remove(states.len() - SLICE_END_FROM_END);
+                slice.accumulators.merge_partial_results(groups, &states)?;
             }
-            _ => pane.accumulators.update(groups, columns, None, first_sequence, rows)?,
+            _ => slice.accumulators.update(groups, columns, None, first_sequence, rows)?,
         }
 
         if self.uses_disk_store {
-            pane.mark_dirty(groups);
+            slice.mark_dirty(groups);
         }
         Ok(())
     }
@@ -242,7 +259,7 @@ fn read_window_spans(
     start_column: &ArrayRef,
     end_column: &ArrayRef,
     start_buffer: &mut Vec<i64>,
-) -> Result<Vec<Option<SliceSpan>>> {
+) -> Result<Vec<Option<TimeSpan>>> {
     let mut end_buffer = Vec::new();
     let starts = as_i64(start_column, start_buffer);
     let ends = as_i64(end_column, &mut end_buffer);
@@ -253,7 +270,7 @@ fn read_window_spans(
         if start_column.is_null(row) || end_column.is_null(row) {
             return None;
         }
-        Some(SliceSpan {
+        Some(TimeSpan {
             start: starts[row].div_euclid(start_units_per_ms),
             end: ends[row].div_euclid(end_units_per_ms),
         })

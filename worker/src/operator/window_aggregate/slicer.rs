@@ -1,5 +1,7 @@
 //! Window arithmetic: time is cut into slices so that every window consists of whole consecutive slices, and each row
 //! belongs to one slice. Times are in milliseconds; windows and slices are `[start, end)`.
+//!
+//! For example, HOP windows of 10 minutes that start every 4 have slices of 2 minutes, the greatest common divisor.
 
 use ef_proto::plan::{CalendarWindows, WindowGrid, WindowKind};
 
@@ -29,6 +31,7 @@ impl WindowSlicer {
         Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
     }
 
+    /// Rounds `time` down to `offset` plus a multiple of `unit`.
     fn floor_to_grid(&self, time: i64, unit: i64) -> i64 {
         let since_offset = time.saturating_sub(self.offset);
         since_offset.saturating_sub(since_offset.rem_euclid(unit)).saturating_add(self.offset)
@@ -60,6 +63,7 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return Some(calendar.last_window_end(slice_end));
         }
+        // `unit` is the distance between window starts. The last window is the last to start at or before the slice.
         let unit = if self.cumulate { self.size } else { self.step };
         let end = self.floor_to_grid(slice_end.saturating_sub(self.slice), unit).saturating_add(self.size);
         (end >= slice_end).then_some(end)
@@ -67,6 +71,7 @@ impl WindowSlicer {
 
     /// The end of the first window that contains the slice and has not fired (`end - 1 > fired_until`).
     pub fn next_window_end(&self, slice_end: i64, fired_until: i64) -> i64 {
+        // `end - 1 > fired_until` is the same as `end >= fired_until + 2`.
         let min_end = slice_end.max(fired_until.saturating_add(2));
         if let Some(calendar) = &self.calendar {
             return calendar.slice_end(min_end - 1);
@@ -85,8 +90,10 @@ impl WindowSlicer {
         if self.cumulate { self.floor_to_grid(end - 1, self.size) } else { end - self.size }
     }
 
-    /// The time at which the slices of a window are divided for merging. Many consecutive HOP
-    /// windows share it. Windows that overlap little are cheaper to merge from their start.
+    /// Chooses the time that divides a window's slices into older ones, which later windows drop one by one, and newer
+    /// ones, which are kept as a running total. It is the start rounded up to the window size, so consecutive HOP
+    /// windows share it and reuse each other's merges. Windows that overlap little are cheaper to merge from their
+    /// start.
     pub fn choose_merge_pivot(&self, window_start: i64) -> i64 {
         if self.cumulate || self.calendar.is_some() || self.size / self.step <= OVERLAP_MAX {
             return window_start;

@@ -1,9 +1,10 @@
-//! Fires a HOP or CUMULATE window that may be larger than memory, a few key groups at a time. The slices are merged in
-//! the same order as in memory, so floating-point results have the same digits.
+//! Fires a HOP or CUMULATE window that may be larger than memory. Its state consists of slices, one per time span,
+//! which were spilled to disk. A few key groups at a time are read from all slices, merged, emitted and dropped. The
+//! slices are merged in the same order as in memory, so floating-point results have the same digits.
 
 use super::WindowAggregateOperator;
 use super::merged::{PivotedWindow, SliceMergeTable, slices_between};
-use super::pane::{SliceSpan, WindowPane};
+use super::slice_state::{SliceState, TimeSpan};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
@@ -12,38 +13,45 @@ use ef_proto::features::CLUSTER;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Each window reads all its slices from disk again. For a window with more slices, that is too slow: it is loaded.
+/// Each window reads all its slices from disk again. With more slices than this, that is too slow, so they are loaded
+/// into memory instead.
 const SLICES_MAX: usize = 32;
 
 impl WindowAggregateOperator {
     /// Whether the window has slices on disk, and is not known to fit into memory.
     #[inline]
-    pub(super) fn should_emit_from_disk(&self, window: SliceSpan) -> bool {
-        let slices = slices_between(window.start, window.end);
-        // Small runtimes leave this code out. Other builds without RocksDB may have a simulated disk.
-        (CLUSTER || cfg!(feature = "rocksdb"))
+    pub(super) fn should_emit_from_disk(&self, window: TimeSpan) -> bool {
+        let span_range = slices_between(window.start, window.end);
+        // This constant lets the compiler omit the code from the builds for small devices. A cluster build needs it
+        // even without RocksDB, because it may have a simulated disk.
+        let may_have_disk_store = CLUSTER || cfg!(feature = "rocksdb");
+        may_have_disk_store
             && !self.fits_in_memory
-            && self.panes.range(slices).nth(SLICES_MAX).is_none()
-            && self.panes.range(slices).any(|(_, pane)| pane.is_spilled)
+            && self.slices.range(span_range).nth(SLICES_MAX).is_none()
+            && self.slices.range(span_range).any(|(_, slice)| slice.is_spilled)
     }
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.
     pub(super) fn emit_from_disk(&mut self, window: PivotedWindow, context: &mut OperatorContext<'_>) -> Result<()> {
-        let slices = slices_between(window.start, window.end);
+        let span_range = slices_between(window.start, window.end);
+        // Write what is in memory first, so that the store has the whole window.
         let mut key_groups = KeyGroupSet::default();
-        for (span, pane) in self.panes.range_mut(slices) {
-            pane.write_to_store(*span, self.max_parallelism, context.store)?;
-            key_groups.extend(&pane.stored_key_groups);
+        for (span, slice) in self.slices.range_mut(span_range) {
+            slice.write_to_store(*span, self.max_parallelism, context.store)?;
+            key_groups.extend(&slice.stored_key_groups);
         }
 
-        let mut loaded_parts = BTreeMap::<SliceSpan, WindowPane>::new();
+        let mut loaded_parts = BTreeMap::<TimeSpan, SliceState>::new();
         let mut window_bytes = 0;
         while let Some(key_group) = key_groups.pop() {
-            for (span, _) in self.panes.range(slices).filter(|(_, pane)| pane.stored_key_groups.contains(key_group)) {
+            for (span, _) in
+                self.slices.range(span_range).filter(|(_, slice)| slice.stored_key_groups.contains(key_group))
+            {
                 let part = match loaded_parts.entry(*span) {
                     Entry::Occupied(part) => part.into_mut(),
-                    Entry::Vacant(part) => part.insert(WindowPane::new(&self.key_types, &self.plan.aggregates)?),
+                    Entry::Vacant(part) => part.insert(SliceState::new(&self.key_types, &self.plan.aggregates)?),
                 };
+                // Loading yields the highest arrival sequence number in the state. New rows must follow it.
                 self.next_sequence = self.next_sequence.max(1 + part.load_key_group(key_group, *span, context.store)?);
             }
 
@@ -52,15 +60,16 @@ impl WindowAggregateOperator {
                 let mut merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
                 let groups = merge_table.slide_to_window(&mut loaded_parts, window)?;
                 let accumulators = merge_table.accumulators.last_computed_window();
-                let window_span = SliceSpan { start: window.start, end: window.end };
+                let window_span = TimeSpan { start: window.start, end: window.end };
                 self.emit_window(&merge_table.keys, accumulators, &groups, window_span, context)?;
 
                 window_bytes +=
-                    merge_table.memory_bytes() + loaded_parts.values().map(WindowPane::memory_bytes).sum::<usize>();
+                    merge_table.memory_bytes() + loaded_parts.values().map(SliceState::memory_bytes).sum::<usize>();
                 loaded_parts.clear();
             }
         }
 
+        // If this window needed at most half the memory budget, the next one is loaded as a whole.
         self.fits_in_memory = window_bytes <= self.memory_share / 2;
         Ok(())
     }

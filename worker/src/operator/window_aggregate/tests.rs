@@ -248,7 +248,7 @@ fn agrees(
         assert_eq!(late_rows as u64, late, "every late row goes to the late output");
     }
     assert!(
-        [(&operator, &out), (&below, &between)].iter().all(|(operator, world)| operator.panes.is_empty()
+        [(&operator, &out), (&below, &between)].iter().all(|(operator, world)| operator.slices.is_empty()
             && (world.store.kind == StateStoreKind::Memory || world.store.map.is_empty())),
         "fired windows leave nothing behind"
     );

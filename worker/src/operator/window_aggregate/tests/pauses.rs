@@ -57,7 +57,7 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
         assert_eq!(shown(&mut out), []);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
         assert_eq!((shown(&mut out), fresh.untimely_row_counts().late_rows), (vec![(1, 30)], 0));
-        assert!(fresh.panes.is_empty() && fresh.early_fired.windows.is_empty());
+        assert!(fresh.slices.is_empty() && fresh.early_fired.windows.is_empty());
     }
 }
 

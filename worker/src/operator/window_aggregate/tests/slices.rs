@@ -64,7 +64,7 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
         assert_eq!(left(&mut out), [(1, 10, 1)]);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), [(1, 20, 1)]);
-        assert!(fresh.panes.is_empty() && (kind == StateStoreKind::Memory || out.store.map.is_empty()));
+        assert!(fresh.slices.is_empty() && (kind == StateStoreKind::Memory || out.store.map.is_empty()));
     }
 }
 

@@ -1,11 +1,11 @@
-//! A pane: the keys and accumulators of one slice (or one attached window). Store key: key group (u16 BE),
-//! end and start (i64 BE, sign flipped), the key's bytes. Value: the accumulator state.
+//! The state of one slice, a time span of which windows are composed, and how it is spilled, loaded and deleted. A
+//! "group" is a key's index in the slice; a "key group" is a hash partition of all keys, as in Flink.
 //!
-//! A slice records the key groups in which the store has entries for it, even across a restore. So loading it costs one
-//! short scan per such key group (about 5 µs in RocksDB, each yielding at least one entry), and no scan crosses the
-//! tombstones of deleted slices, which precede it in every key group. Slices are deleted key by key, because each range
-//! deletion slows every later scan until the next flush, which would add up over many small windows. Range deletion is
-//! used only for key groups with many keys.
+//! Store key: key group (u16 BE), end and start (i64 BE, sign flipped), the key's bytes. Value: the accumulators.
+//!
+//! A slice records in which key groups it has stored entries. Loading it costs one short scan for each (about 5 µs in
+//! RocksDB), and no scan crosses the tombstones of older slices. Slices are deleted key by key unless a key group has
+//! many keys, because each range deletion slows every later scan until the next flush.
 
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection};
@@ -21,16 +21,16 @@ use ef_proto::schema::DataType;
 /// The time range `[start, end)` of a slice or a window. Spans sort by their end. The start matters only for windows
 /// whose bounds are input columns, which may share an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SliceSpan {
+pub struct TimeSpan {
     pub end: i64,
     pub start: i64,
 }
 
-impl SliceSpan {
-    /// Whether this window includes the rows of a pane. Without `is_sliced`, panes are whole windows, which may
+impl TimeSpan {
+    /// Whether this window includes the rows of a slice. Without `is_sliced`, slices are whole windows, which may
     /// overlap.
-    pub fn includes_pane(self, pane: SliceSpan, is_sliced: bool) -> bool {
-        if is_sliced { self.start < pane.end && pane.end <= self.end } else { self == pane }
+    pub fn includes_slice(self, slice: TimeSpan, is_sliced: bool) -> bool {
+        if is_sliced { self.start < slice.end && slice.end <= self.end } else { self == slice }
     }
 }
 
@@ -46,18 +46,21 @@ const STORED: u8 = 4;
 
 /// If a window slice has at least this many keys in a key group, they are removed with one range deletion instead of
 /// one by one.
-const RANGE_KEYS: usize = 1024;
+const RANGE_DELETE_KEYS_MIN: usize = 1024;
 
 /// The length of a store key's prefix, before the grouping key.
-pub const KEY_PREFIX_BYTES: usize = 18;
+pub const KEY_PREFIX_BYTES: usize = KEY_GROUP_BYTES + 2 * TIME_BYTES;
+const KEY_GROUP_BYTES: usize = 2;
+const TIME_BYTES: usize = 8;
 
 /// The grouping keys and their accumulators in one window slice, the unit of time of which windows are composed.
-pub struct WindowPane {
+pub struct SliceState {
     pub keys: KeyTable,
     pub accumulators: GroupAccumulators,
     /// For each key of this window slice that was merged into a window before, its cached index in the
     /// [`super::merged::SliceMergeTable`].
     pub merge_table_groups: Vec<u32>,
+    /// For each group, a combination of [`DIRTY`], [`COMPLETE`] and [`STORED`].
     flags: Vec<u8>,
     /// Whether the store may hold state of this window slice that is not in memory.
     pub is_spilled: bool,
@@ -65,7 +68,7 @@ pub struct WindowPane {
     pub stored_key_groups: KeyGroupSet,
 }
 
-pub fn write_store_key_prefix(key_group: u16, span: SliceSpan, out: &mut Vec<u8>) {
+pub fn write_store_key_prefix(key_group: u16, span: TimeSpan, out: &mut Vec<u8>) {
     out.extend_from_slice(&key_group.to_be_bytes());
     for time in [span.end, span.start] {
         out.extend_from_slice(&((time as u64) ^ (1 << 63)).to_be_bytes());
@@ -73,9 +76,9 @@ pub fn write_store_key_prefix(key_group: u16, span: SliceSpan, out: &mut Vec<u8>
 }
 
 /// Splits a store key into its slice and its grouping key.
-pub fn parse_store_key(key: &[u8]) -> Result<(SliceSpan, &[u8])> {
-    match (decode_time_at(key, 2), decode_time_at(key, 10)) {
-        (Some(end), Some(start)) => Ok((SliceSpan { end, start }, &key[KEY_PREFIX_BYTES..])),
+pub fn parse_store_key(key: &[u8]) -> Result<(TimeSpan, &[u8])> {
+    match (decode_time_at(key, KEY_GROUP_BYTES), decode_time_at(key, KEY_GROUP_BYTES + TIME_BYTES)) {
+        (Some(end), Some(start)) => Ok((TimeSpan { end, start }, &key[KEY_PREFIX_BYTES..])),
         _ => Err(Error::corrupt("a key of a window's state is cut short")),
     }
 }
@@ -85,11 +88,12 @@ fn decode_time_at(key: &[u8], offset: usize) -> Option<i64> {
     Some((u64::from_be_bytes(*bytes) ^ (1 << 63)) as i64)
 }
 
-impl WindowPane {
-    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<WindowPane> {
-        Ok(WindowPane {
+impl SliceState {
+    pub fn new(types: &[DataType], aggregates: &[AggregateCall]) -> Result<SliceState> {
+        let retracting = false;
+        Ok(SliceState {
             keys: KeyTable::new(types)?,
-            accumulators: GroupAccumulators::new(aggregates, false)?,
+            accumulators: GroupAccumulators::new(aggregates, retracting)?,
             merge_table_groups: Vec::new(),
             flags: Vec::new(),
             is_spilled: false,
@@ -118,6 +122,7 @@ impl WindowPane {
     }
 
     fn grow_flags(&mut self) {
+        // A key that is new in memory may still have state in the store, if the slice was spilled.
         let initial_flags = if self.is_spilled { 0 } else { COMPLETE };
         self.flags.resize(self.keys.bound().max(self.flags.len()), initial_flags);
     }
@@ -132,7 +137,7 @@ impl WindowPane {
     }
 
     /// Appends the group's store key to `out` and returns its key group.
-    fn write_store_key(&self, group: u32, span: SliceSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
+    fn write_store_key(&self, group: u32, span: TimeSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
         let key_group = key_group(self.keys.hash_of(group), max_parallelism);
         write_store_key_prefix(key_group, span, out);
         self.keys.encode(group, out);
@@ -143,7 +148,7 @@ impl WindowPane {
     /// groups, in any order.
     pub fn write_to_store(
         &mut self,
-        span: SliceSpan,
+        span: TimeSpan,
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
@@ -157,7 +162,7 @@ impl WindowPane {
 
     fn write_all_groups(
         &mut self,
-        span: SliceSpan,
+        span: TimeSpan,
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
@@ -177,11 +182,11 @@ impl WindowPane {
 
     fn write_dirty_groups(
         &mut self,
-        span: SliceSpan,
+        span: TimeSpan,
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
-        let mut dirty_keys = SortedStoreKeys::with_common_byte_range(2..KEY_PREFIX_BYTES);
+        let mut dirty_keys = SortedStoreKeys::with_common_byte_range(KEY_GROUP_BYTES..KEY_PREFIX_BYTES);
         for group in 0..self.keys.bound() as u32 {
             if self.flags[group as usize] & DIRTY != 0 {
                 dirty_keys.push(group, |out| {
@@ -221,14 +226,13 @@ impl WindowPane {
 
     /// Marks the slice as spilled and replaces its tables with the empty ones of `fresh`. The old tables are dropped
     /// rather than reused, to free their memory.
-    pub fn release_memory_after_spill(&mut self, fresh: WindowPane) {
+    pub fn release_memory_after_spill(&mut self, fresh: SliceState) {
         let stored = std::mem::take(&mut self.stored_key_groups);
-        *self = WindowPane { is_spilled: true, stored_key_groups: stored, ..fresh };
+        *self = SliceState { is_spilled: true, stored_key_groups: stored, ..fresh };
     }
 
-    /// Loads the window slice's state that was spilled to disk. Returns the highest row number in it (rows are numbered
-    /// in arrival order).
-    pub fn load_spilled_state(&mut self, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
+    /// Loads the state that was spilled to disk. Returns the highest arrival sequence number in it, or 0 if none.
+    pub fn load_spilled_state(&mut self, span: TimeSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
         if !self.is_spilled {
             return Ok(0);
         }
@@ -256,9 +260,9 @@ impl WindowPane {
         Ok(max_sequence)
     }
 
-    /// Adds one key group of a stored slice to these keys, which must be of other key groups. Returns the highest row
-    /// number.
-    pub fn load_key_group(&mut self, key_group: u16, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
+    /// Loads one key group of a stored slice, for reading a large slice in parts. The keys already in memory must be of
+    /// other key groups. Returns the highest arrival sequence number loaded.
+    pub fn load_key_group(&mut self, key_group: u16, span: TimeSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
         self.stored_key_groups.clear();
         self.stored_key_groups.insert(key_group);
         self.is_spilled = true;
@@ -268,12 +272,12 @@ impl WindowPane {
     /// Deletes the window slice from the state store. All its keys must be in memory.
     pub fn delete_from_store(
         &self,
-        span: SliceSpan,
+        span: TimeSpan,
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         assert!(!self.is_spilled, "a spilled window slice must be loaded into memory before it is deleted");
-        let mut keys = SortedStoreKeys::with_common_byte_range(2..KEY_PREFIX_BYTES);
+        let mut keys = SortedStoreKeys::with_common_byte_range(KEY_GROUP_BYTES..KEY_PREFIX_BYTES);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {
                 keys.push(group as u32, |out| {
@@ -287,8 +291,8 @@ impl WindowPane {
         let mut from = Vec::new();
         let mut to = Vec::new();
 
-        for group_keys in keys.chunk_by(|a, b| a[..2] == b[..2]) {
-            if group_keys.len() < RANGE_KEYS {
+        for group_keys in keys.chunk_by(|a, b| a[..KEY_GROUP_BYTES] == b[..KEY_GROUP_BYTES]) {
+            if group_keys.len() < RANGE_DELETE_KEYS_MIN {
                 group_keys.iter().try_for_each(|key| store.delete(key))?;
             } else {
                 write_store_key_range(
@@ -304,7 +308,7 @@ impl WindowPane {
     }
 
     /// Merges entries read from the state store, each a grouping key and its state, into the accumulators that do not
-    /// include them yet.
+    /// include them yet. Returns the highest arrival sequence number merged.
     pub fn merge_stored_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<u64> {
         if entries.is_empty() {
             return Ok(0);
@@ -335,7 +339,7 @@ impl WindowPane {
 }
 
 /// Computes the store key range of one window slice in one key group.
-pub fn write_store_key_range(key_group: u16, span: SliceSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
+pub fn write_store_key_range(key_group: u16, span: TimeSpan, from: &mut Vec<u8>, to: &mut Vec<u8>) {
     from.clear();
     write_store_key_prefix(key_group, span, from);
     to.clear();
