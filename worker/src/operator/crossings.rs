@@ -1,5 +1,6 @@
-//! `CROSSINGS`: emits a row when the step between two of a key's positions cuts a line. Positions near the line are
-//! ignored. Rows are taken as they arrive; one that is older than the last of its key is late.
+//! `CROSSINGS`: emits a row when a tracked object, such as a car in a video, moves across a counting line. Each key is
+//! one object and one line. Positions within a margin around the line are ignored, so that jitter counts no crossings.
+//! Rows are taken as they arrive; one that is older than the last of its key is late.
 //!
 //! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LastPosition`].
 
@@ -76,6 +77,8 @@ impl LastPosition {
         // A point near the line only keeps the last position from expiring.
         if has_position || is_outside_margin {
             self.seen_ms = time_ms;
+
+            // The position is still valid after exactly `keep_ms`. The cap keeps the timer before the end of time.
             self.expires_ms = Some(time_ms.saturating_add_unsigned(plan.keep_ms + 1).min(i64::MAX - 1));
         }
         if !is_outside_margin {
@@ -94,8 +97,8 @@ pub struct CrossingsOperator {
     positions: KeyedEntryState<LastPosition>,
     schema: SchemaRef,
     untimely: UntimelyRowCounts,
-    /// The number of rows whose line is invalid, and the first error. A mistake in a table of rules must not stop all
-    /// sites.
+    /// The number of rows whose line cannot be parsed. They are skipped, because lines may come from a table, and one
+    /// mistake there must not fail the job at all sites.
     bad_rows: u64,
     first_error: Option<String>,
 }

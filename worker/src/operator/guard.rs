@@ -1,6 +1,10 @@
 //! Counts the rows written to a table with `'connector' = 'model-guard'`. A row adds its counts to those of its model
 //! version; a retraction subtracts them. During a rollout the counts are also kept by the time at which the rows were
 //! scored, so that both versions are compared over the same span.
+//!
+//! A rollout replaces the model version in production step by step. A guard is a quality check that can stop it, such
+//! as the share of wrong predictions. The input row `(3, 100, 4)` means that version 3 has scored 100 rows, of which 4
+//! are bad for the first guard.
 
 #[cfg(test)]
 mod tests;
@@ -66,8 +70,9 @@ impl StreamOperator for ModelGuardOperator {
         let retractions = take_retraction_flags(&mut batch, self.plan.changelog)?;
         let rollout = self.versions.loaded().served.rollout;
 
-        // The join with late labels releases rows just before the watermark that passes them, so they were scored just
-        // after the last one.
+        // If the true labels arrive later than the predictions, a join holds each row back until just before the
+        // watermark that passes it. So the previous watermark approximates when it was scored. Other rows count as
+        // scored now.
         let scored_ms =
             if self.plan.late_labels { self.guard_counts.watermark_ms.unwrap_or(i64::MIN) } else { context.now_ms };
 

@@ -1,6 +1,10 @@
 //! An operator's counts per ML model version, by which the coordinator decides whether to continue rolling out a new
 //! version. The counts are the operator's checkpoint state, so they are exactly-once, and the coordinator reads them
 //! from each checkpoint manifest.
+//!
+//! A guard is a named quality check, such as `errors`. A [`Tally`] holds the scored and the bad rows of one version and
+//! one guard. During a rollout it also splits them into periods of time, so that two versions can be compared over the
+//! same span.
 
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::model::TALLIES;
@@ -11,6 +15,9 @@ use std::collections::BTreeSet;
 
 /// Counts are retained for this many of the most recently counted model versions.
 const VERSIONS_MAX: usize = 16;
+
+/// The rollout number while no rollout is in progress.
+const NO_ROLLOUT: u32 = 0;
 
 /// An operator's counts per model version, such as scoring errors, by which the coordinator decides whether a new
 /// version may be rolled out.
@@ -71,7 +78,7 @@ impl ModelGuardCounts {
         // The periods of a rollout that has ended would only make checkpoints and a site's reports larger.
         self.tallies.iter_mut().filter(|tally| tally.rollout != rollout).for_each(periods::clear);
 
-        if rollout != 0
+        if rollout != NO_ROLLOUT
             && let Some(counted) = self.tallies.last_mut()
         {
             periods::count(counted, time_ms, rows, bad_rows);
@@ -79,6 +86,8 @@ impl ModelGuardCounts {
     }
 
     pub fn encode_snapshot(&self) -> Vec<u8> {
+        // The counts that compare a shadow version (whose outputs are not used) with the one in production have a field
+        // of their own, which older releases ignore.
         let (tallies, shadow_tallies) = guard::split_off_shadow(&self.tallies);
         let stored = control::Tallies { tallies, shadow_tallies, watermark_ms: self.watermark_ms };
         [TALLIES, &stored.encode_to_vec()].concat()

@@ -2,6 +2,10 @@
 //! a row without a label is only predicted. With `'null-inputs' = 'missing'`, boosted trees take a NULL input as
 //! missing.
 //!
+//! A model either learns online, one row at a time, or is fitted repeatedly to a training window of recent rows. Its
+//! versions are published to the model registry at barriers (`versions`), or at the end of each period of event time
+//! (`periods`). A slot is the index of a key's model in the keyed state.
+//!
 //! State: see `KeyedEntryState`; an entry is a protobuf-encoded `LearnedModelState`. The non-keyed checkpoint blob
 //! belongs to the [`ModelVersionPublisher`]. Patch memories, Q-learning and the halves of a federated learner have
 //! operators of their own.
@@ -113,6 +117,7 @@ impl LearnOperator {
                 self.row_trainer.predict_and_learn_row(model, rows, row_index, batch);
             }
 
+            // Drop the per-site outlier statistics of a restored model whose rows no longer name their site.
             if batch.sites.is_none() {
                 model.sites = None;
             }
@@ -132,7 +137,8 @@ impl LearnOperator {
                 self.prefetch_models(&slots[row_index..slots.len().min(row_index + PRELOADED_ROWS)]);
             }
 
-            // A final baseline is written again only for an alarm, or to keep it from expiring.
+            // An anomaly detector that has finished learning only scores. Its state is not marked as changed, which
+            // keeps checkpoints small, unless its alarm count changes or a TTL must be refreshed.
             let model = self.models.entry(slot);
             if self.row_trainer.online.is_final(&model.parameters)
                 && !rows.is_reset_row(row_index)
@@ -152,7 +158,8 @@ impl LearnOperator {
         }
     }
 
-    /// Reads the start of these models and the end of their guards, so that their cache misses overlap.
+    /// Loads the first parameters and the last outlier statistics of these models into the CPU cache, so that their
+    /// cache misses overlap.
     fn prefetch_models(&self, slots: &[u32]) {
         // A cache line holds eight values. They are combined only so that the reads are not optimized out.
         let mut bits = 0;
@@ -205,8 +212,11 @@ impl StreamOperator for LearnOperator {
         match self.publish_period_ms() {
             Some(_) if has_input_ended => {
                 self.end_period_if_due(watermark, context)?;
-                self.publish_period_fit_when_done(true, context)
+                let should_wait = true;
+                self.publish_period_fit_when_done(should_wait, context)
             }
+
+            // A period's end is exclusive, so it is reached when the watermark is at the period's last millisecond.
             Some(_) => self.end_period_if_due(watermark + 1, context),
             None if has_input_ended => self.create_version_if_due(VersionOccasion::End, context),
             None => Ok(()),
@@ -215,7 +225,10 @@ impl StreamOperator for LearnOperator {
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.publish_period_ms() {
-            Some(_) => self.publish_period_fit_when_done(false, context),
+            Some(_) => {
+                let should_wait = false;
+                self.publish_period_fit_when_done(should_wait, context)
+            }
             None => self.create_version_if_due(VersionOccasion::Barrier, context),
         }
     }

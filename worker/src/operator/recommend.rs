@@ -1,5 +1,9 @@
 //! `ML_RECOMMEND`: counts each click, and appends the items that are proposed to its customer afterwards.
 //!
+//! The [`ItemGraph`] counts which items the same customers click; these are an item's neighbours. All counts are halved
+//! periodically, so that old clicks fade. A handle is an item's number and its generation, which changes when the
+//! number is reused for another item.
+//!
 //! State: the customers are a `KeyedEntryState` with the prefix `c`, which can expire and spill. An entry is the
 //! handles of the customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and
 //! its number (u32 BE). Its value is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key,
@@ -27,7 +31,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 const ITEM_PREFIX: [u8; 3] = [0, 0, b'i'];
 
-/// The header of a `KeyedEntryState` value with a timer, which the scan for expired customers skips.
+/// Items share the store with customers. This prefix makes an item look like a `KeyedEntryState` value with a timer, so
+/// that the scan for expired customers skips it.
 const NEVER_EXPIRES: [u8; 16] = [0; 16];
 
 /// A longer item, after encoding, is not counted.
@@ -182,6 +187,7 @@ impl StreamOperator for RecommendOperator {
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.customers.write_to_store(store)?;
 
+        // Only a store on disk still has the unchanged items from the previous checkpoint.
         let writes_all = store.kind() != StateStoreKind::Disk;
         let mut value = Vec::new();
         for (number, item) in (0u32..).zip(&mut self.graph.items) {
@@ -202,6 +208,8 @@ impl StreamOperator for RecommendOperator {
         };
 
         let mut items = Vec::new();
+
+        // Five bytes of 0xff sort after every four-byte item number.
         let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
         store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
             items.push(decode_item(value)?);

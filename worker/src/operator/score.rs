@@ -98,6 +98,8 @@ impl RegistryPredictOperator {
             tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
         }
 
+        // A guard is a check that can stop a rollout. Count the bad rows for the three built-in ones: `errors`,
+        // `latency` and `alerts`. Rows that were skipped for a NULL input do not count.
         let rows = args[0].len() - skipped;
         let fields = &self.plan.model.outputs.fields;
         let first_float = fields.iter().position(|field| matches!(field.ty, DataType::Float32 | DataType::Float64));
@@ -127,6 +129,7 @@ impl RegistryPredictOperator {
         let served = &loaded.served;
         let args = select_columns(batch, &self.plan.args);
 
+        // Until the model has a version in production, all outputs are NULL.
         let (Some(champion), Some(champion_runner)) = (&served.champion, &loaded.champion) else {
             self.unscored_rows += batch.num_rows() as u64;
             return Ok(BatchOutputs { columns: self.build_null_outputs(batch.num_rows()), uses_candidate: Vec::new() });

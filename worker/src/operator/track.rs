@@ -1,5 +1,8 @@
-//! `TRACK`: one tracker per key, fed with frames as they arrive. A frame that is not newer than the last of its key is
-//! late. NULL objects mean that there was no picture, which changes nothing.
+//! `TRACK`: follows detected objects through the frames of a video. Each input row is one frame with a list of objects,
+//! and each output row is one object with an id that it keeps from frame to frame. A track is the path of one object.
+//!
+//! Each key, usually a camera, has one tracker, which takes frames as they arrive. A frame that is not newer than the
+//! last of its key is late. A NULL list means that there was no picture, which changes nothing.
 //!
 //! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`StoredTracker`]. It is removed when the watermark
 //! has passed the end of all its tracks, which no later frame could continue anyway.
@@ -45,11 +48,12 @@ struct StoredTrack {
     seen_ms: i64,
     #[prost(uint32, tag = "4")]
     frames: u32,
-    /// The position, the speed and the covariance.
+    /// The state of the motion filter: the position, the speed and the covariance, concatenated.
     #[prost(float, repeated, tag = "5")]
     filter: Vec<f32>,
     #[prost(string, repeated, tag = "6")]
     labels: Vec<String>,
+    /// How often the object was detected with each of `labels`.
     #[prost(uint32, repeated, tag = "7")]
     votes: Vec<u32>,
 }
@@ -248,6 +252,8 @@ impl StreamOperator for TrackOperator {
                 (None, _) => self.untimely.null_time_rows += 1,
                 (Some(time_ms), Some(last_ms)) if time_ms <= last_ms => self.untimely.count_late(1, time_ms, last_ms),
                 (Some(time_ms), _) => self.cameras.update_entry(slot, |camera| {
+                    // A track can still continue after exactly `keep_ms`. The cap keeps the timer before the end of
+                    // time.
                     camera.expires_ms = Some(time_ms.saturating_add_unsigned(settings.keep_ms + 1).min(i64::MAX - 1));
                     let (tracked, untracked_objects) = camera.tracker.step(&objects, time_ms, &settings);
                     for object in tracked {

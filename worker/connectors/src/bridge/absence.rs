@@ -37,6 +37,7 @@ impl OfflineSites {
         OfflineSites { max_hold_ms, checked_ms: now_ms, offline }
     }
 
+    /// A check is also due if the clock has moved backwards.
     pub fn is_check_due(&self, now_ms: i64) -> bool {
         !(0..CHECK_INTERVAL_MS).contains(&(now_ms - self.checked_ms))
     }
@@ -69,7 +70,7 @@ impl OfflineSites {
         self.offline.get(site).copied()
     }
 
-    /// Whether `duration_ms` is within the maximum time that event time waits for an offline site.
+    /// Whether the wait for an offline site has a limit, and `duration_ms` is within it.
     pub fn is_within_max_wait(&self, duration_ms: i64) -> bool {
         self.max_hold_ms.is_some_and(|limit| duration_ms <= limit as i64)
     }

@@ -1,6 +1,9 @@
 //! Connects this process's bridges (links that forward rows from a child site to its parent) with their other ends. One
 //! gRPC service receives the rows for all bridge sources; bridge sinks send through the worker's own coordinator to the
 //! parent site.
+//!
+//! A stream is the name under which the two ends of a bridge find each other. A hub is the state that one source shares
+//! with the gRPC calls of its child sites. The same service sends broadcast tables down to the sites that join them.
 
 use super::broadcast::{self, ReceivedCopies, TableInputs, TablePublication};
 use super::bucket::FairRateLimiter;
@@ -23,7 +26,7 @@ use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a site may take, after opening a gRPC call, to send its first message (Hello).
 const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
@@ -115,13 +118,14 @@ impl ParentEndpoint {
 
     /// Connects to one of [`urls`](Self::urls). The error is the reason for users.
     pub async fn connect(&self, url: &str) -> Result<Channel, String> {
-        let endpoint = ef_tls::create_endpoint(url, CONNECT).map_err(|error| format!("address `{url}`: {error}"))?;
+        let endpoint =
+            ef_tls::create_endpoint(url, CONNECT_TIMEOUT).map_err(|error| format!("address `{url}`: {error}"))?;
         let endpoint = ef_tls::enable_keepalive(endpoint, self.keepalive, KEEPALIVE_TIMEOUT);
-        let way = match &self.security {
-            EndpointSecurity::Transport(way) => way.clone(),
-            EndpointSecurity::Member(current) => current.way(MemberRole::Coordinator),
+        let transport = match &self.security {
+            EndpointSecurity::Transport(transport) => transport.clone(),
+            EndpointSecurity::Member(credentials) => credentials.way(MemberRole::Coordinator),
         };
-        way.connect(&endpoint).await.map_err(|error| causes(&error))
+        transport.connect(&endpoint).await.map_err(|error| causes(&error))
     }
 }
 
@@ -183,6 +187,8 @@ impl BridgeRegistry {
     /// Whether a child site, or one of its ancestors, has been deleted.
     pub fn is_deleted(&self, site: &str) -> bool {
         let sources = lock(&self.sources.0);
+
+        // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
         ancestors.chain([site]).any(|name| sources.deleted.contains(name))
     }
@@ -204,7 +210,8 @@ impl BridgeRegistry {
         }
     }
 
-    /// Withdraws a broadcast table, unless another run of the job has replaced it.
+    /// Withdraws a broadcast table, unless another run of the job has replaced it. The address of `inputs` identifies
+    /// the run.
     pub(super) fn withdraw_table(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
         lock(&self.sources.0).tables.retain(|name, other| name != stream || !Arc::ptr_eq(&other.inputs, inputs));
     }
@@ -234,8 +241,10 @@ struct RegisteredSources {
     hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
     /// The broadcast tables that this process publishes, by the name of their stream.
     tables: BTreeMap<String, TablePublication>,
+    #[deprecated(note = "RENAME deleted deleted_sites")]
     deleted: Arc<BTreeSet<String>>,
     /// At least one child site is connected.
+    #[deprecated(note = "RENAME connected is_any_site_connected")]
     connected: bool,
 }
 
@@ -257,6 +266,7 @@ impl bridge_server::Bridge for BridgeSourceService {
             .await
             .map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
 
+        // The first message decides whether the call receives a table (Subscribe) or sends rows (Hello).
         if let Some(Up { body: Some(Body::Subscribe(subscribe)) }) = first {
             let Some(table) = lock(&self.0).tables.get(&subscribe.stream).cloned() else {
                 return Err(Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream)));
@@ -286,6 +296,8 @@ pub struct SourceRegistration {
 impl Drop for SourceRegistration {
     fn drop(&mut self) {
         let mut sources = lock(&self.sources.0);
+
+        // A newer run of the job may have registered its own source under this name.
         if sources.hubs.get(&self.stream).is_some_and(|hub| Arc::ptr_eq(hub, &self.hub)) {
             sources.hubs.remove(&self.stream);
         }

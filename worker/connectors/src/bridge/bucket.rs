@@ -67,6 +67,7 @@ impl FairRateLimiter {
     /// Requests permission to send a chunk of this size. None: send it now. Some: poll again after this many
     /// microseconds.
     pub fn acquire_or_get_delay_us(&mut self, sink_id: u64, bytes: u64, now_us: u64) -> Option<u64> {
+        // If no sink has set a limit, the chunk may be sent at once.
         let limit = self.sinks.values().filter_map(|sink| sink.limit).min()?;
         let is_normal_sink_waiting = self.sinks.values().any(|sink| sink.is_waiting && !sink.is_urgent);
         let sink = self.sinks.get_mut(&sink_id)?;
@@ -100,6 +101,7 @@ impl FairRateLimiter {
         let earliest_us = now_us.saturating_sub(SLACK_US);
         self.normal.next_send_us = self.normal.next_send_us.max(earliest_us) + cost_us;
         if is_urgent {
+            // Charging 4/3 of the time limits urgent sinks to three quarters of the rate.
             let urgent_cost_us = if is_normal_sink_waiting { cost_us * 4 / 3 } else { cost_us };
             self.urgent.next_send_us = self.urgent.next_send_us.max(earliest_us) + urgent_cost_us;
         }

@@ -133,6 +133,8 @@ fn write_values(column: &ArrayRef, output: &mut Vec<u8>) -> Result<()> {
         DataType::Float64 => write_compressed_numbers(column.as_primitive::<Float64Type>().values(), output),
         DataType::Decimal128(..) => {
             let values = column.as_primitive::<Decimal128Type>().values();
+
+            // A flag byte records whether all values fit into 64 bits, and so are compressed as numbers.
             let narrowed: Option<Vec<i64>> = values.iter().map(|value| i64::try_from(*value).ok()).collect();
             output.push(narrowed.is_some().into());
             match narrowed {
@@ -241,6 +243,7 @@ fn write_strings(strings: &BinaryArray, output: &mut Vec<u8>) -> Result<()> {
         indices.clear();
     }
 
+    // A size of 0 marks a column without a dictionary.
     let dictionary_size = if indices.is_empty() { 0 } else { values.len() as u64 };
     let lengths: Vec<i64> = values.iter().map(|value| value.len() as i64).collect();
     encode_varint(dictionary_size, output);

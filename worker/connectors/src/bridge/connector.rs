@@ -1,4 +1,5 @@
-//! Plans and opens `bridge` tables, and the two ends of a broadcast table.
+//! The connectors that link the jobs of a child site and its parent. A `bridge` table forwards rows up to the parent. A
+//! broadcast table is copied down to the sites that join with it.
 
 use super::options::{METADATA, OPTIONS, parse_sink_options, parse_source_options};
 use super::{BridgeSink, BridgeSource, BroadcastSink, TableCopySource};
@@ -12,6 +13,7 @@ use ef_proto::connector::{BROADCAST, OptionError, SinkConnector, SinkGuarantee, 
 use ef_proto::features::Feature;
 use std::collections::BTreeMap;
 
+/// A sink that may delete unsent rows when its log is full guarantees no delivery.
 pub const DROPPING: Guarantee = Guarantee::sink(SinkGuarantee::None, "`'offline.on-full' = 'drop-oldest'`")
     .with_remedy("set `'offline.on-full' = 'wait'`");
 const INFO: ConnectorInfo = ConnectorInfo {
@@ -98,6 +100,7 @@ impl Connector for BridgeConnector {
     }
 }
 
+/// Only the planner creates these tables, so they have no options and no descriptions for users.
 const BROADCAST_INFO: ConnectorInfo = ConnectorInfo {
     guarantees: &[&Guarantee::source(SinkGuarantee::ExactlyOnce, ""), &Guarantee::sink(SinkGuarantee::ExactlyOnce, "")],
     ..ConnectorInfo::new(BROADCAST, &[], "")

@@ -47,6 +47,7 @@ impl DroppedRecords {
     /// Counts the unsent rows among log records `start..end`, which are about to be deleted. The parent site already
     /// has the records before `released`.
     pub fn count_dropped_range(&mut self, log: &mut JournalReader, start: u64, end: u64, released: u64) {
+        // The parent has read past these ranges, so it no longer needs them.
         self.silent.retain(|(_, span_end)| *span_end > released);
         let mut next = start.max(self.upto);
         self.upto = end;

@@ -1,6 +1,9 @@
 //! Detects whether a site's log of outgoing rows was rewritten, by comparing histories: the lists of job starts that
 //! wrote the log.
 //!
+//! Example: start A wrote records 0..100, and start B resumed from a checkpoint at record 70. The histories `[A]` and
+//! `[A, B]` then agree on the records before 70.
+//!
 //! A job that starts from a checkpoint rewrites its log from the checkpoint's position, so that the same record numbers
 //! may have other rows. So each start adds a [`Start`] to the log's history, and the sending and the receiving site
 //! compare histories, never numbers alone.
@@ -56,6 +59,7 @@ pub fn append_job_start(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     starts.push(Start { id, from });
 }
 
+/// Whether the starts are equal, or one has replaced the other in [`append_job_start`].
 fn is_same_start(a: &Start, b: &Start) -> bool {
     a.from == b.from && (a.id ^ b.id) & FAMILY_MASK == 0
 }
@@ -68,6 +72,8 @@ const REMEMBERED_STARTS_MAX: usize = 100;
 /// starts, but the parent needs them to recognise a restored backup of the child's disk.
 pub fn merge_histories(known: &mut Vec<Start>, reported: Vec<Start>) {
     let overlap_index = reported.first().and_then(|first| known.iter().position(|start| is_same_start(start, first)));
+
+    // Without an overlap the site has another log, so all known starts are forgotten.
     known.truncate(overlap_index.unwrap_or_default());
     known.extend(reported);
     known.drain(..known.len().saturating_sub(REMEMBERED_STARTS_MAX));

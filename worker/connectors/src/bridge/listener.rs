@@ -1,5 +1,8 @@
 //! The network side of a source that receives rows from child sites: passes their gRPC messages to the receiver state
 //! machine and the source's task, and listens on a port if the table sets one.
+//!
+//! A session is one gRPC call of a site. On it, the site sends a Hello and then chunks of rows (`Up`), and receives
+//! answers such as acknowledgements (`Down`). The sessions and the task share one [`ReceiverHub`] behind a lock.
 
 use super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk};
 use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
@@ -33,12 +36,15 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ReceiverHub {
     pub receiver: BridgeReceiver,
     /// A permanent error that fails the job.
+    #[deprecated(note = "RENAME failed failure")]
     pub failed: Option<Error>,
     /// Deleted sites. Their descendant sites count as deleted as well.
+    #[deprecated(note = "RENAME deleted deleted_sites")]
     pub deleted: Arc<BTreeSet<String>>,
     /// Whether any child site is connected to this site's coordinator, even one that feeds another source.
     pub others_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
+    #[deprecated(note = "RENAME excluded excluded_sites")]
     excluded: BTreeSet<String>,
     on_gap: BridgeGapPolicy,
     stream: String,
@@ -127,6 +133,7 @@ impl ReceiverHub {
             return false;
         }
 
+        // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
         ancestors.chain([site]).any(|name| self.deleted.contains(name) || self.excluded.contains(name))
     }

@@ -1,4 +1,5 @@
-//! Parses the options of a `bridge` table.
+//! Parses the options of a `bridge` table, which forwards rows from a job at a site (the sink) to one in the cloud (the
+//! source).
 
 use ef_proto::connector::{
     BridgeGapPolicy, BridgeReaders, BridgeSinkOptions, BridgeSourceOptions, LOG_SIZE_ACCEPTED, OptionError, OptionSpec,
@@ -62,6 +63,7 @@ pub(super) fn parse_source_options(options: &mut TableOptions) -> Result<BridgeS
         stream: STREAM.get(options, parse_name)?,
         listen: LISTEN.get(options, parse_loopback_address)?,
         on_gap,
+        // The planner sets the remaining fields when it splits a job across sites.
         max_hold_ms: None,
         max_behind_ms: None,
         follows_clock: false,

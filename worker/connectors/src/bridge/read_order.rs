@@ -3,8 +3,9 @@
 use super::receiver::BridgeReceiver;
 use super::site_watermarks::SiteWatermarks;
 
-/// Among the sites with unread rows, chooses the one furthest behind in event time, so that a backlog does not make the
-/// rows of other sites late. If all rows of a backlog are late anyway, its site takes turns with the others.
+/// Among the sites with unread rows, chooses the one with the lowest watermark, so that a backlog does not make the
+/// rows of other sites late. A site that event time no longer waits for (`is_behind`) has only late rows anyway, so it
+/// gets no priority and takes turns with that site. `watermarks` is indexed by partition number.
 pub fn choose_next_site<'a>(
     receiver: &'a BridgeReceiver,
     partitions: &SiteWatermarks,
@@ -18,7 +19,7 @@ pub fn choose_next_site<'a>(
         .map(|site| site_watermark(site))
         .min();
 
-    // The candidates take turns in the order of their names.
+    // The candidates take turns in the order of their names, wrapping around to the first.
     let mut first_candidate = None;
     for site in receiver.sites_with_queued_chunks() {
         if partitions.is_behind(site) || Some(site_watermark(site)) == lowest_watermark {

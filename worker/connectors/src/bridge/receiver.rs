@@ -1,6 +1,9 @@
 //! The state machine with which a parent site receives the logs of rows that its child sites send. No I/O. It decides
 //! which copy of a site's log is accepted, from which record it is read, and what the site may delete.
 //!
+//! A site opens each connection with a Hello. It names the log's range of records and its history: the job starts that
+//! wrote it, by which a restored or copied log is recognised.
+//!
 //! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job
 //! requests the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely
 //! because they were received. Of two connected logs of a site, the one with the lower generation (a fencing token that
@@ -23,6 +26,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// Read positions are retained for at least this many completed checkpoints, because the newest checkpoint may turn out
 /// to be unreadable.
 const RETAINED_CHECKPOINTS_MIN: usize = 2;
+
+/// The generation of a log to which none has been assigned yet.
+const NO_GENERATION: u64 = 0;
 
 /// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be
 /// read.
@@ -95,7 +101,9 @@ struct Site {
 #[derive(Clone, Copy, Debug)]
 struct AckPosition {
     generation: u64,
+    /// The id of the newest job start in the log's history. It identifies the version of the log.
     start: u64,
+    /// The first record that the checkpoint has not read.
     next: u64,
 }
 
@@ -110,6 +118,7 @@ struct Session {
     received_end: Option<u64>,
     queue: VecDeque<ReceivedChunk>,
     queued_bytes: u64,
+    /// Bytes that were read or discarded as duplicates. Reporting them frees the site's flow-control window.
     taken_bytes: u64,
     /// The last acknowledgement sent to the child site. It is not repeated at each checkpoint: on a metered link with
     /// few rows, that would be most of the traffic.
@@ -136,6 +145,7 @@ impl BridgeReceiver {
         BridgeReceiver {
             sites,
             on_gap,
+            // Each run of the job has 2^16 generations of its own.
             generation_base: incarnation << 16,
             retained_checkpoints: RETAINED_CHECKPOINTS_MIN,
         }
@@ -182,8 +192,8 @@ impl BridgeReceiver {
         self.sites.iter().filter(|(_, site)| site.has_queued_chunks()).map(|(name, _)| name)
     }
 
-    /// Takes the next chunk of rows received from the site. Its records below the returned number are duplicates that
-    /// the job has already read.
+    /// Takes the next chunk received from the site. Also returns the first unread record, before which the chunk has
+    /// duplicates, and the reply that frees the site's flow-control window.
     pub fn take_chunk(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
         let Site { cursor, previous_cursor, session, .. } = self.sites.get_mut(site)?;
         let session = session.as_mut()?;
@@ -242,6 +252,8 @@ impl BridgeReceiver {
         }
     }
 
+    /// Answers a handshake: fences an outdated log, assigns a new generation (`Renew`), or names the record to continue
+    /// from (`Resume`, or `Gap` if the site has deleted it).
     fn handle_hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
         let Some(last_start) = hello.starts.last().copied() else {
             return vec![Action::Close {
@@ -253,16 +265,16 @@ impl BridgeReceiver {
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
             // A site seen for the first time is read from the start of its log, or from its oldest remaining record if
             // the log has sent rows elsewhere before.
-            let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
+            let next = if hello.generation == NO_GENERATION { hello.starts[0].from } else { hello.first };
             let read = LogReadPosition { starts: vec![last_start], next };
-            Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0, rewrite: None })
+            Site::new(SiteCursor { generation: NO_GENERATION, read, given_up: Vec::new(), lost: 0, rewrite: None })
         });
         let cursor = &mut site.cursor;
         let is_continuation = continues_history(&hello.starts, &cursor.read.starts);
 
         // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy
         // may send.
-        let is_outdated = hello.generation > 0 && hello.generation < cursor.generation && !is_continuation;
+        let is_outdated = hello.generation > NO_GENERATION && hello.generation < cursor.generation && !is_continuation;
         let has_other_session = site.session.as_ref().is_some_and(|other| other.id != session);
         if is_outdated && (has_other_session || !cursor.is_copy_of_same_log(&hello.starts)) {
             return vec![Action::Reply { session, answer: Answer::Fenced(cursor.generation) }];
@@ -275,9 +287,9 @@ impl BridgeReceiver {
             actions.push(Action::Close { session: previous.id, why: "the site has connected again" });
         }
 
-        let needs_new_generation = if hello.generation == 0 {
+        let needs_new_generation = if hello.generation == NO_GENERATION {
             // The site's log has no generation yet, possibly because the message that assigned one was lost.
-            cursor.generation == 0 || !is_continuation
+            cursor.generation == NO_GENERATION || !is_continuation
         } else {
             // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the
             // log.
@@ -287,12 +299,16 @@ impl BridgeReceiver {
         let awaits_generation = needs_new_generation || hello.generation < cursor.generation;
         if needs_new_generation {
             cursor.generation = cursor.generation.max(self.generation_base) + 1;
+
+            // With its new generation, the site marks its log as rewritten from `hello.end` on.
             cursor.switch_to_history(hello.starts, hello.end);
         } else {
             cursor.generation = cursor.generation.max(hello.generation);
             cursor.switch_to_history(hello.starts, u64::MAX);
         }
 
+        // The site must store its generation and repeat the handshake before it sends rows. If no checkpoint holds the
+        // generation yet, `handle_completed_checkpoint` sends it later.
         if awaits_generation {
             if site.durable_generation >= cursor.generation {
                 actions.push(Action::Reply { session, answer: Answer::Renew(cursor.generation) });
@@ -402,6 +418,8 @@ impl Site {
             actions.push(Action::Reply { session, answer: Answer::Renew(self.cursor.generation) });
         }
 
+        // Acknowledge the position of the oldest retained checkpoint. Until the list is full, that may be a checkpoint
+        // of an earlier run, whose position is unknown.
         if self.retained_positions.len() == retained_checkpoints
             && let Some(AckPosition { start, next, .. }) = self.retained_positions.front().copied()
         {

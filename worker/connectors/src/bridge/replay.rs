@@ -1,20 +1,23 @@
 //! Recognises the rows that a site sends again after it was restored from an old copy of its disk, or got a new one. No
 //! I/O and no clock.
 //!
+//! Example: the watermark has passed 10:00, and one row of 10:02 has arrived. After a restore, all rows up to 10:00 are
+//! dropped, and so is one row of 10:02 with the same hash.
+//!
 //! Record numbers do not help, because such a site rewrites its log. Event time does: all rows before the site's
 //! watermark have arrived. The few rows that arrived ahead of it are remembered by their hashes. If there are too many,
 //! the oldest are covered by time as well, so that a row may be dropped in error, but is not counted twice.
 
 use serde::{Deserialize, Serialize};
 
-/// Times that are further than this ahead of the clock, or of the watermark, come from a wrong clock and cover no other
-/// rows.
+/// A time that is further than this ahead of the clock, or of the watermark, comes from a wrong clock. It is no
+/// evidence that earlier rows have arrived.
 pub const AHEAD_MS: i64 = 86_400_000;
 
 /// A set of rows that have arrived from a site.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct ArrivedRows {
-    /// The set has all rows up to this time.
+    /// The set has all rows up to this time, inclusive. None, which compares below every time: no time is covered.
     until_ms: Option<i64>,
     /// The time and the hash of each later row, sorted.
     ahead: Vec<(i64, u32)>,
@@ -32,6 +35,7 @@ impl ArrivedRows {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReplayFilter {
     arrived: ArrivedRows,
+    /// A copy of `arrived` from the moment of the restore. It shrinks to nothing as the site catches up.
     repeated: ArrivedRows,
 }
 
@@ -47,8 +51,9 @@ impl ReplayFilter {
         self.repeated != ArrivedRows::default()
     }
 
-    /// Whether this row had arrived before the site was restored. Equal rows are repeats only as often as they had
-    /// arrived.
+    /// Whether this row had arrived before the site was restored. A matching hash is used up, so equal rows are repeats
+    /// only as often as they had arrived.
+    #[deprecated(note = "RENAME is_repeat check_and_consume_repeat")]
     pub fn is_repeat(&mut self, time_ms: i64, hash: u32) -> bool {
         if Some(time_ms) <= self.repeated.until_ms {
             return true;
@@ -61,6 +66,7 @@ impl ReplayFilter {
 
     /// Records that the site's watermark has passed this time. Returns the time after which rows must be remembered.
     pub fn advance_watermark(&mut self, passed_ms: Option<i64>) -> Option<i64> {
+        // The site has finished repeating the rows that its watermark has passed.
         self.repeated.until_ms.take_if(|until_ms| Some(*until_ms) < passed_ms);
         self.repeated.forget_hashes_until(passed_ms);
 
@@ -69,15 +75,21 @@ impl ReplayFilter {
         self.arrived.until_ms
     }
 
-    /// Remembers new rows that are ahead of the watermark, at most `capacity` in all. Older ones are covered by time if
-    /// that is at most `reach_ms`, and else forgotten.
-    pub fn remember_rows(&mut self, rows: impl Iterator<Item = (i64, u32)>, capacity: usize, reach_ms: Option<i64>) {
+    /// Remembers the time and hash of new rows that are ahead of the watermark. Beyond `capacity`, the oldest are
+    /// evicted, and all rows up to their time count as arrived. An evicted row after `max_plausible_ms` is only
+    /// forgotten.
+    pub fn remember_rows(
+        &mut self,
+        rows: impl Iterator<Item = (i64, u32)>,
+        capacity: usize,
+        max_plausible_ms: Option<i64>,
+    ) {
         let ArrivedRows { until_ms, ahead } = &mut self.arrived;
         ahead.extend(rows);
         ahead.sort_unstable();
 
         let evicted = ahead.drain(..ahead.len().saturating_sub(capacity)).map(|(time_ms, _)| Some(time_ms));
-        *until_ms = evicted.filter(|time_ms| *time_ms <= reach_ms).fold(*until_ms, Option::max);
+        *until_ms = evicted.filter(|time_ms| *time_ms <= max_plausible_ms).fold(*until_ms, Option::max);
         ahead.shrink_to(2 * capacity);
         self.arrived.forget_hashes_until(self.arrived.until_ms);
     }

@@ -1,4 +1,8 @@
-//! Applies a site's [`ReplayFilter`] to its batches: reads the rows' times, hashes them, and drops the repeated ones.
+//! Drops the rows that a child site sends a second time after it was restored from an old disk.
+//!
+//! Rows with event time are checked against a [`ReplayFilter`], which knows the time up to which all rows have arrived,
+//! and the hashes of later ones. Other rows come in runs: consecutive rows that are labelled with their offsets in the
+//! site's file or Kafka partition.
 
 use super::replay::{AHEAD_MS, ReplayFilter};
 use super::source_positions::{ArrivedPositions, SourceRun};
@@ -12,12 +16,12 @@ use ef_proto::connector::BridgeRowTime;
 
 /// Number of row hashes that the sites of a source share, and the least that each gets. Every checkpoint stores them,
 /// with about 30 bytes each.
-const HASHES: usize = 4096;
+const SHARED_HASHES_MAX: usize = 4096;
 const SITE_HASHES_MIN: usize = 8;
 
 /// Number of source partitions whose positions the sites of a source share, and the least that each gets. Every
 /// checkpoint stores them, with about 50 bytes each.
-const PARTITIONS: usize = 8192;
+const SHARED_PARTITIONS_MAX: usize = 8192;
 const SITE_PARTITIONS_MIN: usize = 32;
 
 /// Returns the rows whose source positions have not arrived before.
@@ -28,11 +32,13 @@ pub fn drop_repeated_runs(
     site_count: usize,
 ) -> Result<RecordBatch> {
     let labelled_rows = runs.iter().map(|run| run.rows).fold(0, u64::saturating_add);
+
+    // The runs cannot be matched to the rows, for example because a part of the chunk was skipped.
     if labelled_rows != batch.num_rows() as u64 {
         return Ok(batch);
     }
 
-    let capacity = (PARTITIONS / site_count.max(1)).max(SITE_PARTITIONS_MIN);
+    let capacity = (SHARED_PARTITIONS_MAX / site_count.max(1)).max(SITE_PARTITIONS_MIN);
     let mut is_new = Vec::with_capacity(batch.num_rows());
     for run in runs {
         let repeated = arrived.record_run_and_count_repeats(run, capacity);
@@ -91,12 +97,15 @@ impl RepeatedRowDropper {
             }
         }
 
+        // A watermark from a clock that is far ahead would make future rows count as arrived.
         let watermark = watermark.filter(|watermark| *watermark <= now_ms.saturating_add(AHEAD_MS));
+
+        // Rows at the watermark itself may still come, so only the time before it has passed.
         let passed_ms = watermark.map(|watermark| self.zone.watermark_to_local(watermark.saturating_sub(1)));
-        let until_ms = filter.advance_watermark(passed_ms);
+        let arrived_until_ms = filter.advance_watermark(passed_ms);
 
         // Rows are nearly in time order, so only the last ones of a batch need hashes.
-        let is_ahead = |row: &usize| is_new[*row] && row_time_ms(*row) > until_ms;
+        let is_ahead = |row: &usize| is_new[*row] && row_time_ms(*row) > arrived_until_ms;
         if let Some(first) = (0..is_new.len()).find(is_ahead) {
             hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
             let rows_ahead = (first..is_new.len())
@@ -104,10 +113,12 @@ impl RepeatedRowDropper {
                 .filter_map(|row| Some((row_time_ms(row)?, hashes[row - first] as u32)));
 
             // A partial aggregate may come again with other values, so only its time identifies it.
+            let are_partial_aggregates = self.time.slice_ms.is_some();
             let capacity =
-                if self.time.slice_ms.is_some() { 0 } else { (HASHES / site_count.max(1)).max(SITE_HASHES_MIN) };
-            let reach_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
-            filter.remember_rows(rows_ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
+                if are_partial_aggregates { 0 } else { (SHARED_HASHES_MAX / site_count.max(1)).max(SITE_HASHES_MIN) };
+            let max_lead_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
+            let max_plausible_ms = passed_ms.map(|passed_ms| passed_ms.saturating_add(max_lead_ms));
+            filter.remember_rows(rows_ahead, capacity, max_plausible_ms);
         }
 
         let repeated_rows = is_new.iter().filter(|is_new| !**is_new).count();

@@ -1,6 +1,8 @@
-//! The encoding of rows in a log chunk, on disk and on the wire. The names and types of the columns come first, so a
-//! log that an older revision of a job has written is read by column name. The site's event time follows the rows, if
-//! it is known.
+//! Encodes and decodes chunks: the batches of rows that a child site stores in its log and sends to its parent.
+//!
+//! A chunk has four parts: the schema, the Arrow IPC metadata (empty in the column-wise encoding), the rows, and the
+//! site's event time if it is known. Columns are matched by name, so chunks stay readable after the job's SQL has
+//! changed.
 
 use super::columns;
 use super::source_positions::SourceRun;
@@ -28,6 +30,7 @@ pub struct SiteEventTime {
 }
 
 impl SiteEventTime {
+    /// The watermark (`i64::MIN` for none), then the idle flag. The default value is encoded as no bytes at all.
     const BYTES: usize = 9;
 
     fn encode(self, output: &mut Vec<u8>) {
@@ -107,6 +110,7 @@ impl ChunkEncoder {
             let mut body = Vec::new();
             columns::encode_batch(batch, &mut body)?;
 
+            // The parts are the schema, the IPC metadata and the rows.
             let parts: [&[u8]; 3] =
                 if batch.num_rows() == 0 { [&[], &[], &[]] } else { [&self.encoded_schema, &[], &body] };
             for part in parts {
@@ -123,7 +127,8 @@ impl ChunkEncoder {
 /// parents of earlier releases ignore them.
 const SKIPPABLE_FRAME: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 
-/// Adds the source positions of its rows to a chunk in the encoding [`ChunkEncoding::Columns`].
+/// Adds to a [`ChunkEncoding::Columns`] chunk the file or Kafka offsets that its rows were read from, by which the
+/// parent recognises repeated rows.
 pub fn attach_source_runs(chunk: Vec<u8>, runs: &[SourceRun]) -> Result<Vec<u8>> {
     let mut rest = Bytes::from(chunk);
     let mut schema = SKIPPABLE_FRAME.to_vec();
@@ -219,6 +224,7 @@ pub struct ChunkDecoder {
 
 impl ChunkDecoder {
     pub fn new(source: &plan::Source) -> ChunkDecoder {
+        // A source that the planner has added has no address of its own.
         let is_split_job = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
         let mut columns = source.physical.clone();
 
@@ -255,6 +261,8 @@ impl ChunkDecoder {
         };
 
         let time = SiteEventTime::decode(&bytes).ok_or_else(truncated_chunk_error)?;
+
+        // The chunk holds only the event time.
         if encoded_schema.is_empty() && body.is_empty() {
             return Ok((RecordBatch::new_empty(self.schema.clone()), time));
         }

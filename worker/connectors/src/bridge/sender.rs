@@ -1,6 +1,9 @@
 //! The state machine that sends a site's log of rows to the parent site. No I/O. It decides what the site sends, and
 //! which part of its log may be deleted.
 //!
+//! The handshake (Hello) identifies the log by its generation, a fencing token that the parent assigns with
+//! [`Answer::Renew`], and by its history: the job starts that wrote it, each with its first record.
+//!
 //! Only committed records are sent: [`Event::Committed`] arrives when a checkpoint of the site is complete. Records are
 //! released only by [`Answer::Acked`], which means that no retained checkpoint of the parent needs them. Mere receipt
 //! only frees the flow-control window. The driver must not pass in answers from an earlier connection.
@@ -63,6 +66,7 @@ enum Phase {
         next: u64,
         sent_bytes: u64,
         taken_bytes: u64,
+        /// An [`Action::Send`] waits for its [`Event::Sent`].
         is_sending: bool,
     },
 }
@@ -132,6 +136,7 @@ impl BridgeSender {
             (Event::Sent { .. }, Phase::Offline | Phase::Handshaking) => {}
         }
 
+        // After any event, send the next committed chunk if the flow-control window allows it.
         if let Phase::Sending { next, sent_bytes, taken_bytes, is_sending } = &mut self.phase
             && !*is_sending
             && *next < self.committed_end
@@ -173,11 +178,13 @@ impl BridgeSender {
     }
 
     fn release_acknowledged_records(&mut self, ack: Acked, actions: &mut Vec<Action>) {
+        // An acknowledgement for an unknown job start refers to another version of the log.
         let Some(start_index) = self.starts.iter().position(|start| start.id == ack.start) else { return };
 
         // Drop the older job starts from the log's history: no checkpoint of the parent site needs them any more.
         self.starts.drain(..start_index);
 
+        // The acknowledgement does not cover records that a later job start has rewritten.
         let released = find_divergence_point(&self.starts, &self.starts[..1], ack.next).min(self.committed_end);
         if released > self.released {
             self.released = released;

@@ -53,6 +53,8 @@ impl LogShortage {
             ExhaustedSpace::Share if self.may_use_reserve || self.may_drop_rows || !self.is_sending => {
                 ShortageRemedy::UseReserve
             }
+
+            // The log is full of rows that no checkpoint covers yet, and waiting would block that checkpoint.
             ExhaustedSpace::Log if self.may_drop_rows || !self.is_sending => ShortageRemedy::Fail,
             ExhaustedSpace::Share | ExhaustedSpace::Disk | ExhaustedSpace::Log => ShortageRemedy::Wait,
         }

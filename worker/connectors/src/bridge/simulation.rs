@@ -1,9 +1,10 @@
-//! Simulates, from one random seed, a site that sends rows to its parent site, with these faults: a network that loses,
-//! repeats and delays messages and cuts
-//! connections, disks that lose unsynced data, crashes of either end, jobs that restore older checkpoints, a table that
-//! rejects rows, a site that is restored from an old copy of its disk, and a site that gets a new disk while its old
-//! one still runs somewhere. For half of the seeds a site also deletes its oldest rows to free space. `invariants`
-//! checks what must hold after every step.
+//! Simulates, from one random seed, a site that sends rows to its parent site. Each step is one random action of the
+//! site, the network or the parent. `invariants` checks what must hold after every step.
+//!
+//! The faults: a network that loses, repeats and delays messages and cuts connections; disks that lose unsynced data;
+//! crashes of either end; jobs that restore older checkpoints; a table that rejects rows; a site that is restored from
+//! a backup; and a site that gets a new disk while its old one still runs somewhere. For half of the seeds, the site
+//! also deletes its oldest rows to free space. A `disk` parameter is an index into `World::sites`.
 
 mod copies;
 mod invariants;
@@ -19,8 +20,11 @@ use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use site::{SILENT, SimulatedBridgeLink, SimulatedBridgeSite};
+use site::{ROWLESS_FLAG, SimulatedBridgeLink, SimulatedBridgeSite};
 use std::collections::{BTreeMap, HashSet, VecDeque};
+
+/// The name under which all disks of the simulated site send their rows.
+const SITE_NAME: &str = "a";
 
 /// Planted bugs that the simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -47,11 +51,11 @@ enum Bug {
 }
 
 /// For how many simulation steps the planted bug [`Bug::DedupsByTime`] remembers a row.
-const REMEMBERED: u64 = 200;
+const DEDUP_STEPS: u64 = 200;
 
 /// The state of the simulated job at the parent site: the rows that it has read, and its read positions.
 #[derive(Clone, Default)]
-struct State {
+struct ParentState {
     rows: Vec<u64>,
     /// Log records that the receiver has reported as deleted before they were read.
     lost: HashSet<u64>,
@@ -64,182 +68,183 @@ struct World {
     /// One simulated site for each disk that the child site has had: the replaced ones and the current one.
     sites: Vec<SimulatedBridgeSite>,
     receiver: BridgeReceiver,
-    state: State,
-    snapshots: VecDeque<(Epoch, State)>,
+    state: ParentState,
+    /// The parent's checkpoints in progress.
+    snapshots: VecDeque<(Epoch, ParentState)>,
     /// The two newest checkpoints: the job may start from either.
-    kept: VecDeque<State>,
+    retained_checkpoints: VecDeque<ParentState>,
     epoch: u64,
     incarnation: u64,
-    sessions: u64,
+    last_session: u64,
     next_row: u64,
     /// Maps each checkpointed row to the index of the simulated disk on which the child site wrote it.
-    committed: BTreeMap<u64, usize>,
+    disk_by_committed_row: BTreeMap<u64, usize>,
     /// The index of the child site's simulated disk whose rows the parent accepts, according to the parent's checkpoint.
-    accepted: usize,
-    faults: bool,
-    acknowledged: u64,
+    accepted_disk: usize,
+    injects_faults: bool,
+    release_count: u64,
     /// Number of checkpoints that sites completed while offline.
-    alone: u64,
+    offline_checkpoints: u64,
     /// The highest log generation (fencing token) that the receiver has had since the parent's job started.
     generation: u64,
     /// A backup of the child site's newest disk, which the simulation may restore.
-    image: Option<SimulatedBridgeSite>,
+    backup: Option<SimulatedBridgeSite>,
     restored_images: u64,
     /// The row that each log record held when it was sent, keyed by the job start that wrote it and its record number.
     sent: BTreeMap<(u64, u64), u64>,
     steps: u64,
     /// The simulation step at which each row last arrived at the parent site.
-    came: BTreeMap<u64, u64>,
+    arrival_steps: BTreeMap<u64, u64>,
     /// Sites delete their oldest rows to free space.
-    drops: bool,
+    drops_oldest: bool,
     /// Number of rows that the receiver has reported as deleted before they were read.
     lost: u64,
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl World {
     fn new(seed: u64, bug: Bug) -> World {
-        let drops = seed % 2 == 1;
+        let drops_oldest = seed % 2 == 1;
         World {
             rng: SmallRng::seed_from_u64(seed),
             bug,
             sites: vec![SimulatedBridgeSite::new(seed << 32)],
-            receiver: BridgeReceiver::new(BTreeMap::new(), on_gap(drops), 1),
-            state: State::default(),
+            receiver: BridgeReceiver::new(BTreeMap::new(), choose_gap_policy(drops_oldest), 1),
+            state: ParentState::default(),
             snapshots: VecDeque::new(),
-            kept: VecDeque::new(),
+            retained_checkpoints: VecDeque::new(),
             epoch: 0,
             incarnation: 1,
-            sessions: 0,
+            last_session: 0,
             next_row: 0,
-            committed: BTreeMap::new(),
-            accepted: 0,
-            faults: true,
-            acknowledged: 0,
-            alone: 0,
+            disk_by_committed_row: BTreeMap::new(),
+            accepted_disk: 0,
+            injects_faults: true,
+            release_count: 0,
+            offline_checkpoints: 0,
             generation: 0,
-            image: None,
+            backup: None,
             restored_images: 0,
             sent: BTreeMap::new(),
             steps: 0,
-            came: BTreeMap::new(),
-            drops,
+            arrival_steps: BTreeMap::new(),
+            drops_oldest,
             lost: 0,
         }
     }
 
-    fn one_in(&mut self, n: u32) -> bool {
-        self.faults && self.rng.random_ratio(1, n)
+    fn injects_fault_one_in(&mut self, n: u32) -> bool {
+        self.injects_faults && self.rng.random_ratio(1, n)
     }
 
-    fn step(&mut self) -> Checked {
+    fn step(&mut self) -> CheckResult {
         self.steps += 1;
-        let last = self.sites.len() - 1;
-        let at = if self.one_in(4) { self.rng.random_range(0..=last) } else { last };
+        let newest = self.sites.len() - 1;
+        let disk = if self.injects_fault_one_in(4) { self.rng.random_range(0..=newest) } else { newest };
         match self.rng.random_range(0..100) {
-            0..10 => self.write(at)?,
-            10..18 => self.prepare(at),
-            18..26 => self.complete(at)?,
-            26..60 => self.carry(at)?,
-            60..78 => self.read()?,
-            78..84 => self.snapshot(),
-            84..90 => self.publish()?,
-            90 if self.drops => self.drop_oldest(at)?,
-            90..95 => self.connect(at)?,
-            95 if self.one_in(2) => self.crash_site(at)?,
-            96 if self.one_in(2) => self.crash_parent()?,
-            97 if self.one_in(3) => self.sites[at].link = None,
-            98 if self.one_in(40) => self.new_disk(),
-            99 if self.one_in(3) => self.put_back_image()?,
+            0..10 => self.write_rows(disk)?,
+            10..18 => self.start_site_checkpoint(disk),
+            18..26 => self.complete_site_checkpoint(disk)?,
+            26..60 => self.deliver_next_message(disk)?,
+            60..78 => self.read_next_chunk()?,
+            78..84 => self.start_parent_checkpoint(),
+            84..90 => self.finish_parent_checkpoint()?,
+            90 if self.drops_oldest => self.drop_oldest(disk)?,
+            90..95 => self.connect(disk)?,
+            95 if self.injects_fault_one_in(2) => self.crash_site(disk)?,
+            96 if self.injects_fault_one_in(2) => self.crash_parent()?,
+            97 if self.injects_fault_one_in(3) => self.sites[disk].link = None,
+            98 if self.injects_fault_one_in(40) => self.replace_disk(),
+            99 if self.injects_fault_one_in(3) => self.restore_backup()?,
             _ => {}
         }
-        self.check()
+        self.check_step_invariants()
     }
 
     // The following methods simulate the sending site.
 
-    fn write(&mut self, at: usize) -> Checked {
-        let (rows, silent) = match self.rng.random_range(0..6) {
-            0 => (1, SILENT),
-            rows => (rows, 0),
+    /// Appends a chunk with up to five rows, or with one record that is not a row.
+    fn write_rows(&mut self, disk: usize) -> CheckResult {
+        let (record_count, rowless_flag) = match self.rng.random_range(0..6) {
+            0 => (1, ROWLESS_FLAG),
+            record_count => (record_count, 0),
         };
-        let site = &mut self.sites[at];
-        site.rows.extend((self.next_row..self.next_row + rows).map(|row| row | silent));
-        self.next_row += rows;
+        let site = &mut self.sites[disk];
+        site.rows.extend((self.next_row..self.next_row + record_count).map(|row| row | rowless_flag));
+        self.next_row += record_count;
 
         let end = site.rows.len() as u64;
-        site.ends.push(end);
+        site.chunk_ends.push(end);
         match self.bug {
-            Bug::SendsUncommitted => self.notify_sender(at, sender::Event::Committed(end)),
+            Bug::SendsUncommitted => self.notify_sender(disk, sender::Event::Committed(end)),
             _ => Ok(()),
         }
     }
 
-    fn prepare(&mut self, at: usize) {
-        let site = &mut self.sites[at];
+    fn start_site_checkpoint(&mut self, disk: usize) {
+        let site = &mut self.sites[disk];
         site.synced = site.rows.len() as u64;
         site.prepared = Some(site.synced);
     }
 
-    fn complete(&mut self, at: usize) -> Checked {
-        let Some(end) = self.sites[at].prepared.take() else { return Ok(()) };
-        self.record(at, end);
+    fn complete_site_checkpoint(&mut self, disk: usize) -> CheckResult {
+        let Some(end) = self.sites[disk].prepared.take() else { return Ok(()) };
+        self.record_site_checkpoint(disk, end);
         // An offline site completes checkpoints without waiting.
-        self.alone += u64::from(self.sites[at].link.is_none());
-        self.notify_sender(at, sender::Event::Committed(end))
+        self.offline_checkpoints += u64::from(self.sites[disk].link.is_none());
+        self.notify_sender(disk, sender::Event::Committed(end))
     }
 
     /// Makes a site drop its oldest rows. Only rows that a checkpoint of the site covers may be dropped.
-    fn drop_oldest(&mut self, at: usize) -> Checked {
-        let site = &mut self.sites[at];
-        let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed() };
+    fn drop_oldest(&mut self, disk: usize) -> CheckResult {
+        let site = &mut self.sites[disk];
+        let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed_end() };
         match site.drop_oldest(end) {
-            Some(first) if self.bug != Bug::DropsSilently => self.notify_sender(at, sender::Event::Truncated(first)),
+            Some(first) if self.bug != Bug::DropsSilently => self.notify_sender(disk, sender::Event::Truncated(first)),
             _ => Ok(()),
         }
     }
 
-    fn record(&mut self, at: usize, end: u64) {
-        let site = &mut self.sites[at];
+    fn record_site_checkpoint(&mut self, disk: usize, end: u64) {
+        let site = &mut self.sites[disk];
         site.completed.push(end);
-        self.committed.extend(site.rows[..end as usize].iter().map(|row| (*row, at)));
+        self.disk_by_committed_row.extend(site.rows[..end as usize].iter().map(|row| (*row, disk)));
     }
 
     /// Crashes a site. Its disk keeps what was synced, and any part of the rest. The job resumes from its newest
-    /// checkpoint, or from an
-    /// older one that the user has chosen.
-    fn crash_site(&mut self, at: usize) -> Checked {
+    /// checkpoint, or from an older one that the user has chosen.
+    fn crash_site(&mut self, disk: usize) -> CheckResult {
         if self.rng.random_bool(0.3)
-            && let Some(end) = self.sites[at].prepared.take()
+            && let Some(end) = self.sites[disk].prepared.take()
         {
             // The checkpoint had completed before the crash, but the sink was not notified.
-            self.record(at, end);
+            self.record_site_checkpoint(disk, end);
         }
 
-        let older = self.rng.random_ratio(1, 4);
-        let copies = self.rng.random_ratio(1, 4);
+        let restores_older_checkpoint = self.rng.random_ratio(1, 4);
+        let takes_backup = self.rng.random_ratio(1, 4);
         let random_id = self.rng.random();
-        let is_newest = at + 1 == self.sites.len();
-        let site = &mut self.sites[at];
-        let left = self.rng.random_range(site.synced..=site.rows.len() as u64);
-        site.stop(left);
-        if copies && is_newest {
-            self.image = Some(site.image());
+        let is_newest = disk + 1 == self.sites.len();
+        let site = &mut self.sites[disk];
+        let surviving_end = self.rng.random_range(site.synced..=site.rows.len() as u64);
+        site.stop_job(surviving_end);
+        if takes_backup && is_newest {
+            self.backup = Some(site.back_up_disk());
         }
-        if older && site.completed.len() > 1 {
+        if restores_older_checkpoint && site.completed.len() > 1 {
             site.completed.pop();
         }
 
-        site.start(random_id);
+        site.start_job(random_id);
         Ok(())
     }
 
     /// The newest disk fails, and the site resumes from an earlier copy, possibly not for the first time.
-    fn put_back_image(&mut self) -> Checked {
-        let Some(image) = &self.image else { return Ok(()) };
-        let mut site = image.image();
-        site.start(self.rng.random());
+    fn restore_backup(&mut self) -> CheckResult {
+        let Some(image) = &self.backup else { return Ok(()) };
+        let mut site = image.back_up_disk();
+        site.start_job(self.rng.random());
         *self.sites.last_mut().expect("there is one") = site;
         self.restored_images += 1;
         if self.bug == Bug::ForgetsGivenUp { self.crash_parent() } else { Ok(()) }
@@ -247,51 +252,53 @@ impl World {
 
     /// The site starts from scratch on a new disk while its job on the old disk keeps running. Only the logs' fencing
     /// tokens distinguish the two.
-    fn new_disk(&mut self) {
+    fn replace_disk(&mut self) {
         if self.sites.last().is_none_or(|site| site.generation == 0) {
             return;
         }
         let id = self.rng.random();
         self.sites.push(SimulatedBridgeSite::new(id));
-        self.image = None;
+        self.backup = None;
     }
 
-    fn connect(&mut self, at: usize) -> Checked {
-        if self.sites[at].link.is_some() {
+    fn connect(&mut self, disk: usize) -> CheckResult {
+        if self.sites[disk].link.is_some() {
             return Ok(());
         }
 
         // A fenced site's job fails, and restarts once the parent has noticed that its last connection is lost.
-        if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
-            (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Disconnected { session })));
-            let site = &mut self.sites[at];
+        if disk + 1 == self.sites.len() && std::mem::take(&mut self.sites[disk].fenced) {
+            (1..=self.last_session)
+                .for_each(|session| drop(self.receiver.step(receiver::Event::Disconnected { session })));
+            let site = &mut self.sites[disk];
             let random_id = self.rng.random();
-            site.stop(site.rows.len() as u64);
-            site.start(random_id);
+            site.stop_job(site.rows.len() as u64);
+            site.start_job(random_id);
         }
 
-        self.sessions += 1;
-        let up = VecDeque::new();
-        let down = VecDeque::new();
-        self.sites[at].link = Some(SimulatedBridgeLink { session: self.sessions, up, down });
+        self.last_session += 1;
 
-        let first = self.sites[at].first;
-        self.notify_sender(at, sender::Event::Connected { first })
+        self.sites[disk].link =
+            Some(SimulatedBridgeLink { session: self.last_session, up: VecDeque::new(), down: VecDeque::new() });
+
+        let first = self.sites[disk].first;
+        self.notify_sender(disk, sender::Event::Connected { first })
     }
 
-    fn notify_sender(&mut self, at: usize, mut event: sender::Event) -> Checked {
+    /// Passes an event to a site's sender, and performs all actions that follow from it.
+    fn notify_sender(&mut self, disk: usize, mut event: sender::Event) -> CheckResult {
         if let (Bug::DedupsByTime, sender::Event::Answered(Answer::Resume(next))) = (self.bug, &mut event) {
-            *next = self.sites[at].first;
+            *next = self.sites[disk].first;
         }
 
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
-            for action in self.sites[at].sender.step(event) {
-                let site = &mut self.sites[at];
+            for action in self.sites[disk].sender.step(event) {
+                let site = &mut self.sites[disk];
                 match action {
                     sender::Action::SendHello(mut hello) => {
                         if self.bug != Bug::CountsRecords {
-                            hello.silent = site.silent();
+                            hello.silent = site.rowless_spans();
                         }
                         if let Some(link) = &mut site.link {
                             link.up.push_back(receiver::Event::Hello { session: link.session, hello });
@@ -305,13 +312,14 @@ impl World {
                             return Err(format!("log record {next} is asked for, and deleted below {}", site.first));
                         }
 
-                        let end = *site.ends.iter().find(|end| **end > next).expect("a chunk with this record");
-                        let first = *site.ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
+                        let end = *site.chunk_ends.iter().find(|end| **end > next).expect("a chunk with this record");
+                        let first =
+                            *site.chunk_ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
                         let rows = &site.rows[first as usize..end as usize];
 
-                        // A record number must always denote the same row, unless a later job start has rewritten that record.
+                        // A record number must always denote the same row, unless a later job start has rewritten it.
                         for (record, row) in (first..).zip(rows) {
-                            let Some(start) = site.start_of(record) else { continue };
+                            let Some(start) = site.find_job_start_of_record(record) else { continue };
                             let before = self.sent.insert((start, record), *row);
                             if before.is_some_and(|before| before != *row) {
                                 return Err(format!(
@@ -329,7 +337,7 @@ impl World {
                     }
                     sender::Action::Release(next) => {
                         site.first = site.first.max(next);
-                        self.acknowledged += 1;
+                        self.release_count += 1;
                     }
                     sender::Action::Gap(next) => return Err(format!("the sender reports a gap from record {next} on")),
                     sender::Action::Fenced(_) => (site.link, site.fenced) = (None, true),
@@ -342,27 +350,27 @@ impl World {
     // The following methods simulate the network.
 
     /// Delivers one message in either direction.
-    fn carry(&mut self, at: usize) -> Checked {
-        let loses = self.one_in(60);
-        let repeats = self.one_in(60);
-        let up = self.rng.random_bool(0.5);
-        let Some(link) = &mut self.sites[at].link else { return Ok(()) };
+    fn deliver_next_message(&mut self, disk: usize) -> CheckResult {
+        let is_lost = self.injects_fault_one_in(60);
+        let is_repeated = self.injects_fault_one_in(60);
+        let is_towards_parent = self.rng.random_bool(0.5);
+        let Some(link) = &mut self.sites[disk].link else { return Ok(()) };
 
-        if up {
+        if is_towards_parent {
             let Some(event) = link.up.pop_front() else { return Ok(()) };
-            for _ in 0..if loses { 0 } else { 1 + u32::from(repeats) } {
-                self.arrive(at, event.clone())?;
+            for _ in 0..if is_lost { 0 } else { 1 + u32::from(is_repeated) } {
+                self.deliver_to_parent(disk, event.clone())?;
             }
         } else {
             let Some(answer) = link.down.pop_front() else { return Ok(()) };
-            for _ in 0..if loses { 0 } else { 1 + u32::from(repeats) } {
-                self.notify_sender(at, sender::Event::Answered(answer.clone()))?;
+            for _ in 0..if is_lost { 0 } else { 1 + u32::from(is_repeated) } {
+                self.notify_sender(disk, sender::Event::Answered(answer.clone()))?;
             }
         }
         Ok(())
     }
 
-    fn arrive(&mut self, at: usize, mut event: receiver::Event) -> Checked {
+    fn deliver_to_parent(&mut self, disk: usize, mut event: receiver::Event) -> CheckResult {
         if let receiver::Event::Hello { hello: Hello { generation, .. }, .. } = &mut event
             && self.bug == Bug::DoesNotFence
             && *generation > 0
@@ -371,9 +379,9 @@ impl World {
         }
 
         if let (Bug::DedupsByTime, receiver::Event::Chunk { chunk, .. }) = (self.bug, &event) {
-            for row in rows(chunk) {
-                let last = self.came.insert(row, self.steps);
-                if last.is_none_or(|last| last + REMEMBERED < self.steps) {
+            for row in decode_rows(chunk) {
+                let previous_step = self.arrival_steps.insert(row, self.steps);
+                if previous_step.is_none_or(|previous_step| previous_step + DEDUP_STEPS < self.steps) {
                     self.state.rows.push(row);
                 }
             }
@@ -385,17 +393,17 @@ impl World {
         };
         let mut actions = self.receiver.step(event);
         for lost in actions.extract_if(.., |action| matches!(action, Action::ReportLostRows { .. })) {
-            self.lose(at, &lost)?;
+            self.check_and_record_loss(disk, &lost)?;
         }
 
-        self.answer(actions)?;
-        if let (Some(next), Some(start)) = (received, self.sites[at].starts.last().copied()) {
-            self.notify_sender(at, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
+        self.execute_receiver_actions(actions)?;
+        if let (Some(next), Some(start)) = (received, self.sites[disk].starts.last().copied()) {
+            self.notify_sender(disk, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
         }
         Ok(())
     }
 
-    fn answer(&mut self, actions: Vec<receiver::Action>) -> Checked {
+    fn execute_receiver_actions(&mut self, actions: Vec<receiver::Action>) -> CheckResult {
         for action in actions {
             match action {
                 receiver::Action::Reply { session, answer } => {
@@ -420,53 +428,57 @@ impl World {
 
     // The following methods simulate the parent site.
 
-    fn read(&mut self) -> Checked {
-        let Some((chunk, from, action)) = self.receiver.take_chunk("a") else { return Ok(()) };
-        if self.one_in(30) {
-            let lost = self.state.lost.clone();
-            let counted = self.lost;
+    fn read_next_chunk(&mut self) -> CheckResult {
+        let Some((chunk, first_unread, action)) = self.receiver.take_chunk(SITE_NAME) else { return Ok(()) };
+        if self.injects_fault_one_in(30) {
+            let lost_before = self.state.lost.clone();
+            let lost_count_before = self.lost;
             // Simulate rows that the receiving table rejects. Their site may reconnect before the receiver learns of
             // the rejection.
-            self.answer(vec![action])?;
+            self.execute_receiver_actions(vec![action])?;
 
-            if self.one_in(2) {
-                let last = self.sites.len() - 1;
-                self.sites[last].link = None;
-                self.connect(last)?;
-                while self.sites[last].link.as_ref().is_some_and(|link| !link.up.is_empty()) {
-                    self.carry(last)?;
+            if self.injects_fault_one_in(2) {
+                let newest = self.sites.len() - 1;
+                self.sites[newest].link = None;
+                self.connect(newest)?;
+                while self.sites[newest].link.as_ref().is_some_and(|link| !link.up.is_empty()) {
+                    self.deliver_next_message(newest)?;
                 }
             }
 
             let session = match self.bug {
                 Bug::ForgetsRefused => self.sites.last().and_then(|site| site.link.as_ref()).map(|link| link.session),
-                _ => self.receiver.roll_back_last_chunk("a"),
+                _ => self.receiver.roll_back_last_chunk(SITE_NAME),
             };
-            (self.state.lost, self.lost) = (lost, counted);
-            return self.answer(session.map(|session| Action::Close { session, why: "refused" }).into_iter().collect());
+
+            // The rollback also undoes the losses that a handshake has reported meanwhile.
+            (self.state.lost, self.lost) = (lost_before, lost_count_before);
+            return self.execute_receiver_actions(
+                session.map(|session| Action::Close { session, why: "refused" }).into_iter().collect(),
+            );
         }
 
         let skipped =
-            if self.bug == Bug::DedupsByTime { usize::MAX } else { from.saturating_sub(chunk.first) as usize };
-        for row in rows(&chunk).skip(skipped) {
-            match self.committed.get(&row) {
+            if self.bug == Bug::DedupsByTime { usize::MAX } else { first_unread.saturating_sub(chunk.first) as usize };
+        for row in decode_rows(&chunk).skip(skipped) {
+            match self.disk_by_committed_row.get(&row) {
                 None => return Err(format!("row {row} is read before its checkpoint has completed")),
-                Some(image) if *image < self.accepted => {
+                Some(disk) if *disk < self.accepted_disk => {
                     return Err(format!("row {row} comes from a site's disk that was replaced"));
                 }
                 Some(_) => self.state.rows.push(row),
             }
         }
 
-        self.answer(vec![action])?;
-        self.check_rows()
+        self.execute_receiver_actions(vec![action])?;
+        self.check_rows_match_cursor()
     }
 
     fn cursors(&self) -> BTreeMap<String, SiteCursor> {
         self.receiver.cursors().map(|(name, cursor)| (name.clone(), cursor.clone())).collect()
     }
 
-    fn snapshot(&mut self) {
+    fn start_parent_checkpoint(&mut self) {
         self.epoch += 1;
         self.state.cursors = self.cursors();
         self.receiver.step(receiver::Event::Snapshot(Epoch(self.epoch)));
@@ -474,83 +486,86 @@ impl World {
     }
 
     /// Ends the parent's checkpoint in progress, which randomly completes or fails.
-    fn publish(&mut self) -> Checked {
-        if self.one_in(4) {
+    fn finish_parent_checkpoint(&mut self) -> CheckResult {
+        if self.injects_fault_one_in(4) {
             self.snapshots.pop_front();
         }
 
         let Some((epoch, state)) = self.snapshots.pop_front() else { return Ok(()) };
-        if let Some(cursor) = state.cursors.get("a") {
-            let of = |site: &SimulatedBridgeSite| cursor.read.starts.iter().any(|start| site.starts.contains(start));
-            self.accepted = self.sites.iter().rposition(of).unwrap_or(0).max(self.accepted);
+        if let Some(cursor) = state.cursors.get(SITE_NAME) {
+            let is_read_by_cursor =
+                |site: &SimulatedBridgeSite| cursor.read.starts.iter().any(|start| site.starts.contains(start));
+            self.accepted_disk = self.sites.iter().rposition(is_read_by_cursor).unwrap_or(0).max(self.accepted_disk);
         }
 
-        self.kept.push_back(state);
-        if self.kept.len() > 2 {
-            self.kept.pop_front();
+        self.retained_checkpoints.push_back(state);
+        if self.retained_checkpoints.len() > 2 {
+            self.retained_checkpoints.pop_front();
         }
 
         let actions = self.receiver.step(receiver::Event::Completed(epoch));
-        self.answer(actions)
+        self.execute_receiver_actions(actions)
     }
 
-    fn crash_parent(&mut self) -> Checked {
+    fn crash_parent(&mut self) -> CheckResult {
         self.incarnation += 1;
         // If sites delete unsent rows, restore an older checkpoint only if it knows the site: otherwise the job could
         // not count the rows deleted since.
-        let knows = !self.drops || self.kept.front().is_some_and(|kept| kept.cursors.contains_key("a"));
-        if self.rng.random_ratio(1, 3) && self.kept.len() > 1 && knows {
-            self.kept.pop_back();
+        let may_restore_older = !self.drops_oldest
+            || self.retained_checkpoints.front().is_some_and(|checkpoint| checkpoint.cursors.contains_key(SITE_NAME));
+        if self.rng.random_ratio(1, 3) && self.retained_checkpoints.len() > 1 && may_restore_older {
+            self.retained_checkpoints.pop_back();
             // Restoring an older checkpoint also makes the parent forget that the child site's disk was replaced.
-            self.accepted = 0;
+            self.accepted_disk = 0;
         }
 
-        self.state = self.kept.back().cloned().unwrap_or_default();
+        self.state = self.retained_checkpoints.back().cloned().unwrap_or_default();
         if self.bug == Bug::ForgetsGivenUp {
             self.state.cursors.values_mut().for_each(|cursor| cursor.given_up.clear());
         }
 
-        self.receiver = BridgeReceiver::new(self.state.cursors.clone(), on_gap(self.drops), self.incarnation);
+        self.receiver =
+            BridgeReceiver::new(self.state.cursors.clone(), choose_gap_policy(self.drops_oldest), self.incarnation);
         self.snapshots.clear();
         self.generation = 0;
         self.sites.iter_mut().for_each(|site| site.link = None);
-        self.check_rows()
+        self.check_rows_match_cursor()
     }
 
     /// Runs on without faults, and checks that every row arrives and is deleted at the site.
-    fn settle(&mut self) -> Checked {
-        self.faults = false;
-        let last = self.sites.len() - 1;
+    fn drain_without_faults(&mut self) -> CheckResult {
+        self.injects_faults = false;
+        let newest = self.sites.len() - 1;
         self.sites.iter_mut().for_each(|site| site.link = None);
         for _ in 0..400 {
-            self.connect(last)?;
+            self.connect(newest)?;
             for _ in 0..8 {
-                self.carry(last)?;
+                self.deliver_next_message(newest)?;
             }
-            self.read()?;
-            self.snapshot();
-            self.publish()?;
-            self.check()?;
+            self.read_next_chunk()?;
+            self.start_parent_checkpoint();
+            self.finish_parent_checkpoint()?;
+            self.check_step_invariants()?;
         }
-        self.check_all()
+        self.check_all_rows_arrived()
     }
 }
 
-fn on_gap(drops: bool) -> BridgeGapPolicy {
-    if drops { BridgeGapPolicy::Continue } else { BridgeGapPolicy::Fail }
+fn choose_gap_policy(drops_oldest: bool) -> BridgeGapPolicy {
+    if drops_oldest { BridgeGapPolicy::Continue } else { BridgeGapPolicy::Fail }
 }
 
 /// The rows of a chunk.
-fn rows(chunk: &ReceivedChunk) -> impl Iterator<Item = u64> {
+fn decode_rows(chunk: &ReceivedChunk) -> impl Iterator<Item = u64> {
     chunk.bytes.chunks_exact(8).map(|row| u64::from_le_bytes(row.try_into().expect("eight bytes")))
 }
 
-fn run(seed: u64, bug: Bug) -> Result<World, String> {
+fn run_simulation(seed: u64, bug: Bug) -> Result<World, String> {
     let mut world = World::new(seed, bug);
     for number in 0..1500 {
-        world.step().map_err(|what| format!("seed {seed}, step {number}: {what}"))?;
+        world.step().map_err(|violation| format!("seed {seed}, step {number}: {violation}"))?;
     }
-    world.settle().map_err(|what| format!("seed {seed}, at the end: {what}"))?;
+    world.drain_without_faults().map_err(|violation| format!("seed {seed}, at the end: {violation}"))?;
     Ok(world)
 }
 

@@ -1,5 +1,9 @@
 //! The transactional sink that forwards rows to the parent site: rows are written to an on-disk log at once, a
 //! checkpoint syncs them, and they may be sent when that checkpoint is complete.
+//!
+//! The log consists of numbered records, which are written in chunks. A record is a row, a lone watermark, or the end
+//! of the input. It is committed once a checkpoint of this site covers it, and released (free to delete) once the
+//! parent has acknowledged it. A thread of its own sends the records, and shares [`SharedProgress`] with the sink.
 
 mod disk_space;
 mod open;
@@ -77,14 +81,16 @@ pub struct BridgeSink {
     directory: PathBuf,
     /// Whether the planner added this sink when it split a job across sites. False: the user declared the sink's table.
     is_split_job: bool,
-    /// Set when the job cannot be resumed after its current run; see [`crate::SubtaskContext::last`].
+    /// Set when the job cannot be resumed after its current run; see [`crate::SubtaskContext::is_last_run`].
     is_last_run: Arc<AtomicBool>,
     journal: DurableLog<JournalDirectory>,
     encoder: ChunkEncoder,
     /// Buffered rows that are not written to the on-disk log yet.
     buffered: Vec<RecordBatch>,
     buffered_bytes: usize,
-    positions: SourceRunRecorder,
+    /// Labels the buffered rows with the file or Kafka offsets that they were read from, by which the parent recognises
+    /// repeated rows.
+    run_recorder: SourceRunRecorder,
     /// For each unfinished checkpoint: its epoch, and the end of the log at its barrier.
     prepared: VecDeque<(Epoch, u64)>,
     input_end: BridgeInputEnd,
@@ -98,11 +104,12 @@ pub struct BridgeSink {
     /// Counts rows that were deleted unsent to free space. None: rows are never dropped, and the job waits for space
     /// instead.
     dropped: Option<DroppedRecords>,
+    /// The maximum size of the log.
     limit_bytes: u64,
     disk_budget: DiskBudget,
     /// Size of the log, as last reported to the disk budget.
     log_bytes: u64,
-    /// Free disk space for rows that wait for the parent site, as last measured.
+    /// Free disk space for rows that wait for the parent site, as last measured. `u64::MAX`: unknown.
     free_bytes: u64,
     /// Bytes written to the log since the last barrier. Too many of them trigger an early checkpoint.
     bytes_since_barrier: u64,
@@ -125,7 +132,7 @@ impl BridgeSink {
     /// The size at which buffered rows are cut into chunks. Rows lose their source position if they are cut, so
     /// chunks with positions may be larger.
     fn target_chunk_bytes(&self) -> usize {
-        if self.positions.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
+        if self.run_recorder.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
     }
 
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
@@ -133,7 +140,7 @@ impl BridgeSink {
         let Some(first_batch) = self.buffered.first() else { return Ok(()) };
         let batch = concat_batches(first_batch.schema_ref(), &self.buffered)
             .internal(|| "cannot concatenate the rows for the parent site".into())?;
-        let runs = std::mem::take(&mut self.positions.runs);
+        let runs = std::mem::take(&mut self.run_recorder.runs);
 
         let row_count = batch.num_rows();
         let chunks_by_size = self.buffered_bytes.div_ceil(self.target_chunk_bytes()).clamp(1, row_count);
@@ -145,6 +152,8 @@ impl BridgeSink {
         for offset in (0..row_count).step_by(rows_per_chunk) {
             let length = rows_per_chunk.min(row_count - offset);
             let is_last = offset + length == row_count;
+
+            // The watermark is valid only after all these rows, so only the last chunk carries it.
             let event_time = if is_last { self.event_time } else { SiteEventTime::default() };
 
             let mut body = self.encoder.encode_rows(&batch.slice(offset, length), event_time)?;
@@ -164,9 +173,15 @@ impl BridgeSink {
         if self.logged_event_time != self.event_time && self.input_end == BridgeInputEnd::NotEnded {
             self.logged_event_time = self.event_time;
             let body = self.encoder.encode_event_time(self.event_time)?;
-            self.append_chunk(1, 0, &body)?;
+            self.append_rowless_record(&body)?;
         }
         Ok(())
+    }
+
+    /// Appends a chunk with one record and no rows.
+    #[inline]
+    fn append_rowless_record(&mut self, body: &[u8]) -> Result<()> {
+        self.append_chunk(1, 0, body)
     }
 
     /// Cleans up the log of outgoing rows when no job will resume it. Unsent rows are retained if the job has finished,
@@ -204,22 +219,25 @@ impl Sink for BridgeSink {
         let bytes = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
         self.buffered_bytes += bytes.sum::<usize>();
         self.buffered.push(batch.clone());
-        self.positions.record_rows(batch.num_rows() as u64);
+        self.run_recorder.record_rows(batch.num_rows() as u64);
         if self.buffered_bytes >= self.target_chunk_bytes() { self.flush_rows() } else { Ok(()) }
     }
 
+    /// Sets the range of source offsets that the next rows come from.
     fn begin_span(&mut self, span: Option<SourceSpan>) -> Result<()> {
         let span = if self.is_split_job { span } else { None };
 
         // Either all rows of a chunk have source positions, or none.
-        let changes_labelling = span.is_some() != self.positions.span.is_some();
-        let buffered_rows: u64 = self.positions.runs.iter().map(|run| run.rows).sum();
+        let changes_labelling = span.is_some() != self.run_recorder.span.is_some();
+
+        // Flush early between two spans, because a buffer that is cut into several chunks loses its positions.
+        let buffered_rows: u64 = self.run_recorder.runs.iter().map(|run| run.rows).sum();
         let is_half_full = self.buffered_bytes >= CHUNK_BYTES / 2 || buffered_rows >= ROWS_MAX as u64 / 2;
         if changes_labelling || (span.is_some() && is_half_full) {
             self.flush_rows()?;
         }
 
-        self.positions.span = span;
+        self.run_recorder.span = span;
         Ok(())
     }
 
@@ -254,7 +272,7 @@ impl Sink for BridgeSink {
             identity,
             released,
             since_ms: self.backlog.estimate_backlog(released, end).since_ms,
-            sent_rows: self.positions.sent_rows.clone(),
+            sent_rows: self.run_recorder.sent_rows.clone(),
         };
         serde_json::to_vec(&position)
             .internal(|| "cannot encode the checkpointed state of the sink that sends rows to the parent site".into())
@@ -274,6 +292,8 @@ impl Sink for BridgeSink {
         self.delete_released_records(self.progress.released_end());
         let must_deliver = matches!(self.input_end, BridgeInputEnd::Finished | BridgeInputEnd::Draining);
         let is_waiting = must_deliver && self.progress.released_end() < self.journal.next_record();
+
+        // Epoch 0 precedes all checkpoints, so none of them counts as published.
         Ok(if is_waiting { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
     }
 
@@ -282,7 +302,7 @@ impl Sink for BridgeSink {
         self.input_end = BridgeInputEnd::Finished;
 
         // An empty record marks the end of the input.
-        self.append_chunk(1, 0, &[])
+        self.append_rowless_record(&[])
     }
 
     fn stopped(&mut self) {
@@ -309,6 +329,7 @@ impl Sink for BridgeSink {
     /// Whether the task should hold back rows for lack of disk space. Unlike blocking in `write`, this lets checkpoints
     /// continue, which free space and let other sinks commit.
     fn lacks_space(&mut self) -> Result<bool> {
+        // Allow half a chunk for the next batch.
         let next_bytes = (self.buffered_bytes + CHUNK_BYTES / 2) as u64;
 
         loop {

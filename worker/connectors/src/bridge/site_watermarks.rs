@@ -1,5 +1,6 @@
 //! Decides which child sites hold back a source's watermark, and which watermark events the source's task receives. No
-//! I/O and no clock.
+//! I/O and no clock. A site is awaited while the watermark waits for it, and behind while it is left out until it has
+//! caught up.
 //!
 //! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
 //! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
@@ -27,10 +28,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A child site whose event time lags by at most this much counts as caught up. Also how long a newly joined site may
 /// take to send its first watermark.
-const NEAR_MS: i64 = 60_000;
+const TOLERATED_LAG_MS: i64 = 60_000;
 
 /// A site that has held back event time for this long is reported to the user.
 const LONG_MS: i64 = 600_000;
+
+/// The watermark of a partition that has none yet.
+const NO_WATERMARK: i64 = i64::MIN;
 
 /// The state of a child site's connection to the parent site.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +76,7 @@ impl SiteWatermarks {
         expected_sites: &[String],
         now_ms: i64,
     ) -> SiteWatermarks {
-        let startup_end_ms = if restored.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
+        let startup_end_ms = if restored.is_some() { now_ms } else { now_ms.saturating_add(TOLERATED_LAG_MS) };
         let states = restored
             .unwrap_or_else(|| expected_sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
         let offline_times = states.iter().filter_map(|(site, state)| Some((site.clone(), state.away?))).collect();
@@ -90,6 +94,8 @@ impl SiteWatermarks {
         };
 
         for (site, mut state) in states {
+            // A site that had sent no watermark yet joins again now. Checkpoints mark a joining site as behind only for
+            // older releases, so that mark is removed.
             let joined_ms = (state.behind && state.watermark.is_none()).then_some(now_ms);
             if state.joins {
                 state.behind = false;
@@ -116,7 +122,7 @@ impl SiteWatermarks {
 
     /// Restores the deadline until which a new job's event time waits for child sites that have not connected yet.
     pub fn restore_startup_deadline(&mut self, startup_end_ms: i64, now_ms: i64) {
-        self.startup_end_ms = startup_end_ms.clamp(now_ms, now_ms.saturating_add(NEAR_MS));
+        self.startup_end_ms = startup_end_ms.clamp(now_ms, now_ms.saturating_add(TOLERATED_LAG_MS));
     }
 
     /// The deadline until which event time waits for child sites that have not connected yet, to store in a checkpoint.
@@ -174,12 +180,12 @@ impl SiteWatermarks {
         let Some(partition) = self.partitions.get_mut(site) else { return };
         partition.number = Some(number);
         self.events.push_back(PollResult::Opened(number));
-        self.merger.open_channel_at(number, partition.state.watermark.unwrap_or(i64::MIN));
+        self.merger.open_channel_at(number, partition.state.watermark.unwrap_or(NO_WATERMARK));
 
         // End the source's idleness as soon as a partition opens, without waiting for its first rows.
         if std::mem::take(&mut self.is_idle) {
-            self.events.push_back(PollResult::Watermark(number, i64::MIN));
-            self.merger.advance_channel(number, i64::MIN);
+            self.events.push_back(PollResult::Watermark(number, NO_WATERMARK));
+            self.merger.advance_channel(number, NO_WATERMARK);
         }
     }
 
@@ -206,15 +212,15 @@ impl SiteWatermarks {
         }
     }
 
-    /// Records the site's event time after the last rows that were read. `others_ms`: the highest watermark of the
-    /// job's other inputs.
+    /// Records the site's event time after the last rows that were read. `other_inputs_ms`: the highest watermark of
+    /// the job's other inputs.
     pub fn record_event_time(
         &mut self,
         site: &str,
         time: SiteEventTime,
         has_backlog: bool,
         now_ms: i64,
-        others_ms: Option<i64>,
+        other_inputs_ms: Option<i64>,
     ) {
         if !self.uses_site_watermarks || time == SiteEventTime::default() {
             return;
@@ -222,11 +228,11 @@ impl SiteWatermarks {
 
         let merged_ms = self.merger.merged_watermark();
         if let Some(watermark) = time.watermark {
-            let lead_ms = merged_ms.max(self.merger.leading_watermark()).max(others_ms);
+            let lead_ms = merged_ms.max(self.merger.leading_watermark()).max(other_inputs_ms);
             self.detect_slow_clock(site, watermark, has_backlog, now_ms, lead_ms);
         }
 
-        let is_alone = !self.has_other_active_site(site);
+        let is_only_active_site = !self.has_other_active_site(site);
         let Some(partition) = self.partitions.get_mut(site) else { return };
         let is_returning = partition.state.behind || partition.joined_ms.is_some();
         partition.is_catching_up |= is_returning;
@@ -236,19 +242,26 @@ impl SiteWatermarks {
 
         if let Some(watermark) = partition.state.watermark {
             partition.update_lag_status(watermark, merged_ms, &self.offline_sites, now_ms);
-            if is_returning && is_alone && !partition.state.behind && partition.has_old_backlog(others_ms) {
+
+            // The source's only active site has returned with old rows, which must not stall the job's other inputs.
+            if is_returning
+                && is_only_active_site
+                && !partition.state.behind
+                && partition.has_old_backlog(other_inputs_ms)
+            {
                 self.is_detached = true;
             }
 
             // If this source was idle or catching up, event time advanced without it, so its rows are late relative to
             // the job's other sources as well.
-            let was_bypassed = self.is_detached || (is_alone && partition.catch_up_target_ms.is_none());
-            let event_time_ms = if was_bypassed { merged_ms.max(others_ms) } else { merged_ms };
+            let was_bypassed = self.is_detached || (is_only_active_site && partition.catch_up_target_ms.is_none());
+            let event_time_ms = if was_bypassed { merged_ms.max(other_inputs_ms) } else { merged_ms };
             partition.count_late_rows(event_time_ms, now_ms);
         }
 
-        let is_near = partition.is_awaited() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
-        self.reattach_if_caught_up(is_near, others_ms);
+        let is_near_other_inputs = partition.is_awaited()
+            && partition.lag_ms(other_inputs_ms).is_some_and(|lag_ms| lag_ms <= TOLERATED_LAG_MS);
+        self.reattach_if_caught_up(is_near_other_inputs, other_inputs_ms);
         self.emit_watermark_if_changed(site);
     }
 
@@ -293,11 +306,13 @@ impl SiteWatermarks {
     /// Ends this source's catch-up on old rows, so that the job's event time waits for it again. That happens when one
     /// of its sites is near the other sources' event time, or no old rows are left. Sites that still lag far behind are
     /// not waited for.
-    fn reattach_if_caught_up(&mut self, is_near: bool, others_ms: Option<i64>) {
+    fn reattach_if_caught_up(&mut self, is_near_other_inputs: bool, other_inputs_ms: Option<i64>) {
         if !self.is_detached {
             return;
         }
-        if !is_near && self.partitions.values().any(|partition| partition.is_awaited() && !partition.is_fully_read) {
+        if !is_near_other_inputs
+            && self.partitions.values().any(|partition| partition.is_awaited() && !partition.is_fully_read)
+        {
             return;
         }
         self.is_detached = false;
@@ -310,7 +325,7 @@ impl SiteWatermarks {
             .collect();
         for site in awaited_sites {
             let Some(partition) = self.partitions.get_mut(&site) else { continue };
-            if is_near && partition.has_old_backlog(others_ms) {
+            if is_near_other_inputs && partition.has_old_backlog(other_inputs_ms) {
                 partition.mark_behind();
             }
 
@@ -355,8 +370,11 @@ impl SiteWatermarks {
             }
         }
 
-        self.reattach_if_caught_up(false, None);
+        // No watermark has arrived, so only an exhausted backlog can end the catch-up here.
+        let is_near_other_inputs = false;
+        self.reattach_if_caught_up(is_near_other_inputs, None);
 
+        // A source without open partitions becomes idle, once the startup period has ended.
         if self.uses_site_watermarks && !self.is_idle && !self.partitions.values().any(SitePartition::is_open) {
             // If all known child sites were deleted, end the startup period in which event time waits for more sites to
             // connect.
@@ -374,7 +392,7 @@ impl SiteWatermarks {
         let Some(partition) = self.partitions.get_mut(site) else { return };
 
         let is_first_watermark_overdue =
-            partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= NEAR_MS);
+            partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= TOLERATED_LAG_MS);
         if is_first_watermark_overdue || self.offline_sites.has_timed_out(site) {
             partition.mark_behind();
         }
@@ -405,8 +423,9 @@ impl SiteWatermarks {
         }
         partition.reported = time;
 
+        // A watermark event also ends a partition's idleness, so an active one sends it even without a watermark.
         if time.watermark.is_some() || !time.idle {
-            let watermark = time.watermark.unwrap_or(i64::MIN);
+            let watermark = time.watermark.unwrap_or(NO_WATERMARK);
             self.events.push_back(PollResult::Watermark(number, watermark));
             self.merger.advance_channel(number, watermark);
         }
@@ -415,6 +434,7 @@ impl SiteWatermarks {
             self.merger.mark_channel_idle(number);
         }
         if self.is_detached {
+            // Each watermark makes the other inputs wait for this source again, so detach it once more.
             self.events.push_back(PollResult::Apart);
             self.merger.mark_task_idle();
         }
@@ -429,7 +449,7 @@ impl SiteWatermarks {
 
         for partition in self.partitions.values_mut() {
             if let Some(watermark) = partition.number.and_then(|number| watermarks.get(number))
-                && (i64::MIN + 1..END_OF_TIME).contains(watermark)
+                && (NO_WATERMARK + 1..END_OF_TIME).contains(watermark)
             {
                 partition.state.watermark = partition.state.watermark.max(Some(*watermark));
             }

@@ -42,7 +42,8 @@ impl PastTimeLimit {
 }
 
 /// Limits a watermark that is a reading of a site's clock, so that a clock that is ahead does not close the parent's
-/// windows. The parent's clock is no limit for the rows of a backlog.
+/// windows. Such a watermark is replaced by a time just before the parent's clock. While the site has a backlog, it is
+/// dropped instead, because the unread rows may be older than that.
 pub fn limit_clock_watermark(watermark: i64, has_backlog: bool, now_ms: i64) -> Option<i64> {
     if !is_ahead(watermark, now_ms) {
         Some(watermark)

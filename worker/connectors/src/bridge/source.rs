@@ -1,6 +1,10 @@
 //! The replayable source that receives rows from child sites: one partition for each site, whose rows arrive in log
 //! order. Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
 //! watermarks are used.
+//!
+//! A cursor is the read position in a site's log. The sites' gRPC calls queue chunks of rows in the hub, from which
+//! `poll` takes one at a time. A site that is restored from an old disk rewrites its log and sends some rows again,
+//! which are dropped here.
 
 use super::bridges::SourceRegistration;
 use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
@@ -56,8 +60,10 @@ struct SitePosition {
     cursor: SiteCursor,
     #[serde(flatten)]
     time: SiteTimeSnapshot,
+    /// Recognises repeated rows by their event time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replay: Option<ReplayFilter>,
+    /// Recognises repeated rows by their offsets in the site's source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     arrived: Option<ArrivedPositions>,
 }
@@ -73,10 +79,13 @@ pub struct BridgeSource {
     replay_filters: BTreeMap<String, ReplayFilter>,
     /// For rows without event time: how far each site's source partitions have arrived, and how many rows were
     /// repeated.
+    #[deprecated(note = "RENAME positions arrived_positions")]
     positions: BTreeMap<String, ArrivedPositions>,
     repeated_rows: u64,
+    /// The sites' watermarks are readings of their clocks, so one that is ahead of this machine's clock is wrong.
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
+    #[deprecated(note = "RENAME rewinds rewrite_notices")]
     rewinds: Vec<SiteAbsence>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last_read_site: String,
@@ -101,6 +110,7 @@ struct RestoredSites {
     times: Option<BTreeMap<String, SiteTimeSnapshot>>,
     startup_end_ms: Option<i64>,
     replay_filters: BTreeMap<String, ReplayFilter>,
+    #[deprecated(note = "RENAME positions arrived_positions")]
     positions: BTreeMap<String, ArrivedPositions>,
 }
 
@@ -174,14 +184,17 @@ impl BridgeSource {
         let receiver = BridgeReceiver::new(sites.cursors, options.on_gap, context.incarnation)
             .with_retained_checkpoints(context.retained);
         let hub = Arc::new(Mutex::new(ReceiverHub::new(receiver, options)));
+
+        // Without an address of its own, the source is reached through the process's shared gRPC service.
         let (listener, registration) = match options.listen.as_str() {
             "" => (None, Some(context.bridges.register_source(&options.stream, hub.clone()))),
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
 
         let now_ms = clock();
+        let uses_site_watermarks = source.watermark.is_none();
         let mut partitions =
-            SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, sites.times, &options.sites, now_ms);
+            SiteWatermarks::new(uses_site_watermarks, options.max_hold_ms, sites.times, &options.sites, now_ms);
         partitions.set_max_behind(options.max_behind_ms);
         if let Some(startup_end_ms) = sites.startup_end_ms {
             partitions.restore_startup_deadline(startup_end_ms, now_ms);
@@ -345,6 +358,7 @@ impl Source for BridgeSource {
             is_gone: hub.is_site_removed(site),
         });
 
+        // The task must learn of new partitions and watermarks before it gets further rows.
         if let Some(event) = self.partitions.next_event() {
             return Ok(event);
         }
@@ -364,6 +378,8 @@ impl Source for BridgeSource {
         };
         hub.execute_actions([flow_control]);
         let has_backlog = hub.receiver.has_backlog(&site);
+
+        // Decode without the lock, so that sites can keep sending.
         drop(hub);
 
         let bytes = chunk.bytes.len() as u64;

@@ -1,5 +1,8 @@
 //! Recognises repeated rows without event time by their position in the site's source. No I/O and no clock.
 //!
+//! A span is a range of offsets in a file or Kafka partition. A run is the rows that the site's query has produced from
+//! one span; a filter may leave fewer rows than offsets.
+//!
 //! A site labels each run of rows with the span of the file or Kafka partition that it was read from. The parent
 //! remembers how far each partition has arrived. A restored site cuts its runs elsewhere, so one of them is repeated
 //! only in part. For that one, the site also numbers the rows that it sends from each partition.
@@ -15,6 +18,7 @@ const NUMBERED_MAX: usize = 256;
 pub struct SourceRun {
     #[prost(fixed64, tag = "1")]
     partition: u64,
+    /// The span is the offsets `start..end`.
     #[prost(uint64, tag = "2")]
     start: u64,
     #[prost(uint64, tag = "3")]
@@ -34,7 +38,8 @@ pub struct SourceRun {
 pub struct SourceRunRecorder {
     /// Where the next rows come from.
     pub span: Option<SourceSpan>,
-    /// The number of rows sent from each partition, least recently read first. Part of the sink's checkpoints.
+    /// Pairs of a partition and the number of rows sent from it, least recently read first. Part of the sink's
+    /// checkpoints.
     pub sent_rows: Vec<(u64, u64)>,
     pub runs: Vec<SourceRun>,
 }
@@ -110,6 +115,9 @@ impl ArrivedPositions {
                 if run.end <= arrived.end {
                     return run.rows;
                 }
+
+                // The run is repeated in part: if 50 rows had arrived and it begins with row 45, its first 5 are
+                // repeats. If the numbers do not fit, all rows are kept.
                 repeated_rows = arrived.rows.checked_sub(run.first_row).filter(|rows| *rows <= run.rows).unwrap_or(0);
             }
             partitions.remove(index);

@@ -1,5 +1,8 @@
 //! Drives the sender state machine: a thread that connects to the parent site, sends committed chunks, and learns which
 //! records can be deleted.
+//!
+//! The sink writes rows to an on-disk log as numbered records, in chunks. A chunk is committed once a checkpoint covers
+//! it. [`BridgeSender`] makes all decisions: this file passes it [`Event`]s and performs its [`Action`]s.
 
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
@@ -172,6 +175,7 @@ impl BridgeUplink {
             while let Some(action) = actions.pop_front() {
                 match action {
                     Action::SendHello(hello) => {
+                        // The parent answers a new handshake with a new position, so the waiting chunk is obsolete.
                         pending = None;
 
                         // If sending fails, the gRPC call has ended, and its response has the reason.
@@ -210,6 +214,7 @@ impl BridgeUplink {
                 }
             }
 
+            // The sink may have committed or deleted records meanwhile.
             let latest = self.progress.sendable_records();
             if sendable != latest {
                 sendable = latest;
@@ -223,6 +228,8 @@ impl BridgeUplink {
                 () = self.rate_limit.wait_until_allowed(pending_bytes), if pending.is_some() => {
                     let Some(chunk) = pending.take() else { continue };
                     actions.extend(self.sender.step(Event::Sent { end: chunk.end, bytes: pending_bytes }));
+
+                    // If the call has ended, the stream of answers reports why.
                     let _ = to_parent.send(Up { body: Some(Body::Chunk(chunk.bytes.into())) }).await;
                 }
                 message = answers.message() => {

@@ -68,6 +68,8 @@ impl BacklogTracker {
         while self.samples.get(1).is_some_and(|second| second.first <= next) {
             self.samples.pop_front();
         }
+
+        // The backlog is small again, so return to one sample for each chunk.
         if self.samples.len() == 1 {
             self.doublings = 0;
             self.chunks_in_sample = 0;
@@ -76,9 +78,10 @@ impl BacklogTracker {
 
     /// Estimates the backlog between log records `released` and `end`.
     pub fn estimate_backlog(&self, released: u64, end: u64) -> Backlog {
+        // Find the sample that covers the first record which the parent has not acknowledged.
         let index = self.samples.partition_point(|sample| sample.first <= released).saturating_sub(1);
 
-        // Skip chunks without rows.
+        // Skip samples that hold only watermarks, so that the age is that of the oldest row.
         let released_rows = self.samples.get(index).map_or(0, |sample| sample.rows);
         let oldest = self.samples.range(index..).take_while(|sample| sample.rows == released_rows).last();
 
@@ -86,6 +89,7 @@ impl BacklogTracker {
             Some(oldest) if released < end && self.rows > oldest.rows => Backlog {
                 rows: self.rows - oldest.rows,
                 bytes: self.bytes - oldest.bytes,
+                // 0 would mean that no row waits.
                 since_ms: oldest.at_ms.max(1),
             },
             _ => Backlog::default(),

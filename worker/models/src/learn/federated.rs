@@ -96,6 +96,7 @@ fn measure_levels(settings: &GuardSettings, rows: &[f32], inputs: usize) -> Site
 
 impl SiteSums {
     /// Summarizes a training window. `base` are the parameters of the site's current version. None if no trees fit the rows.
+    #[deprecated(note = "RENAME of from_training_rows")]
     pub fn of(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) -> Result<Option<SiteSums>> {
         let mut sums = SiteSums { rows: (rows.len() / (inputs + 1)) as u64, ..SiteSums::default() };
         sums.levels = GuardSettings::new(learner).map(|settings| measure_levels(&settings, rows, inputs));
@@ -175,6 +176,7 @@ impl SiteTreeNode {
 
 /// Merges checked sums of at least one site. `previous` are the parameters of the last merge. None while the rows make no model,
 /// for example because they have only one class.
+#[deprecated(note = "RENAME merge merge_site_sums")]
 pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], previous: &[f64]) -> Option<MergedModel> {
     let inputs = names.len();
     let rows = sites.iter().map(|site| site.rows as f64).sum::<f64>();

@@ -54,12 +54,14 @@ pub struct OnlineLearner {
 }
 
 /// A classifier's class labels, as stored in its ONNX graph.
+#[deprecated(note = "RENAME labels class_labels")]
 pub fn labels(learner: &LearnerConfig) -> TensorValues {
     learner.numbered_classes().map_or_else(|| TensorValues::Text(learner.classes.clone()), TensorValues::Int64)
 }
 
 /// The number of values that a model outputs per row: one per class, a single number, the scaled inputs, or a score with the
 /// position of its cause.
+#[deprecated(note = "RENAME width count_scores_per_row")]
 pub fn width(learner: &LearnerConfig, inputs: usize) -> usize {
     match learner.algorithm {
         LearningAlgorithm::StandardScaler => inputs,
@@ -69,6 +71,7 @@ pub fn width(learner: &LearnerConfig, inputs: usize) -> usize {
 }
 
 /// The error for parameters that no longer fit into a published model.
+#[deprecated(note = "RENAME diverged divergence_error")]
 pub fn diverged() -> Error {
     Error::invalid(
         "the model's parameters have diverged to infinity; lower 'learning-rate' or 'clip', or set 'scale' = 'standard'",
@@ -76,11 +79,13 @@ pub fn diverged() -> Error {
 }
 
 /// The index of the highest score; the first one on a tie.
+#[deprecated(note = "RENAME winner index_of_highest_score")]
 pub fn winner(scores: &[f64]) -> usize {
     (1..scores.len()).fold(0, |best, class| if scores[class] > scores[best] { class } else { best })
 }
 
 /// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
+#[deprecated(note = "RENAME loss compute_prediction_loss")]
 pub fn loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> Option<f64> {
     Some(match learner.algorithm {
         LearningAlgorithm::StandardScaler => return None,
@@ -165,6 +170,7 @@ impl OnlineLearner {
     }
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
+    #[deprecated(note = "RENAME parameters parameter_count")]
     pub fn parameters(&self) -> usize {
         let inputs = self.inputs;
         let classes = self.scores.len();
@@ -200,11 +206,13 @@ impl OnlineLearner {
     }
 
     /// Whether the model is a baseline that learns no further rows.
+    #[deprecated(note = "RENAME is_final has_finished_learning")]
     pub fn is_final(&self, parameters: &[f64]) -> bool {
         self.learner.anomalies.is_some_and(|it| it.adapt == BaselineAdaptation::Never) && self.is_warm(parameters)
     }
 
     /// Whether the model learns a row for which it has predicted these scores.
+    #[deprecated(note = "RENAME learns should_learn_row")]
     pub fn learns(&self, scores: &[f64]) -> bool {
         match self.learner.anomalies {
             Some(AnomalySettings { adapt: BaselineAdaptation::Never, .. }) => false,
@@ -213,8 +221,8 @@ impl OnlineLearner {
         }
     }
 
-    /// Writes [`width`] scores to `out`; for k-means, the negative squared distances. Returns false if the model cannot
-    /// predict yet.
+    /// Writes [`count_scores_per_row`] scores to `out`; for k-means, the negative squared distances. Returns false if
+    /// the model cannot predict yet.
     pub fn predict(&mut self, parameters: &[f64], input: &[f64], out: &mut [f64]) -> bool {
         self.scale(parameters, input);
         let own = &parameters[self.head()..];
@@ -278,6 +286,7 @@ impl OnlineLearner {
     }
 
     /// Exports the model, including its scaler, as an ONNX file. `names` are those of the inputs. None if the model has diverged.
+    #[deprecated(note = "RENAME write export_onnx")]
     pub fn write(&self, parameters: &[f64], names: &[String]) -> Option<Vec<u8>> {
         // A baseline's parameters are not written as they are, and may be larger.
         if !parameters.iter().all(|value| (*value as f32).is_finite() || self.learner.anomalies.is_some()) {

@@ -48,11 +48,13 @@ impl TrainingWindow {
     }
 
     /// Returns the rows, oldest first.
+    #[deprecated(note = "RENAME ordered rows_oldest_first")]
     pub fn ordered(&self) -> Vec<f32> {
         let (newer, older) = self.values.split_at(self.oldest as usize);
         [older, newer].concat()
     }
 
+    #[deprecated(note = "RENAME rows row_count")]
     pub fn rows(&self, inputs: usize) -> u64 {
         (self.values.len() / (inputs + 1)) as u64
     }

@@ -228,6 +228,7 @@ impl ActiveModelVersions {
     }
 
     /// Switches to the set of model versions with the number `generation`, which a checkpoint barrier carries.
+    #[deprecated(note = "RENAME switch switch_to_generation")]
     pub fn switch(&mut self, generation: u32) -> Result<()> {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
@@ -244,6 +245,7 @@ impl ActiveModelVersions {
     }
 
     /// Switches to the most recently loaded model versions without waiting for a checkpoint barrier.
+    #[deprecated(note = "RENAME switch_at_once switch_without_barrier")]
     pub fn switch_at_once(&mut self) -> Result<()> {
         let generation = lock(&self.offered.0).number;
         self.switch(generation)

@@ -76,6 +76,7 @@ impl PatchBackbone {
     }
 
     /// The vectors of an image's patches, one after the other.
+    #[deprecated(note = "RENAME patches compute_patch_vectors")]
     pub fn patches(&self, image: &RgbImage<'_>) -> Result<Vec<f32>, String> {
         let outputs = self.model.outputs(image)?;
         let count = self.rows * self.columns;
@@ -88,6 +89,7 @@ impl PatchBackbone {
     }
 
     /// The centre of a patch, in shares of the image.
+    #[deprecated(note = "RENAME centre patch_centre")]
     pub fn centre(&self, patch: usize) -> [f32; 2] {
         [
             ((patch % self.columns) as f32 + 0.5) / self.columns as f32,
@@ -96,6 +98,7 @@ impl PatchBackbone {
     }
 
     /// The file of a version with this memory. Its outputs are `score`, `x` and `y`.
+    #[deprecated(note = "RENAME version build_version_file")]
     pub fn version(&self, memory: &[f32]) -> Result<Vec<u8>, String> {
         let mut written = Vec::new();
         let mut rest = 0..self.file.len();

@@ -192,6 +192,7 @@ impl ModelRunner {
     }
 
     /// Loads a model version from the registry and binds it to the declared columns.
+    #[deprecated(note = "RENAME of_version from_registry_version")]
     pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
         caught(|| {
             let graph = steps::graph(Some(model), file).map_err(|what| format!("the file {what}"))?;
@@ -234,6 +235,7 @@ impl ModelRunner {
     }
 
     /// The library and the device that run the model, for users.
+    #[deprecated(note = "RENAME runtime describe_runtime")]
     pub fn runtime(&self) -> String {
         #[cfg(feature = "vision")]
         if let Some(images) = &self.images {
@@ -244,11 +246,12 @@ impl ModelRunner {
 
     /// Loads an ONNX file that has `inputs` float inputs and no columns declared in SQL, for [`ModelRunner::run`] and
     /// [`ModelRunner::outputs_of`].
+    #[deprecated(note = "RENAME of_learner from_learned_file")]
     pub fn of_learner(file: &[u8], inputs: usize) -> Result<ModelRunner> {
         ModelRunner::of_columns(file, &vec![String::new(); inputs])
     }
 
-    /// Like [`ModelRunner::of_learner`], but feeds a graph's named inputs from the columns with those names.
+    /// Like [`ModelRunner::from_learned_file`], but feeds a graph's named inputs from the columns with those names.
     pub fn of_columns(file: &[u8], columns: &[String]) -> Result<ModelRunner> {
         let inputs = Schema::new(columns.iter().map(|name| Field::new(name, DataType::Float32, false)).collect());
         ModelRunner::of_version(&without_outputs(inputs), file)

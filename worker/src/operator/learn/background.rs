@@ -1,4 +1,4 @@
-//! Runs one fit at a time on a thread of its own, so that the stream does not wait for it.
+//! Trains (fits) one model at a time on a thread of its own, so that the stream does not wait for it.
 
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use std::cell::Cell;

@@ -1,6 +1,6 @@
-//! Decides whether a new version of a central learner may be promoted, by comparing it on validation rows with the
-//! champion, the version in production. The champion is read from the registry, so it may also come from a user or
-//! from an earlier job.
+//! Decides whether a newly trained model version, the candidate, may be promoted to production. It is compared on
+//! labelled validation rows with the champion, the version in production. The champion is read from the registry, so it
+//! may also come from a user or from an earlier job.
 
 use crate::error::{ErrorCode, ErrorContext, Result};
 use crate::learn::gate::GateEvidence;
@@ -45,9 +45,6 @@ async fn read_champion(registry: &ModelRegistry, model: &str) -> Result<VersionF
 }
 
 /// Returns why the candidate must not be promoted, if there is a reason.
-///
-/// If the version has learned the rows, both its file and the earlier predictions must pass. Only those show what it
-/// does with new rows, and only the file shows what the last rows have done to it.
 fn find_rejection_reason(
     plan: &Learn,
     candidate: &VersionFile,
@@ -72,6 +69,8 @@ fn find_rejection_reason(
         return objection;
     }
 
+    // A model that learns row by row has already learned the validation rows, so its file may look too good. The
+    // predictions that it made before learning each row must pass as well.
     let earlier_scores = Vec::from_iter(rows.earlier_scores.iter().map(|score| f64::from(*score)));
     GateEvidence::collect(rows, &earlier_scores, &champion_scores).find_objection()
 }
@@ -89,14 +88,17 @@ fn score_champion(
 ) -> Result<Vec<f64>> {
     let is_from_same_job = champion.version.by == candidate.by;
     if !is_from_same_job {
+        // A file of another origin may not fit this learner's columns.
         trial::check(Some(&ModelRunner::declare_learner_inputs(plan)), &champion.file)?;
     }
     let mut scores = score_rows(plan, &champion.file, rows)?;
 
+    // Only the rows after the champion's training are new to it. Each validation row stands for `stride` training rows.
     let newer_rows = training_row_count(candidate) - training_row_count(&champion.version);
     if is_from_same_job && rows.memorized_since_ms.is_some_and(|since_ms| champion.version.at_ms as i64 >= since_ms) {
         let learned_rows = rows.rows().len().saturating_sub((newer_rows / rows.stride) as usize);
-        scores.drain(..learned_rows * rows.constant.len());
+        let scores_per_row = rows.constant.len();
+        scores.drain(..learned_rows * scores_per_row);
     }
     Ok(scores)
 }

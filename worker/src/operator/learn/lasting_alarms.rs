@@ -1,4 +1,5 @@
-//! Names the keys of a detector whose alarm does not end. Such a key can report no further fault.
+//! Warns the user about keys (usually machines) for which an anomaly detector finds every row unusual. While such an
+//! alarm lasts, a new fault of that key would not be noticed.
 
 use crate::model::numbers;
 use arrow_array::cast::AsArray;
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 /// An alarm is lasting after this many unusual rows in a row.
 const LASTING_ROWS: u32 = 256;
 
-/// A lasting alarm is recorded again after this many rows, because the names are not part of the state.
+/// A lasting alarm is recorded again after this many rows. That keeps it from expiring, and brings it back after a
+/// restart, because the list of keys is not checkpointed.
 const REFRESH_ROWS: u32 = 64;
 
 /// A key that has not been recorded for this long no longer sends rows.
@@ -37,6 +39,7 @@ impl LastingAlarms {
             return;
         }
 
+        // On overflow, the count restarts at a value that still means a lasting alarm.
         *unusual_rows = unusual_rows.checked_add(1).unwrap_or(LASTING_ROWS);
         if *unusual_rows >= LASTING_ROWS && unusual_rows.is_multiple_of(REFRESH_ROWS) {
             self.record_key(format_key(keys, row), now_ms);
@@ -58,6 +61,7 @@ impl LastingAlarms {
         let keys: Vec<&str> = self.keys.keys().map(String::as_str).collect();
         let owners = match keys[..] {
             [] => return None,
+            // Without PARTITION BY, the only key is empty.
             [""] => "its input".into(),
             _ if keys.len() == KEYS_MAX => format!("`{}` and maybe other keys", keys.join("`, `")),
             _ => format!("`{}`", keys.join("`, `")),

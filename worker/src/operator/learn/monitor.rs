@@ -1,5 +1,8 @@
 //! `ML_LEARN` with `'algorithm' = 'control-chart'` or `'novelty'`: each row is scored by the [`Monitor`] of its key.
 //!
+//! A monitor is an anomaly detector. It learns what is normal from the key's first rows, the warm-up, which get NULL
+//! outputs. A row whose `'reset'` column is true starts a new warm-up.
+//!
 //! State: see `KeyedEntryState`; an entry is a protobuf-encoded `MonitorState`.
 
 use super::lasting_alarms::LastingAlarms;
@@ -85,6 +88,7 @@ impl MonitorOperator {
         })
     }
 
+    /// Returns a verdict for each row. None: the row has unusable inputs, or belongs to the warm-up.
     fn score_rows(
         &mut self,
         batch: &RecordBatch,
@@ -103,7 +107,15 @@ impl MonitorOperator {
             verdicts.push(self.states.update_entry(slot, |state| {
                 if rows.is_reset_row(row_index) {
                     state.monitor = Monitor::default();
-                    self.lasting_alarms.record_row(&mut state.unusual_rows, false, &keys, row_index, context.now_ms);
+                    // A reset ends the key's alarm, as a normal row does.
+                    let is_unusual = false;
+                    self.lasting_alarms.record_row(
+                        &mut state.unusual_rows,
+                        is_unusual,
+                        &keys,
+                        row_index,
+                        context.now_ms,
+                    );
                 }
 
                 let row = rows.get_usable_row(row_index)?;
@@ -171,6 +183,7 @@ fn read_settings(plan: &plan::Learn) -> Result<MonitorSettings> {
         return Err(Error::invalid("the plan lacks the settings of its anomaly detector"));
     };
 
+    // An input may be encoded as several numbers. Mark those that stand for a category.
     let mut is_category = Vec::new();
     for encoding in &learner.encodings {
         is_category.extend(std::iter::repeat_n(!encoding.categories.is_empty(), encoding.columns()));

@@ -1,5 +1,5 @@
-//! `ML_LEARN` with `'algorithm' = 'patch-memory'`: each image is first scored with the newest version, and then
-//! sampled.
+//! `ML_LEARN` with `'algorithm' = 'patch-memory'`: finds defects in images of manufactured parts. Each image is scored
+//! with the newest model version, and then added to the sample from which the next version is chosen.
 //!
 //! A pretrained network, the backbone, turns each patch of an image into a vector. A version's memory holds vectors of
 //! good parts, and an image's score is the distance of its farthest patch from that memory.
@@ -63,6 +63,7 @@ struct PatchMemoryState {
 }
 
 impl PatchMemoryState {
+    /// Lends the stored fields to `work` as a [`PatchSample`], without copying the vectors.
     fn with_sample<T>(&mut self, work: impl FnOnce(&mut PatchSample) -> T) -> T {
         let mut sample = PatchSample { values: std::mem::take(&mut self.sample), seen: self.seen };
         let result = work(&mut sample);
@@ -118,7 +119,7 @@ fn summarize_sample(state: &mut PatchMemoryState, backbone: &PatchBackbone, dige
     let count = backbone.settings.memory_vectors.min(SENT_VALUES_MAX.div_ceil(backbone.length));
     let memory = state.with_sample(|sample| sample.memory(backbone.length, count));
 
-    // A small sample is in the order of the patches, from which an image could be put together.
+    // Sort for privacy: a small sample is in the order of the patches, from which an image could be reconstructed.
     let mut vectors: Vec<&[f32]> = memory.chunks_exact(backbone.length).collect();
     vectors.sort_by(|a, b| a.iter().map(|value| value.to_bits()).cmp(b.iter().map(|value| value.to_bits())));
     vectors.dedup();
@@ -126,6 +127,7 @@ fn summarize_sample(state: &mut PatchMemoryState, backbone: &PatchBackbone, dige
     let sent = SiteVectors { backbone: digest.into(), images: state.trigger.rows, values: vectors.concat() };
     vec![
         Arc::new(StringArray::from_iter_values([site])),
+        // The column `base_version`: the vectors depend on no model version.
         Arc::new(Int64Array::from(vec![0])),
         Arc::new(Int64Array::from(vec![sent.images as i64])),
         Arc::new(BinaryArray::from_iter_values([sent.encode_to_vec()])),
@@ -133,7 +135,7 @@ fn summarize_sample(state: &mut PatchMemoryState, backbone: &PatchBackbone, dige
 }
 
 impl PatchMemoryOperator {
-    /// Creates the whole learner, or the half of it that `plan` describes.
+    /// Creates the operator for `plan`. In a federated learner, the sites sample and the top tier merges their vectors.
     pub fn create(
         plan: &plan::Learn,
         publisher: ModelVersionPublisher,
@@ -246,6 +248,7 @@ impl StreamOperator for PatchMemoryOperator {
             return Ok(());
         }
 
+        // One tensor each for the score, x and y.
         let tensors = [0, 1, 2].map(|output| {
             let values = scores.iter().map(|row| row.map_or(0.0, |row| row[output])).collect();
             Tensor::new(vec![scores.len(), 1], TensorValues::Float32(values))
@@ -256,11 +259,13 @@ impl StreamOperator for PatchMemoryOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
+        let has_input_ended = watermark == END_OF_TIME;
+        if has_input_ended { self.create_version_if_due(has_input_ended, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.create_version_if_due(false, context)
+        let has_input_ended = false;
+        self.create_version_if_due(has_input_ended, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

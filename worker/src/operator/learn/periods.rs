@@ -1,5 +1,9 @@
 //! `ML_LEARN` with `'publish.every'`: creates a model version at the end of each period of event time.
 //!
+//! Periods are aligned like tumbling windows: with one hour, the first row at or after 11:00 ends the period from
+//! 10:00. A fit is one training run over the training window, the recent rows that the model keeps. A model without
+//! such a window learns row by row, and is only exported.
+//!
 //! A fit to a training window runs in the background, and its version is created at a later barrier. While the stream
 //! reads a backlog, it waits for each fit.
 
@@ -37,6 +41,8 @@ impl LearnOperator {
             self.end_period_if_due(time_ms, context)?;
 
             let end_ms = time_ms.saturating_add(period_ms - time_ms.rem_euclid(period_ms));
+
+            // Take at least one row, so that the loop advances even if `end_ms` has saturated.
             let period_rows = times[offset..].partition_point(|time| *time < Some(end_ms)).max(1);
             self.predict_and_learn_batch(&batch.slice(offset, period_rows), context)?;
 
@@ -59,8 +65,9 @@ impl LearnOperator {
             return Ok(());
         };
 
-        // The fit of the previous period may still run.
-        self.publish_period_fit_when_done(true, context)?;
+        // The fit of the previous period may still run, and its version must come first.
+        let should_wait = true;
+        self.publish_period_fit_when_done(should_wait, context)?;
         self.models.update_entry(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
 
         if self.window_trainer.is_some() {
@@ -86,6 +93,8 @@ impl LearnOperator {
     ) -> Result<()> {
         let learner = &self.plan.learner;
         let rows = self.models.entry(slot).training_rows(learner, Some(end_ms));
+
+        // A stored row is its inputs and then its label.
         let row_count = (rows.values.len() / (self.plan.columns() + 1)) as u64;
         if row_count < publish.min_rows.min(learner.window_rows) {
             return Ok(());
@@ -104,7 +113,8 @@ impl LearnOperator {
             retraining.fitting_end_ms = end_ms;
         });
 
-        // A forest's scores decide which rows it learns, so a replay must switch to the new one at the same row.
+        // An isolation forest's scores decide which rows it learns, so a replay must switch to the new forest at the
+        // same row.
         let should_wait = !is_live || learner.algorithm == LearningAlgorithm::IsolationForest;
         self.publish_period_fit_when_done(should_wait, context)
     }

@@ -82,7 +82,8 @@ impl QLearningOperator {
     #[inline]
     fn extract_usable_reward(&mut self, label: TrainingLabel) -> Option<f64> {
         match label {
-            // A rare large reward is what a policy must find, so only the limits of registers are outliers.
+            // A rare large reward is what a policy must find. So the only outliers are the limits of hardware
+            // registers, which sensors send as error codes.
             TrainingLabel::Known(reward) if is_register_limit(reward) && !self.plan.learner.learns_outliers => {
                 self.outlier_rows += 1;
                 None
@@ -123,7 +124,7 @@ impl StreamOperator for QLearningOperator {
                     .update_entry(slot, |table| table.step(&self.policy, self.plan.learner.rate, state, reward));
                 choices.push(Some(choice));
             } else {
-                // The next reward is not for an action of the model.
+                // This row gets no action, so the next reward must not be credited to the previous one.
                 self.tables.update_entry(slot, |table| table.last = None);
                 self.unlearned_rows += 1;
                 choices.push(None);

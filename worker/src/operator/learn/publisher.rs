@@ -3,6 +3,9 @@
 //! rows that a crash rolls back. After a crash the restored versions are published again, and the registry ignores
 //! duplicates.
 //!
+//! Each version gets a verdict on whether it is good enough for production. One that fails is registered but held back,
+//! which is shown as a warning.
+//!
 //! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These
 //! versions are then published at once. That is safe, because a replay creates the same ones.
 
@@ -34,6 +37,9 @@ const STAGED_MAX: usize = 1;
 const PERIODS_MAX: usize = 32;
 const PERIOD_BYTES_MAX: usize = 4 << 20;
 
+/// The epoch of a staged version that waits for no checkpoint.
+const ALREADY_COMMITTED: u64 = 0;
+
 /// The checkpointed list of trained model versions that have not been published yet, stored after a format version
 /// byte.
 #[derive(Clone, PartialEq, Message)]
@@ -58,6 +64,7 @@ pub struct ModelVersionPublisher {
     last_number: u32,
     /// Set when the task is cancelled.
     pub(super) cancelled: Arc<AtomicBool>,
+    /// The versions that a barrier has staged, until the registry has them.
     waiting: PublisherState,
     /// The last completed checkpoint. Model versions staged up to this epoch are to be published.
     completed_epoch: Epoch,
@@ -141,6 +148,7 @@ impl ModelVersionPublisher {
         };
 
         if !self.has_periods {
+            // The new version replaces earlier ones, but verdicts on registered versions must still be delivered.
             self.unstaged.retain(StagedModelVersion::is_verdict_only);
         }
         let staged = StagedModelVersion {
@@ -174,8 +182,10 @@ impl ModelVersionPublisher {
         self.writer.describe_held_version()
     }
 
-    /// A version may have been held back before a restart, and a user may have promoted it since.
+    /// Updates the warning about a held-back version in the background: once after a start, because one may have been
+    /// held back before, and then while the warning lasts, because a user may promote the version.
     fn refresh_held_version(&mut self) {
+        // That task updates the warning itself.
         if self.store_task.is_some() {
             return;
         }
@@ -192,7 +202,7 @@ impl ModelVersionPublisher {
     fn publish_now(&mut self) -> Result<()> {
         self.waiting.staged.append(&mut self.unstaged);
         for staged in &mut self.waiting.staged {
-            staged.epoch = 0;
+            staged.epoch = ALREADY_COMMITTED;
         }
 
         self.start_storing_next_version();
@@ -217,7 +227,7 @@ impl ModelVersionPublisher {
             let state = PublisherState::decode(message)
                 .corrupt(|| "cannot decode the stored model versions of an ML_LEARN".into())?;
             for staged in state.staged {
-                self.waiting.staged.push(StagedModelVersion { epoch: 0, ..staged });
+                self.waiting.staged.push(StagedModelVersion { epoch: ALREADY_COMMITTED, ..staged });
             }
         }
 
@@ -232,6 +242,8 @@ impl ModelVersionPublisher {
         }
 
         let mut staged = oldest.clone();
+
+        // Only the version of a period of event time has a window end. It carries the number that it expects to get.
         if staged.version.window_end_ms != 0 {
             staged.version.number = self.last_number + 1;
         }
@@ -292,6 +304,7 @@ impl CheckpointPublisher for ModelVersionPublisher {
         }
 
         Ok(match self.waiting.staged.first() {
+            // The checkpoints before that of the oldest waiting version are fully published.
             Some(oldest) => PublishProgress::UpTo(Epoch(oldest.epoch.saturating_sub(1))),
             None => PublishProgress::All,
         })

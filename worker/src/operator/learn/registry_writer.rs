@@ -1,4 +1,8 @@
 //! Takes a learned version through the promotion gate, and stores it in the model registry with the verdict.
+//!
+//! The gate is the check that decides whether a version may replace the champion, the version in production. A version
+//! that fails is stored but held back. In federated learning the sites do the check, so the version is stored as
+//! pending, and its verdict follows later.
 
 use super::gatekeeper::{VersionFile, validate_version};
 use super::warnings::{describe_held_version, log_warning};
@@ -28,9 +32,10 @@ pub struct StagedModelVersion {
     pub file: bytes::Bytes,
     #[prost(message, optional, tag = "4")]
     pub validation: Option<ValidationRows>,
-    /// These two encode the [`GateVerdict`] of a version without validation rows.
+    /// For a version without validation rows: the sites have yet to validate it.
     #[prost(bool, tag = "5")]
     pub is_pending: bool,
+    /// For a version without validation rows: why it has failed the gate.
     #[prost(string, optional, tag = "6")]
     pub objection: Option<String>,
 }
@@ -145,6 +150,7 @@ impl RegistryWriter {
         let Ok(change) = self.registry.latest(&self.plan.model.path).await else { return };
         let state = change.state.unwrap_or_default();
 
+        // Warn only if the version would have been put into production had it passed.
         let would_be_used = self.publish.action != PublishAction::Register || champion(&state).is_none();
         let warning = (would_be_used && !state.held_back.is_empty())
             .then(|| describe_held_version(state.learned, &state.held_back));

@@ -1,4 +1,8 @@
 //! Converts a batch to a learner's row-wise input, and the learner's predictions back to columns.
+//!
+//! An encoded row is a flat list of numbers: one for a numeric input, one for each element of an array, and one for
+//! each category of a string (one-hot). Scores are the model's raw outputs for a row. A graph is a trained model in
+//! ONNX form. A baseline is an anomaly detector that learns row by row.
 
 use crate::error::Result;
 use crate::learn::{labels, width, winner};
@@ -85,7 +89,8 @@ fn list_encoded_inputs(plan: &plan::Learn) -> impl Iterator<Item = EncodedInput<
     })
 }
 
-/// The inputs that are single numbers, with their positions in an encoded row. Only they have a profile.
+/// The inputs that are single numbers, with their positions in an encoded row. A model version records the distribution
+/// of only these inputs.
 pub fn list_scalar_inputs(plan: &plan::Learn) -> impl Iterator<Item = (&str, usize)> {
     list_encoded_inputs(plan).filter(|input| input.encoding.is_number()).map(|input| (input.name, input.offset))
 }
@@ -178,6 +183,7 @@ impl LearnerBatch {
 
         let labels = match plan.label {
             Some(column) => read_labels(&plan.learner, batch.column(column))?,
+            // An unsupervised model learns every row, and ignores the label's value.
             None => vec![TrainingLabel::Known(0.0); row_count],
         };
         let mut times = Vec::new();
@@ -260,6 +266,8 @@ impl LearnerBatch {
         {
             return bound_columns(&plan.model, learner.graph_outputs(), &outputs, validity);
         }
+
+        // No suitable graph has been fitted to the training window yet, so there are no predictions.
         if learner.has_window() {
             return Ok(fields
                 .iter()
@@ -283,6 +291,7 @@ impl LearnerBatch {
         }
 
         if learner.algorithm == LearningAlgorithm::KMeans {
+            // The scores of k-means are negative squared distances, so the highest belongs to the nearest cluster.
             let distances = row_scores.map(|scores| scores[winner(scores)].abs().sqrt()).collect();
             tensors.push(Tensor::new(vec![row_count], TensorValues::Float64(distances)));
         } else {
@@ -292,7 +301,8 @@ impl LearnerBatch {
     }
 }
 
-/// An output column of a baseline. `scores` has the score and the position of the cause of each row.
+/// Builds one output of a baseline. Its type selects the alarm, the score, or the name of the most unusual input.
+/// `scores` has two values for each row: the score, and the position of that input.
 fn build_baseline_output_column(
     plan: &plan::Learn,
     field: &Field,

@@ -2,6 +2,10 @@
 //! merged model. So there are no rounds: an offline site counts with what it sent last, until it is deleted. The
 //! [`SiteGate`] decides which sites are merged, and which versions are promoted.
 //!
+//! In federated learning, rows stay at their sites. Sums are the statistics of its rows that a site sends instead. A
+//! site is outlying, and left out, if its values are far from those of most sites. A new version may be pending until
+//! the sites have validated it; their verdict decides whether it goes into production.
+//!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `MergeState`, and the blob of the [`ModelVersionPublisher`].
 
 use super::publisher::ModelVersionPublisher;
@@ -29,11 +33,15 @@ use ef_registry::changes::GateVerdict;
 use prost::Message;
 use std::collections::BTreeMap;
 
+/// Positions in the rows that sites send; see [`plan::Federation::summary`].
+const SITE_COLUMN: usize = 0;
+const PAYLOAD_COLUMN: usize = 3;
+
 /// The most bytes of the sums of all sites.
 const SUMS_BYTES_MAX: usize = 64 << 20;
 
-/// Parameters that differ by a smaller fraction make no new version. That ends the Newton steps once they have
-/// converged.
+/// Parameters that differ by a smaller fraction make no new version. A logistic regression takes one Newton step with
+/// each version, so this stops it once it has converged.
 const TOLERANCE: f64 = 1e-9;
 
 /// After the first site has validated a version, the others have one publish interval and this much longer.
@@ -138,7 +146,7 @@ impl SiteMergeOperator {
         Ok(sums)
     }
 
-    /// Creates a version if one is due.
+    /// Publishes the sites' verdict on an earlier version, and a new version, each if it is due.
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
         let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
@@ -195,6 +203,9 @@ impl SiteMergeOperator {
         let verdict =
             if learner.has_gate() { state.gate.decide_new_version(has_input_ended) } else { GateVerdict::Passed };
         let is_pending = verdict == GateVerdict::Pending;
+
+        // The last version waits for the sites, but the gate now decides without them. So the model is published again
+        // with that verdict, even if it is unchanged.
         let needs_verdict = state.is_pending && !is_pending;
         if !state.has_news && !needs_verdict {
             return Ok(());
@@ -230,6 +241,7 @@ impl SiteMergeOperator {
             statistics.parameters.clone_from(&parameters);
         }
         if is_pending {
+            // The sites validate the version against a constant prediction, computed from the labels of all sites.
             let mut labels = LabelTotals::default();
             for site in &sites {
                 labels.merge(&site.labels);
@@ -259,8 +271,8 @@ impl StreamOperator for SiteMergeOperator {
         self.state.advance_ttl_clock(context.now_ms);
         let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
 
-        let sites = batch.column(0).as_string::<i32>();
-        let encoded_sums = batch.column(3).as_binary::<i32>();
+        let sites = batch.column(SITE_COLUMN).as_string::<i32>();
+        let encoded_sums = batch.column(PAYLOAD_COLUMN).as_binary::<i32>();
         for (site, bytes) in sites.iter().zip(encoded_sums) {
             let site = site.unwrap_or_default();
             match self.decode_and_check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
@@ -269,6 +281,8 @@ impl StreamOperator for SiteMergeOperator {
                     state.gate.record_report(site, &mut sums, context.now_ms);
 
                     let bytes = sums.encode_to_vec();
+
+                    // The sums of an outlying site are not merged, so changing them makes no version due.
                     let has_changed = state.sites.get(site) != Some(&bytes) && !outlying_before.contains_key(site);
                     state.has_news |= has_changed || state.gate.outlying != outlying_before;
                     state.sites.insert(site.into(), bytes);
@@ -288,11 +302,13 @@ impl StreamOperator for SiteMergeOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
+        let has_input_ended = watermark == END_OF_TIME;
+        if has_input_ended { self.create_version_if_due(has_input_ended, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.create_version_if_due(false, context)
+        let has_input_ended = false;
+        self.create_version_if_due(has_input_ended, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

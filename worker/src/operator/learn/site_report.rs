@@ -1,5 +1,9 @@
 //! Computes what a site sends for a federated model: the sums of its training window, and its evidence for the
 //! promotion gate.
+//!
+//! In federated learning, rows stay at the site. Sums are statistics of its recent rows (the training window), from
+//! which the parent merges a model. The gate decides whether a merged version may replace the champion, the version in
+//! production. Evidence is how well each of them predicts this site's rows.
 
 use super::rows::column_names;
 use crate::error::Result;
@@ -25,6 +29,7 @@ pub struct SiteReport {
     pub learned_rows: u64,
     pub new_rows: u64,
     pub versions: Arc<LoadedVersions>,
+    /// The site's input has ended.
     pub has_ended: bool,
 }
 
@@ -50,6 +55,8 @@ impl SiteReport {
         let Some(mut sums) = SiteSums::of(learner, fitted_rows, inputs, &self.versions.parameters)? else {
             return Ok(None);
         };
+
+        // The reported count includes the held-out rows.
         sums.rows = (self.rows.len() / (inputs + 1)) as u64;
 
         let validation = if self.has_ended {
@@ -68,6 +75,7 @@ impl SiteReport {
 
         let mut split = HoldOutSplit::default();
         for (number, row) in (earlier_rows + 1..).zip(rows) {
+            // A row keeps its number as the window slides, so the same rows are held out each time.
             if hash_u64(number).is_multiple_of(HELD_OUT_STRIDE as u64) {
                 split.held_out.extend_from_slice(row);
             } else {
@@ -77,10 +85,13 @@ impl SiteReport {
         split
     }
 
-    /// None if there is no version, or it is one of a revision with other inputs or classes.
+    /// Validates the version that the parent has sent. None if there is none, or if it was trained for other inputs or
+    /// classes.
     fn validate_version(&self, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
         let version = self.versions.validated.as_ref()?;
         let runner = self.versions.candidate.as_ref()?;
+
+        // The constant prediction that the version must beat has one value for each class, or one for a regression.
         if version.constant.len() != self.plan.learner.classes.len().max(1) {
             return None;
         }
@@ -99,7 +110,8 @@ impl SiteReport {
         Some(SiteValidation { version: version.number, evidence, has_ended: false })
     }
 
-    /// A site whose input has ended gets no further version. None if its rows alone make no model.
+    /// Validates a model of this site's sums alone, because a site whose input has ended receives no further version.
+    /// None if its rows alone make no model.
     fn validate_own_model(&self, sums: &SiteSums, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
         let inputs = self.plan.columns();
         let model = merge(&self.plan.learner, std::slice::from_ref(sums), &column_names(&self.plan), &[])?;
@@ -109,6 +121,8 @@ impl SiteReport {
             let values = rows.rows().flat_map(|row| &row[..inputs]).copied().collect();
             boost::predict(&ModelRunner::of_learner(&model.file, inputs)?, values, inputs)
         })?;
+
+        // This model is not registered, so it has no version number.
         Some(SiteValidation { version: 0, evidence, has_ended: true })
     }
 

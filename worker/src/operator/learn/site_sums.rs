@@ -2,6 +2,10 @@
 //! publish interval, if the window or the version that they refer to has changed. Until there is a champion, it reports
 //! on a new version at once.
 //!
+//! In federated learning, rows stay at the site. Sums are statistics of its recent rows (the training window), from
+//! which the parent merges a model. The base version is the merged version that the sums validate or build on. The
+//! champion is the version in production.
+//!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due
 //! afterwards.
 
@@ -27,6 +31,9 @@ use ef_proto::plan::{self, BaselineAdaptation, Federation, LearningAlgorithm};
 use prost::Message;
 use std::sync::Arc;
 
+/// The base version of sums that depend on no model version.
+const NO_BASE_VERSION: u32 = 0;
+
 #[derive(Clone, PartialEq, Message)]
 struct SiteWindowState {
     #[prost(message, required, tag = "1")]
@@ -34,11 +41,13 @@ struct SiteWindowState {
     /// The number of all rows that have entered the window.
     #[prost(uint64, tag = "2")]
     learned: u64,
-    /// The values of `learned`, of the base version and of the clock for the last sums.
+    /// The value of `learned` when the last sums were started.
     #[prost(uint64, tag = "3")]
     sent_learned: u64,
+    /// The base version of the last sums.
     #[prost(uint32, tag = "4")]
     sent_base: u32,
+    /// When the last sums were emitted.
     #[prost(int64, tag = "5")]
     sent_ms: i64,
     #[prost(message, required, tag = "6")]
@@ -62,6 +71,8 @@ impl SiteWindowState {
             }
             Screening::Skip(_) => {}
             Screening::Relearn(screened) => {
+                // The guard has found outliers among the rows learned so far, so start again from the rows that it
+                // accepts.
                 self.window = TrainingWindow::default();
                 self.learned = screened.iter().count() as u64;
                 self.sent_learned = 0;
@@ -202,17 +213,18 @@ impl SiteSumsOperator {
             (Some(validated), _) => validated.number,
             // Without a promotion gate, only the Newton step of a logistic regression depends on a version.
             (None, Some(champion)) if self.plan.learner.algorithm == LearningAlgorithm::Logistic => champion.number,
-            (None, _) => 0,
+            (None, _) => NO_BASE_VERSION,
         };
 
         let has_new_base = base_version != state.sent_base;
         let has_changes = learned_rows != state.sent_learned || has_new_base;
         let is_due = if has_input_ended {
+            // The parent's promotion gate must learn that this site will validate no further version.
             has_changes || self.plan.learner.has_gate()
         } else {
-            let is_awaited = loaded.served.champion.is_none() && has_new_base;
+            let is_first_champion_waiting = loaded.served.champion.is_none() && has_new_base;
             let has_interval_passed = now_ms >= state.sent_ms.saturating_add_unsigned(interval_ms);
-            has_changes && (is_awaited || has_interval_passed) && !self.summing.is_started()
+            has_changes && (is_first_champion_waiting || has_interval_passed) && !self.summing.is_started()
         };
         if !is_due {
             return Ok(());
@@ -244,6 +256,8 @@ impl StreamOperator for SiteSumsOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let SiteSumsOperator { plan, federation, state, unlearned_rows, outliers, .. } = self;
         let settings = GuardSettings::new(&plan.learner);
+
+        // An anomaly detector that never adapts learns only its first rows.
         let fixed_baseline = plan.learner.anomalies.filter(|baseline| baseline.adapt == BaselineAdaptation::Never);
         let rows_max = fixed_baseline.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
         state.advance_ttl_clock(context.now_ms);
@@ -274,11 +288,13 @@ impl StreamOperator for SiteSumsOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.send_sums_if_due(true, context) } else { Ok(()) }
+        let has_input_ended = watermark == END_OF_TIME;
+        if has_input_ended { self.send_sums_if_due(has_input_ended, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.send_sums_if_due(false, context)
+        let has_input_ended = false;
+        self.send_sums_if_due(has_input_ended, context)
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {

@@ -1,4 +1,7 @@
-//! The state of one model of `ML_LEARN`.
+//! The checkpointed state of one model that the SQL function `ML_LEARN` trains.
+//!
+//! An online model learns one row at a time, and is its `parameters`. Other models are fitted repeatedly to a training
+//! window, which holds either the last N rows (`window`) or a span of event time (`retraining.window`).
 
 use crate::error::{ErrorContext, Result};
 use crate::learn::forest::FaultTracker;
@@ -20,13 +23,15 @@ pub struct LearnedModelState {
     /// The state that decides when the model publishes its next version.
     #[prost(message, optional, boxed, tag = "2")]
     pub watch: Option<Box<PublishTrigger>>,
-    /// The training window of the newest rows, and the ONNX file of the last fit to any window.
+    /// The training window, if it is limited by a number of rows.
     #[prost(message, optional, boxed, tag = "3")]
     pub window: Option<Box<TrainingWindow>>,
+    /// The ONNX file of the last fit to either kind of window. Empty before the first fit.
     #[prost(bytes = "vec", tag = "4")]
     pub fitted: Vec<u8>,
     #[prost(message, optional, boxed, tag = "5")]
     pub retraining: Option<Box<RetrainingState>>,
+    /// Recognises outliers, which are not learned.
     #[prost(message, required, tag = "6")]
     pub guard: OutlierGuard,
     /// Replaces `guard` if the learner knows the site of each row.
@@ -40,9 +45,10 @@ pub struct LearnedModelState {
     pub unusual_rows: u32,
 }
 
-/// The state of `'window.time'`, `'publish.every'`, `auto` and the isolation forest.
+/// State that only some options and algorithms need, kept apart so that other models stay small.
 #[derive(Clone, PartialEq, Message)]
 pub struct RetrainingState {
+    /// The training window of `'window.time'`.
     #[prost(message, required, tag = "1")]
     pub window: EventTimeWindow,
     /// The end of the current period of `'publish.every'`. None until the period has a row.
@@ -53,9 +59,10 @@ pub struct RetrainingState {
     pub fitting: Option<TrainingRows>,
     #[prost(int64, tag = "4")]
     pub fitting_end_ms: i64,
-    /// The candidate that `auto` chose last.
+    /// The algorithm that `'algorithm' = 'auto'` chose last.
     #[prost(string, tag = "5")]
     pub leader: String,
+    /// Tracks whether an isolation forest is seeing a machine fault, whose rows it must not learn as normal.
     #[prost(message, required, tag = "6")]
     pub fault: FaultTracker,
 }

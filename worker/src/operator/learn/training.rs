@@ -1,4 +1,8 @@
 //! What `ML_LEARN` does with one row and the model of its key: predict it, screen it for outliers, and learn it.
+//!
+//! An online model learns the row at once; other models add it to their training window for a later fit. A guard keeps
+//! outliers, such as a sensor's error codes, from being learned. A detector is a model that scores anomalies: either a
+//! baseline, which learns online, or an isolation forest, which has a window.
 
 use super::lasting_alarms::LastingAlarms;
 use super::rows::{LearnerBatch, LearnerRow, TrainingLabel, list_scalar_inputs};
@@ -29,10 +33,12 @@ pub struct BatchContext<'a> {
 pub struct RowTrainer {
     plan: Learn,
     pub online: OnlineLearner,
-    guard: Option<GuardSettings>,
+    /// None: rows are not screened for outliers.
+    guard_settings: Option<GuardSettings>,
     has_window: bool,
-    /// The positions in a row of the inputs that versions have a profile of, and a reused buffer for their values.
-    profiled: Vec<usize>,
+    /// The positions in a row of the inputs whose distribution (profile) is stored with each model version.
+    profiled_offsets: Vec<usize>,
+    /// A reused buffer for the values at these positions.
     profiled_values: Vec<f64>,
     pub unlearned_rows: u64,
     warm_up_rows: u64,
@@ -46,9 +52,9 @@ impl RowTrainer {
         RowTrainer {
             plan: plan.clone(),
             online: OnlineLearner::new(&plan.learner, plan.columns()),
-            guard: GuardSettings::new(&plan.learner),
+            guard_settings: GuardSettings::new(&plan.learner),
             has_window: plan.learner.has_window(),
-            profiled: list_scalar_inputs(plan).map(|(_, offset)| offset).collect(),
+            profiled_offsets: list_scalar_inputs(plan).map(|(_, offset)| offset).collect(),
             profiled_values: Vec::new(),
             unlearned_rows: 0,
             warm_up_rows: 0,
@@ -130,7 +136,7 @@ impl RowTrainer {
 
         let score = scores.map_or(0.0, |scores| scores[0]);
         let is_fault = self.plan.learner.algorithm == LearningAlgorithm::IsolationForest
-            && self.guard.is_some()
+            && self.guard_settings.is_some()
             && model.retraining.get_or_insert_default().fault.record_score(score, detector.threshold);
 
         let is_unusual = is_fault || score > detector.threshold;
@@ -140,7 +146,7 @@ impl RowTrainer {
 
     /// Returns whether the row may be learned.
     fn passes_site_outlier_guard(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
-        let Some(settings) = &self.guard else { return true };
+        let Some(settings) = &self.guard_settings else { return true };
 
         match model.sites.get_or_insert_default().screen_row(settings, site, row) {
             SiteScreening::Learn => {
@@ -153,8 +159,9 @@ impl RowTrainer {
             SiteScreening::Restart => {
                 self.unlearned_rows += 1;
 
-                // Trees keep such rows apart by themselves, and their window may have failures that took long to
-                // collect.
+                // The model has learned from a site whose values have turned out to be far from the others. Boosted
+                // trees need no restart: they separate such rows by themselves, and their window may hold rare
+                // examples.
                 if self.plan.learner.algorithm != LearningAlgorithm::BoostedTrees {
                     tracing::warn!(
                         "model `{}` starts again, because it has learned an outlying site",
@@ -170,11 +177,13 @@ impl RowTrainer {
     #[inline]
     fn learn_row_unless_outlier(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
         // A row with a site was already screened by the guard of that site.
-        let (Some(settings), None) = (&self.guard, self.plan.site) else {
+        let (Some(settings), None) = (&self.guard_settings, self.plan.site) else {
             model.guard = OutlierGuard::default();
             return self.learn_row(model, row, scores);
         };
 
+        // The first parameter of an online model counts its rows. A model with a window has a publish trigger (`watch`)
+        // from its first row on.
         let has_learned = model.parameters[0] > 0.0 || (self.has_window && model.watch.is_some());
         let screening = model.guard.screen_row(settings, row, has_learned);
         self.outliers.record_screening(&screening);
@@ -189,6 +198,8 @@ impl RowTrainer {
                 }
             }
         }
+
+        // A model that learns no more needs no guard, so free its memory.
         if self.online.is_final(&model.parameters) {
             model.guard = OutlierGuard::default();
         }
@@ -204,6 +215,7 @@ impl RowTrainer {
             model.window.get_or_insert_default().push(row.inputs, row.label, learner.window_rows);
         }
 
+        // The rest prepares the next version: its validation rows, and the statistics that make it due.
         let Some(publish) = &self.plan.publish else { return };
         if let Some(scores) = scores
             && learner.has_gate()
@@ -218,9 +230,9 @@ impl RowTrainer {
         }
 
         let mut profiled_values = row.inputs;
-        if self.profiled.len() < row.inputs.len() {
+        if self.profiled_offsets.len() < row.inputs.len() {
             self.profiled_values.clear();
-            self.profiled_values.extend(self.profiled.iter().map(|offset| row.inputs[*offset]));
+            self.profiled_values.extend(self.profiled_offsets.iter().map(|offset| row.inputs[*offset]));
             profiled_values = &self.profiled_values;
         }
         trigger.learned(publish, profiled_values, scores.and_then(|scores| loss(learner, scores, row.label)));

@@ -1,5 +1,8 @@
 //! Creates the model versions of `ML_LEARN` at barriers, by processing time. For `'publish.every'`, see `periods`.
 //!
+//! A version is an ONNX file of the model for the registry. The model's [`PublishTrigger`] decides when one is due. A
+//! model is warm once it has learned enough rows to predict. A version is held back if it has failed validation.
+//!
 //! A fit to a training window runs in the background, and its version is created at a later barrier. The stream waits
 //! only for the first and the last fit.
 
@@ -15,6 +18,9 @@ use ef_proto::plan::PublishPolicy;
 
 /// Until the first model exists, a batch is learned in parts of at least this many rows.
 const PART_ROWS_MIN: u64 = 64;
+
+/// The window end of a version that belongs to no period of event time.
+const NO_PERIOD: i64 = 0;
 
 /// The moment at which a learner may create a model version.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,8 +56,8 @@ impl LearnOperator {
         Ok(rows)
     }
 
-    /// Processes a batch. A file may be read to its end before the first barrier, so the first fit does not wait for
-    /// one.
+    /// Processes a batch, and pauses for the first fit as soon as there are enough rows. If that fit waited for a
+    /// barrier, a short input could end without any predictions.
     pub(super) fn process_with_first_fit(
         &mut self,
         mut batch: RecordBatch,
@@ -102,11 +108,11 @@ impl LearnOperator {
                 trainer.start_fit(model, model.training_rows(&self.plan.learner, None))?;
             }
             if let Some(fitted) = trainer.take_finished_fit(should_wait)? {
-                self.publish_version(slot, fitted, reason, 0, context.now_ms)?;
+                self.publish_version(slot, fitted, reason, NO_PERIOD, context.now_ms)?;
             }
         } else if is_due {
             let fitted = self.export_online_model(slot)?;
-            self.publish_version(slot, Some(fitted), reason, 0, context.now_ms)?;
+            self.publish_version(slot, Some(fitted), reason, NO_PERIOD, context.now_ms)?;
         }
 
         self.models.remove_empty_keys();
@@ -148,8 +154,9 @@ impl LearnOperator {
         Ok(fitted)
     }
 
-    /// Makes a model the current one and passes it to the publisher. None: a fit has kept the old one.
-    /// `window_end_ms` is 0 unless the version belongs to a period of event time.
+    /// Makes a model the current one and passes it to the publisher. If `fitted` is None, a fit has kept the old model,
+    /// and only the trigger is reset. `window_end_ms` is the end of the version's period of event time, or
+    /// [`NO_PERIOD`].
     pub(super) fn publish_version(
         &mut self,
         slot: u32,
@@ -167,6 +174,7 @@ impl LearnOperator {
             let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
             let Some(FittedModel { file, compared, mut validation }) = fitted else { return Ok(()) };
 
+            // Earlier versions were fitted to overlapping windows, so they may have memorized some validation rows.
             if let Some(validation) = &mut validation
                 && plan.learner.algorithm.needs_window()
             {

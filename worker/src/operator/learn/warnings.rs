@@ -1,4 +1,6 @@
-//! What a learner has skipped or held back, as counts and as the warnings that `efctl why` shows.
+//! Builds the warnings of `ML_LEARN` that `efctl why` shows: many training rows are skipped as outliers; a site's rows
+//! are left out because its values are far from those of the other sites; or a model version is held back from
+//! production because it has failed validation.
 
 use super::rows::column_names;
 use crate::learn::guard::Screening;
@@ -6,10 +8,12 @@ use ef_proto::plan::Learn;
 use ef_proto::rpc::InputWarning;
 use std::collections::BTreeMap;
 
-/// A skipped row counts as much as this many learned rows. The warning is shown while the excess is at least
-/// `EXCESS_MIN`.
+/// A skipped row raises [`OutlierCounts::excess`] by this much, and a learned row lowers it by 1. So it grows while
+/// more than about 5% of the rows are skipped.
 const SKIPPED_ROW_WEIGHT: u64 = 20;
+/// The warning is shown while the excess is at least this high.
 const EXCESS_MIN: u64 = 100 * SKIPPED_ROW_WEIGHT;
+/// Caps the excess, so that the warning ends soon after the outliers do.
 const EXCESS_MAX: u64 = 120 * SKIPPED_ROW_WEIGHT;
 
 const NAMED_SITES_MAX: usize = 8;
@@ -23,6 +27,7 @@ pub fn log_warning(plan: &Learn, InputWarning { subject, detail, remedy, .. }: &
     tracing::warn!("model `{}`: {subject}: {detail}. {remedy}", plan.model.name);
 }
 
+/// The label comes after the last input column.
 fn format_column_name(plan: &Learn, column: usize) -> String {
     column_names(plan).get(column).map_or_else(|| "the label".into(), |name| format!("`{name}`"))
 }
@@ -73,7 +78,7 @@ impl OutlyingSites {
     }
 }
 
-/// The rows that the guards of an operator have skipped.
+/// Counts the training rows that an operator has skipped as outliers.
 #[derive(Default)]
 pub struct OutlierCounts {
     pub rows: u64,

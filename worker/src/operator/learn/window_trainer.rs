@@ -36,6 +36,7 @@ impl WindowTrainer {
         })
     }
 
+    /// Returns None if `file` is empty, which means that no model has been fitted yet.
     fn get_or_load_runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
         if file.is_empty() {
             self.runner = None;
@@ -71,6 +72,7 @@ impl WindowTrainer {
     pub fn take_finished_fit(&mut self, should_wait: bool) -> Result<Option<Option<FittedModel>>> {
         let fitted = self.fitting.take_result(should_wait)?;
         match fitted {
+            // Unload the old model, so that the next prediction loads the new file.
             Some(Some(_)) => self.runner = None,
             Some(None) => tracing::info!(
                 "keeping the old model: all rows of the training window have the same label, or the new trees are \

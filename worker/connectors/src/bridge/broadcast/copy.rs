@@ -1,4 +1,7 @@
-//! A site's copy of a broadcast table. No I/O.
+//! A child site's copy of a broadcast table, which its parent publishes for lookups in joins. No I/O.
+//!
+//! The checksum is the wrapping sum of the rows' hashes. Each update names the checksum that it must result in, which
+//! reveals a copy that has missed a change.
 
 use super::stored::{self, row_hash};
 use crate::error::Result;

@@ -57,6 +57,7 @@ impl Subscription {
                     table.build_update_for(&self.copy).map_err(Status::failed_precondition)?
                 };
 
+                // A version that changes only the rows of other sites is not sent.
                 let is_due = self.was_stale != Some(is_stale) || update.checksum != self.copy.checksum;
                 self.was_stale = Some(is_stale);
                 self.copy.version = update.version;
@@ -73,7 +74,7 @@ impl Subscription {
     }
 }
 
-/// The updates for a site whose copy `copy` describes. They end with an error.
+/// Streams the updates for a site that has the version in `copy`. The stream never ends except with an error.
 pub fn stream_table_updates(
     offer: watch::Receiver<TableOffer>,
     copy: Subscribe,

@@ -1,5 +1,9 @@
 //! The sink that publishes a broadcast table: it keeps the newest row of each key, stores the table in checkpoints, and
 //! offers each completed checkpoint's version to the sites.
+//!
+//! A broadcast table is copied to the child sites that join with it. It is complete once its initial rows have all
+//! arrived, and no version is offered before. The offer is the version that sites receive. It is marked as stale while
+//! the real table may be newer: a source is disconnected, or changes have waited too long.
 
 use super::PublishedTable;
 use super::serve::{TableInputs, TableOffer, TablePublication};
@@ -29,9 +33,9 @@ use tokio::sync::watch;
 const VERSION: u8 = 1;
 const FILE: &str = "table";
 
-/// A table without an end counts as complete when it has sent rows and then none for this long, or none at all for
-/// longer.
+/// An unbounded table counts as complete when it has had rows, and then none for this long.
 const SILENT_MS: i64 = 500;
+/// An unbounded table that has had no rows at all counts as complete after this time.
 const EMPTY_MS: i64 = 5_000;
 
 /// A checkpoint is overdue when a change has waited this much longer than the checkpoint interval.
@@ -56,16 +60,17 @@ pub struct BroadcastSink {
     is_complete: bool,
     now_ms: i64,
     /// When an unbounded table counts as complete unless further rows arrive.
-    silent_at_ms: i64,
+    silence_deadline_ms: i64,
     /// The table's version at the last barrier at which it was complete.
     prepared_version: Option<u64>,
+    /// The versions that wait for their checkpoint to complete, oldest first.
     prepared: VecDeque<(Epoch, Arc<PublishedTable>)>,
     offer: watch::Sender<TableOffer>,
     inputs: Arc<OnceLock<TableInputs>>,
     /// When a source was last seen disconnected.
     disconnected_ms: i64,
     /// When sites were last offered a new version, or the offered version was the newest.
-    offered_ms: i64,
+    offer_fresh_at_ms: i64,
     upload: TableUpload,
 }
 
@@ -76,6 +81,7 @@ struct TableUpload {
     sequence: u64,
     version: u64,
     file: Option<StateFile>,
+    /// The checkpoint with this file has completed, so later ones may reuse the file.
     is_confirmed: bool,
 }
 
@@ -106,6 +112,7 @@ impl BroadcastSink {
             table = select_columns(&table, projection, &row_format)?;
         }
 
+        // A restored table is offered at once, but as stale, because the sources may have newer rows.
         let is_committed = is_complete && !restore.blobs.is_empty();
         let offer =
             watch::Sender::new(TableOffer { table: is_committed.then(|| Arc::new(table.clone())), is_stale: true });
@@ -126,12 +133,12 @@ impl BroadcastSink {
             table,
             is_complete,
             now_ms: context.now_ms,
-            silent_at_ms: context.now_ms + EMPTY_MS,
+            silence_deadline_ms: context.now_ms + EMPTY_MS,
             prepared: VecDeque::new(),
             offer,
             inputs,
             disconnected_ms: context.now_ms,
-            offered_ms: context.now_ms,
+            offer_fresh_at_ms: context.now_ms,
             upload: TableUpload::default(),
         })
     }
@@ -143,7 +150,7 @@ impl BroadcastSink {
     fn offer_table(&mut self, table: Arc<PublishedTable>) {
         if Some(table.version()) > self.offered_version() {
             self.offer.send_modify(|offer| offer.table = Some(table));
-            self.offered_ms = self.now_ms;
+            self.offer_fresh_at_ms = self.now_ms;
         }
     }
 
@@ -153,17 +160,20 @@ impl BroadcastSink {
         let overdue_after_ms =
             OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
         if !self.is_complete || self.offered_version() == Some(self.table.version()) {
-            self.offered_ms = self.now_ms;
-        } else if self.now_ms - self.offered_ms > overdue_after_ms && self.now_ms >= self.silent_at_ms {
+            self.offer_fresh_at_ms = self.now_ms;
+        } else if self.now_ms - self.offer_fresh_at_ms > overdue_after_ms && self.now_ms >= self.silence_deadline_ms {
+            // Checkpoints are stalled. The input has paused, so this version is unlikely to hold half of an update.
             self.offer_table(Arc::new(self.table.clone()));
         }
 
-        let is_stale =
-            self.offered_ms < self.disconnected_ms + SILENT_MS || self.now_ms - self.offered_ms > overdue_after_ms;
+        // A source that has reconnected needs a moment to deliver the changes that it has missed.
+        let may_have_missed_changes = self.offer_fresh_at_ms < self.disconnected_ms + SILENT_MS;
+        let is_stale = may_have_missed_changes || self.now_ms - self.offer_fresh_at_ms > overdue_after_ms;
         self.offer.send_if_modified(|offer| std::mem::replace(&mut offer.is_stale, is_stale) != is_stale);
     }
 }
 
+/// Converts the rows of a restored table to the columns that the job's new revision keeps.
 fn select_columns(table: &PublishedTable, projection: &RowProjection, format: &RowFormat) -> Result<PublishedTable> {
     const FAILED: &str = "cannot select the columns of a published table";
     let fields: Vec<Field> = projection.written.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
@@ -191,6 +201,7 @@ impl Sink for BroadcastSink {
         for (row, kind) in kinds.as_primitive::<Int8Type>().values().iter().enumerate() {
             let key = match &keys {
                 Some(keys) => Bytes::copy_from_slice(keys.row(row).as_ref()),
+                // The version grows with each change, so it numbers the rows of a table without a key.
                 None => Bytes::copy_from_slice(&self.table.version().to_be_bytes()),
             };
 
@@ -209,7 +220,7 @@ impl Sink for BroadcastSink {
             }
         }
 
-        self.silent_at_ms = self.now_ms + SILENT_MS;
+        self.silence_deadline_ms = self.now_ms + SILENT_MS;
         if self.table.size_bytes() > TABLE_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "table `{}` has more than {} MiB, which is the limit for a table that is copied to sites; select fewer \
@@ -232,9 +243,9 @@ impl Sink for BroadcastSink {
         let mut sources = self.inputs.get().into_iter().flat_map(|inputs| &inputs.sources);
         if !sources.all(|source| source.is_connected.load(Ordering::Relaxed)) {
             self.disconnected_ms = now_ms;
-            self.silent_at_ms = now_ms + if self.table.size_bytes() == 0 { EMPTY_MS } else { SILENT_MS };
+            self.silence_deadline_ms = now_ms + if self.table.size_bytes() == 0 { EMPTY_MS } else { SILENT_MS };
         }
-        self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silent_at_ms;
+        self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silence_deadline_ms;
 
         self.refresh_offer();
         Ok(())
@@ -244,6 +255,7 @@ impl Sink for BroadcastSink {
     fn wants_checkpoint(&mut self) -> bool {
         let is_first = self.is_complete && self.prepared_version.is_none();
         if is_first {
+            // Versions start at 1. So this prevents a second request, and `prepare` still sees a new version.
             self.prepared_version = Some(0);
         }
         is_first

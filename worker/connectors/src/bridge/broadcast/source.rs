@@ -1,6 +1,10 @@
 //! The source that keeps a site's copy of a broadcast table. It emits each version whole, stores it in the next
 //! checkpoint, and reports it as in use once that checkpoint has completed. The sources whose rows are joined with the
 //! copy wait for that report after every start.
+//!
+//! A broadcast table is published by the parent site for lookups in joins. A background thread, the
+//! [`TableSubscriber`], receives its versions. The copy is current while the parent confirms that it is the newest. A
+//! revision is one version of the job's SQL.
 
 use super::subscriber::{ReceivedCopy, TableSubscriber};
 use super::versions::CopyVersions;
@@ -32,9 +36,11 @@ const POLL_MS: u64 = 10;
 /// How long the first attempt to start a revision waits for a new copy. The job reads no rows meanwhile.
 const FIRST_COPY_MS: u64 = 1_500;
 
-/// A copy of this size has a state file of its own. While it is current, its stored time is rounded down, so that the
-/// file rarely changes. Release 0.2 does not read that file, and fetches the copy again.
+/// A copy of at least this size has a state file of its own. Release 0.2 does not read that file, and fetches the copy
+/// again.
 const LARGE_COPY_BYTES: usize = 8 << 10;
+/// While a large copy is current, its stored time is rounded down to a multiple of this, so that its file rarely
+/// changes.
 const STORED_TIME_STEP_MS: i64 = 6 * 3_600_000;
 
 /// Keeps a site's copy of a broadcast table, and emits it to the joins that use it.
@@ -57,7 +63,7 @@ pub struct TableCopySource {
     stall_reporter: StallReporter,
     /// No earlier run of the job has subscribed to the table.
     is_first_subscription: bool,
-    /// See [`SubtaskContext::last`].
+    /// See [`SubtaskContext::is_last_run`].
     is_last_run: Arc<AtomicBool>,
 }
 
@@ -114,7 +120,8 @@ impl TableCopySource {
         })
     }
 
-    /// A deletion that stands for all earlier rows, then the rows of the copy.
+    /// Builds a batch that replaces the whole table: one deletion of NULLs, which stands for all earlier rows, and then
+    /// the rows of the copy.
     fn build_changelog_batch(&self, copy: &SiteTableCopy) -> Result<RecordBatch> {
         const FAILED: &str = "cannot build the rows of a table's copy";
 
@@ -135,8 +142,8 @@ impl Source for TableCopySource {
         self.other_sources = others;
     }
 
-    /// A revision without its copies could raise no alarms. The subscription continues, so a later attempt finds the
-    /// copy.
+    /// Fails until the site has a copy, so that the previous revision keeps running: the new one could process no rows.
+    /// The subscription continues, so a later attempt finds the copy.
     fn check_ready(&mut self) -> Result<()> {
         for _ in 0..FIRST_COPY_MS / POLL_MS {
             if !self.is_first_subscription || lock(&self.received).copy.is_some() {
@@ -187,6 +194,7 @@ impl Source for TableCopySource {
             }));
         }
 
+        // The copy is needed until all other sources of the job have ended.
         let is_needed = self.other_sources.is_empty()
             || self.other_sources.iter().any(|source| source.watermark_ms.load(Ordering::Relaxed) != END_OF_TIME);
         Ok(if is_needed { PollResult::Wait(POLL_MS) } else { PollResult::End })

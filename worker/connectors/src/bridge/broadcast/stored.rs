@@ -1,4 +1,5 @@
-//! The bytes of a broadcast table in checkpoints and on the link, and the size and the hash of a row.
+//! Encodes a broadcast table (one that a parent copies to its child sites) as compressed protobuf, for checkpoints and
+//! for the network. Also defines the size and the hash of a row, on which both ends must agree.
 
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::{BroadcastOptions, ConnectorSpec};
@@ -10,7 +11,7 @@ use std::io::Read;
 /// The size limit of a published table, over all sites.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
 
-/// The size of a row, as the limits count it.
+/// The size of a row as the limits count it, with a fixed 64 bytes for bookkeeping.
 pub fn row_bytes(key: &[u8], row: &[u8]) -> usize {
     key.len() + row.len() + 64
 }
@@ -28,7 +29,7 @@ pub fn decode(bytes: &[u8]) -> Result<StoredTable> {
     let error_message = || "the rows of a broadcast table cannot be decoded".to_owned();
     let mut decompressed = Vec::new();
 
-    // Deleted keys take at most as much as the rows.
+    // The limit guards against damaged input. It allows for deleted keys, which take at most as much as the rows.
     let mut decoder = zstd::Decoder::with_buffer(bytes).corrupt(error_message)?.take(4 * TABLE_BYTES_MAX as u64);
     decoder.read_to_end(&mut decompressed).corrupt(error_message)?;
 

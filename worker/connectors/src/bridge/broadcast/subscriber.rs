@@ -36,11 +36,13 @@ pub struct ReceivedCopy {
     pub is_current: bool,
     /// Why the site has no copy, or cannot have the newest.
     pub stall_reason: Option<String>,
+    /// The number of periodic checks that have found no source using this subscription.
     unused_checks: u32,
 }
 
 impl ReceivedCopy {
-    /// Records that a run of the job has ended. `is_last`: no other will follow.
+    /// Records that a run of the job has ended. If no other will follow (`is_last`), the next check ends the
+    /// subscription.
     pub fn record_run_end(&mut self, is_last: bool) {
         self.unused_checks = if is_last { UNUSED_CHECKS_MAX } else { 0 };
     }
@@ -147,7 +149,8 @@ impl TableSubscriber {
         }
     }
 
-    /// Runs one subscription until it fails. `wants_whole`: the site's copy is no base for the publisher's changes.
+    /// Runs one subscription until it fails. `wants_whole` is set when an update does not fit the site's copy, so that
+    /// the next attempt requests the whole table.
     async fn receive_updates(
         &self,
         url: &str,

@@ -1,4 +1,8 @@
-//! The table that a tier publishes: for each site a log of changes, compacted to the newest change of each key. No I/O.
+//! A broadcast table at the parent that publishes it to its child sites. No I/O.
+//!
+//! Each row is addressed to one site or to all, and the rows with the same address form a partition. A partition is a
+//! log that keeps the newest change of each key, numbered by the table's version. So a site that has version 7 receives
+//! the entries after 7 from its partitions.
 
 use super::stored::{self, row_bytes, row_hash};
 use crate::error::Result;
@@ -23,6 +27,7 @@ pub struct PublishedTable {
     /// The rows by site. The partition `""` is for all sites.
     partitions: BTreeMap<Arc<str>, Partition>,
     /// The partition of each key that has a row.
+    #[deprecated(note = "RENAME sites site_by_key")]
     sites: BTreeMap<Bytes, Arc<str>>,
     bytes: usize,
 }
@@ -60,6 +65,8 @@ impl PublishedTable {
         if self.partitions.get(site).and_then(|partition| partition.get_row(&key)) == Some(&row) {
             return;
         }
+
+        // The key moves to another site, so its previous site must receive a deletion.
         if self.sites.get(&key).is_some_and(|previous| **previous != *site) {
             self.delete(key.clone(), now_ms);
         }
@@ -78,6 +85,7 @@ impl PublishedTable {
     }
 
     fn record_change(&mut self, site: &str, version: u64, key: Bytes, row: Option<Bytes>) {
+        // All keys of a partition share one allocation of its name.
         let site = self.partitions.get_key_value(site).map_or_else(|| site.into(), |(known, _)| known.clone());
         if row.is_some() {
             self.sites.insert(key.clone(), site.clone());
@@ -138,10 +146,14 @@ impl PublishedTable {
 
         let checksum = partitions.iter().map(|partition| partition.checksum).fold(0, u64::wrapping_add);
         let update = TableUpdate { version: self.version, checksum, changed_ms: self.changed_ms, ..Default::default() };
+
+        // Version 0 means that the site has no copy. A copy with the right checksum needs no rows.
         if copy.version > 0 && copy.checksum == checksum {
             return Ok(update);
         }
 
+        // A copy that differs without being older dates from before a restore of the publisher, and an empty partition
+        // may have lost its deletions to `compact`. The log cannot repair either copy.
         let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
         let base_version = if is_whole { 0 } else { copy.version };
         let mut rows = Vec::new();

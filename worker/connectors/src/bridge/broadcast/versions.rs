@@ -1,4 +1,8 @@
 //! Decides which version of a table's copy a site's job uses. No I/O.
+//!
+//! The parent site may send new versions at any time, but joins use only one that a checkpoint has stored. So one
+//! version at a time is emitted, stored by a checkpoint, and in use once that has completed. Of the versions that
+//! arrive meanwhile, only the newest follows.
 
 use super::copy::SiteTableCopy;
 use ef_proto::ids::Epoch;

@@ -1,5 +1,9 @@
 //! The parent site's read position in the log of one child site, and how it moves when the site connects with another
 //! version of that log, as after a restore. No I/O.
+//!
+//! A version of a log is identified by its history: the job starts that wrote it, each with its first record. If the
+//! parent has read 100 records and the site restarts from record 70, the cursor moves back to 70. The old position is
+//! remembered, in case a copy of the disk with the old records connects later.
 
 use crate::bridge::history::{
     LogReadPosition, continues_history, find_divergence_point, merge_histories, shares_job_start,
@@ -14,6 +18,7 @@ const OLD_POSITIONS_MAX: usize = 16;
 /// The position up to which the parent site's job has read the rows of one child site.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SiteCursor {
+    /// The fencing token of the log that is being read. 0: none is assigned yet.
     pub generation: u64,
     #[serde(flatten)]
     pub read: LogReadPosition,
@@ -62,7 +67,7 @@ impl SiteCursor {
         let next = self.first_unread_record(&history).min(end);
 
         // A copy of the site's disk that continues where it was last read repeats nothing.
-        let continues = self.given_up.iter().any(|old| resumes_at_position(&history, end, old));
+        let resumes_old_position = self.given_up.iter().any(|old| resumes_at_position(&history, end, old));
 
         // Remember the position in the previous version of the log, even if the new version continues at the same
         // record: two copies of a site's disk can take turns connecting.
@@ -71,7 +76,7 @@ impl SiteCursor {
         if is_rewritten || (is_copy && !continues_history(&history, &self.read.starts)) {
             self.given_up.push(self.read.clone());
         }
-        if is_rewritten && !continues {
+        if is_rewritten && !resumes_old_position {
             self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
         }
 
@@ -82,6 +87,7 @@ impl SiteCursor {
             self.read.starts = old.starts.clone();
         }
 
+        // An old position at which this log resumes becomes the current one again.
         self.given_up.retain(|old| !resumes_at_position(&history, end, old));
         self.given_up.drain(..self.given_up.len().saturating_sub(OLD_POSITIONS_MAX));
         merge_histories(&mut self.read.starts, history);

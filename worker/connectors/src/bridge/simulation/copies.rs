@@ -1,6 +1,7 @@
 //! Simulates several copies of one site's disk that run at the same time and take turns connecting to the parent site.
 //! The rows of each copy must be read exactly once.
 
+use super::SITE_NAME;
 use super::site::SimulatedBridgeSite;
 use crate::bridge::receiver::{self, Action, BridgeReceiver, ReceivedChunk};
 use crate::bridge::sender;
@@ -11,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
-struct Turns {
+struct AlternatingCopies {
     copies: Vec<SimulatedBridgeSite>,
     receiver: BridgeReceiver,
     epoch: u64,
@@ -21,26 +22,26 @@ struct Turns {
     read: BTreeMap<u64, u32>,
 }
 
-impl Turns {
+impl AlternatingCopies {
     /// Copies the disk of a site that was restarted and has written nothing since.
-    fn new(rng: &mut SmallRng, copies: usize) -> Turns {
+    fn new(rng: &mut SmallRng, copies: usize) -> AlternatingCopies {
         let receiver = BridgeReceiver::new(BTreeMap::new(), BridgeGapPolicy::Fail, 1);
         let first = vec![SimulatedBridgeSite::new(7 << 32)];
         let read = BTreeMap::new();
-        let mut turns = Turns { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
-        turns.write(0, 2);
-        turns.connect(0);
+        let mut turns = AlternatingCopies { copies: first, receiver, epoch: 0, session: 0, written: 0, read };
+        turns.write_rows(0, 2);
+        turns.connect_and_send_all_rows(0);
         let disk = turns.copies.remove(0);
-        turns.copies = std::iter::repeat_with(|| disk.image()).take(copies).collect();
-        turns.copies.iter_mut().for_each(|copy| copy.start(rng.random()));
+        turns.copies = std::iter::repeat_with(|| disk.back_up_disk()).take(copies).collect();
+        turns.copies.iter_mut().for_each(|copy| copy.start_job(rng.random()));
         turns
     }
 
-    fn write(&mut self, at: usize, rows: u64) {
-        let site = &mut self.copies[at];
+    fn write_rows(&mut self, copy_index: usize, rows: u64) {
+        let site = &mut self.copies[copy_index];
         for row in self.written..self.written + rows {
             site.rows.push(row);
-            site.ends.push(site.rows.len() as u64);
+            site.chunk_ends.push(site.rows.len() as u64);
         }
         self.written += rows;
         site.synced = site.rows.len() as u64;
@@ -49,10 +50,10 @@ impl Turns {
     }
 
     /// Connects one copy of the site's disk to the parent, lets it send all its rows, and then breaks its link.
-    fn connect(&mut self, at: usize) {
+    fn connect_and_send_all_rows(&mut self, copy_index: usize) {
         self.session += 1;
         let session = self.session;
-        let site = &mut self.copies[at];
+        let site = &mut self.copies[copy_index];
         let mut events = VecDeque::from([sender::Event::Connected { first: site.first }]);
 
         // Exchange messages for six rounds, because the receiver sends some answers only after two checkpoints.
@@ -74,14 +75,14 @@ impl Turns {
                             answers.extend(self.receiver.step(receiver::Event::Chunk { session, chunk }));
                         }
                         sender::Action::Release(next) => site.first = site.first.max(next),
-                        refused => panic!("copy {at}: {refused:?}"),
+                        refused => panic!("copy {copy_index}: {refused:?}"),
                     }
                 }
             }
 
-            while let Some((chunk, _, taken)) = self.receiver.take_chunk("a") {
-                *self.read.entry(super::rows(&chunk).next().expect("one row")).or_default() += 1;
-                answers.push(taken);
+            while let Some((chunk, _, flow_control)) = self.receiver.take_chunk(SITE_NAME) {
+                *self.read.entry(super::decode_rows(&chunk).next().expect("one row")).or_default() += 1;
+                answers.push(flow_control);
             }
 
             self.epoch += 1;
@@ -89,10 +90,10 @@ impl Turns {
             answers.extend(self.receiver.step(receiver::Event::Completed(Epoch(self.epoch))));
             for answer in answers {
                 match answer {
-                    Action::Reply { session: of, answer } if of == session => {
+                    Action::Reply { session: answered_session, answer } if answered_session == session => {
                         events.push_back(sender::Event::Answered(answer));
                     }
-                    other => panic!("copy {at}: {other:?}"),
+                    other => panic!("copy {copy_index}: {other:?}"),
                 }
             }
         }
@@ -107,13 +108,13 @@ fn copies_of_a_disk_that_take_turns_are_read_once() {
     for seed in 0..200 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let copies = rng.random_range(2..5);
-        let mut turns = Turns::new(&mut rng, copies);
+        let mut turns = AlternatingCopies::new(&mut rng, copies);
         for _ in 0..20 {
-            let at = rng.random_range(0..copies);
-            turns.write(at, rng.random_range(0..3));
-            turns.connect(at);
+            let copy_index = rng.random_range(0..copies);
+            turns.write_rows(copy_index, rng.random_range(0..3));
+            turns.connect_and_send_all_rows(copy_index);
         }
-        (0..copies).for_each(|at| turns.connect(at));
+        (0..copies).for_each(|copy_index| turns.connect_and_send_all_rows(copy_index));
         let expected = (0..turns.written).map(|row| (row, 1)).collect();
         assert_eq!(turns.read, expected, "seed {seed}");
     }

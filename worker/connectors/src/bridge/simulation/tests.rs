@@ -1,17 +1,17 @@
 //! Runs the simulation over many seeds, with and without planted bugs.
 
-use super::{Bug, run, seeds};
+use super::{Bug, run_simulation, seeds};
 
 #[test]
 fn rows_count_once_whatever_is_lost_cut_or_restored() {
     let (mut read, mut acknowledged, mut disks, mut images, mut alone, mut lost) = (0, 0, 0, 0, 0, 0);
     for seed in seeds() {
-        let world = run(seed, Bug::None).unwrap_or_else(|what| panic!("{what}"));
+        let world = run_simulation(seed, Bug::None).unwrap_or_else(|what| panic!("{what}"));
         read += world.state.rows.len();
-        acknowledged += world.acknowledged;
+        acknowledged += world.release_count;
         disks += world.sites.len() - 1;
         images += world.restored_images;
-        alone += world.alone;
+        alone += world.offline_checkpoints;
         lost += world.lost;
     }
     assert!(
@@ -34,7 +34,7 @@ fn planted_bugs_are_found() {
         (Bug::CountsRecords, "rows are counted as lost of"),
         (Bug::ForgetsGivenUp, "and the cursor is at"),
     ] {
-        let mut failures = (0..200).filter_map(|seed| run(seed, bug).err()).peekable();
+        let mut failures = (0..200).filter_map(|seed| run_simulation(seed, bug).err()).peekable();
         let first = failures.peek().cloned();
         assert!(failures.any(|what| what.contains(expected)), "{bug:?}: {first:?}");
     }

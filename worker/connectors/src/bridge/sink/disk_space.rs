@@ -1,5 +1,8 @@
 //! Appends chunks to the log of a [`BridgeSink`] within its disk budget. Without free space, the sink deletes the log's
 //! oldest rows, waits, uses the disk's reserve or fails, as [`LogShortage`] decides.
+//!
+//! The log holds the rows that wait for the parent site. A record is committed once a checkpoint covers it, and
+//! released once the parent has acknowledged it. The reserve is the part of the disk that is kept free for checkpoints.
 
 use super::BridgeSink;
 use crate::bridge::CHUNK_BYTES_MAX;
@@ -117,6 +120,7 @@ impl BridgeSink {
             self.free_bytes = self.measure_free_bytes();
         }
 
+        // Only committed rows can be sent or dropped, so request a checkpoint long before others fill the log.
         self.bytes_since_barrier_max = self.disk_budget.max_bytes_between_checkpoints().min(self.limit_bytes / 4);
 
         let (_, bytes_per_hour) = self.write_rate.rows_and_bytes_per_hour(self.now_ms);
@@ -174,6 +178,7 @@ impl BridgeSink {
             );
         }
 
+        // Notify the sending thread first, so that it does not treat the missing file as an error.
         self.progress.announce_dropped_records(end, dropped.rowless_spans());
         self.journal
             .delete_before(end)

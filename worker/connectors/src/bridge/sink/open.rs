@@ -1,4 +1,8 @@
 //! Opens a [`BridgeSink`]: restores its log and the log's identity, and starts the thread that sends the rows.
+//!
+//! The log holds, on disk, the rows that wait for the parent site. Its identity is a file beside it with the names of
+//! the stream and the site, a fencing token, and the job starts that wrote the log. The position is the sink's
+//! checkpointed state: where the log ended, and how much of it the parent had acknowledged (`released`).
 
 use super::{BridgeInputEnd, BridgeSink, Position, VERSION};
 use crate::bridge::bridges::ParentEndpoint;
@@ -82,6 +86,8 @@ impl BridgeSink {
         let first_waiting = released.max(journal.first_record());
         let mut backlog = BacklogTracker::default();
         if first_waiting < end {
+            // For the metrics, the restored backlog counts as one chunk. A `since_ms` of 0 means that its age is
+            // unknown.
             let written_ms = if since_ms == 0 { now_ms } else { since_ms };
             backlog.record_written_chunk(first_waiting, end - first_waiting, log_bytes, written_ms);
         }
@@ -111,7 +117,7 @@ impl BridgeSink {
             encoder: ChunkEncoder::new(schema, encoding)?,
             buffered: Vec::new(),
             buffered_bytes: 0,
-            positions: SourceRunRecorder { sent_rows, ..SourceRunRecorder::default() },
+            run_recorder: SourceRunRecorder { sent_rows, ..SourceRunRecorder::default() },
             prepared: VecDeque::new(),
             input_end: BridgeInputEnd::NotEnded,
             event_time: SiteEventTime::default(),

@@ -1,4 +1,7 @@
 //! Describes to the user which child sites are offline, hold back event time, or have sent late rows.
+//!
+//! All kinds of notice are a [`SiteAbsence`]. Its `let_go` means that event time no longer waits for the site. Its
+//! `since_ms` is an event time for a slow clock or a late join, and otherwise a processing time.
 
 use super::partition::{SitePartition, is_recent};
 use super::{LONG_MS, SiteWatermarks};

@@ -1,7 +1,11 @@
 //! The event-time state of one child site: its watermark, whether event time waits for it, and its late rows. No I/O
 //! and no clock.
+//!
+//! A site that was offline for too long, or joins with old rows, is behind: event time advances without it until it is
+//! near the other sites again. The rows that it sends while it catches up are counted as late, and reported to the
+//! user.
 
-use super::{LONG_MS, NEAR_MS};
+use super::{LONG_MS, TOLERATED_LAG_MS};
 use crate::bridge::absence::{OfflineSites, OfflineTime};
 use crate::bridge::rows::SiteEventTime;
 use crate::bridge::slow_clock::EventTimePace;
@@ -65,6 +69,7 @@ pub(super) struct SitePartition {
     /// Number of late rows from the site that were not reported to the user yet.
     pub(super) unreported_late_rows: u64,
     pub(super) late_rows_report: Option<LateRowsReport>,
+    /// Distinguishes a clock that is far in the past from a replay of old rows.
     pub(super) pace: EventTimePace,
     /// How old the site's watermark was when it arrived.
     pub(super) age_ms: u64,
@@ -121,7 +126,7 @@ impl SitePartition {
         now_ms: i64,
     ) {
         let lag_ms = merged_ms.map_or(0, |merged_ms| merged_ms.saturating_sub(watermark));
-        let is_near = lag_ms <= NEAR_MS;
+        let is_near = lag_ms <= TOLERATED_LAG_MS;
 
         let has_just_joined = self.joined_ms.take().is_some();
         if has_just_joined && !is_near {
@@ -129,6 +134,7 @@ impl SitePartition {
             self.late_join = merged_ms.map(|event_time_ms| LateJoin { detected_ms: now_ms, event_time_ms });
         }
 
+        // Compare the lag with an earlier sample, to see whether it shrinks.
         let current = LagSample { measured_ms: now_ms, lag_ms };
         let earlier = *self.lag_sample.get_or_insert(current);
         let is_sample_due = now_ms.saturating_sub(earlier.measured_ms) >= LONG_MS;
@@ -136,8 +142,8 @@ impl SitePartition {
             self.lag_sample = Some(current);
         }
 
-        // Detects a site whose event time will never catch up with the other sites, because its clock is wrong or its
-        // rows always arrive late.
+        // A site whose clock is wrong, or whose rows always arrive late, never catches up. If its lag is tolerable,
+        // event time waits for it again, because otherwise all its rows would stay late.
         let has_lasting_lag = is_sample_due && lag_ms >= earlier.lag_ms && offline_sites.is_within_max_wait(lag_ms);
         if is_near || has_lasting_lag {
             self.state.behind = false;
@@ -180,13 +186,13 @@ impl SitePartition {
     }
 
     /// How far the site's watermark lags behind that of the job's other sources. None: there is nothing to compare yet.
-    pub(super) fn lag_ms(&self, others_ms: Option<i64>) -> Option<i64> {
-        Some(others_ms?.saturating_sub(self.state.watermark?))
+    pub(super) fn lag_ms(&self, other_inputs_ms: Option<i64>) -> Option<i64> {
+        Some(other_inputs_ms?.saturating_sub(self.state.watermark?))
     }
 
     /// Whether the site's watermark is far behind that of the job's other sources, and the site has more rows to read.
-    pub(super) fn has_old_backlog(&self, others_ms: Option<i64>) -> bool {
-        !self.is_fully_read && self.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms > NEAR_MS)
+    pub(super) fn has_old_backlog(&self, other_inputs_ms: Option<i64>) -> bool {
+        !self.is_fully_read && self.lag_ms(other_inputs_ms).is_some_and(|lag_ms| lag_ms > TOLERATED_LAG_MS)
     }
 }
 

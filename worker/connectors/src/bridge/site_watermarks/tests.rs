@@ -29,7 +29,7 @@ struct World {
     /// Connected sites with rows that have not been read.
     backlogs: Vec<&'static str>,
     /// The watermark of the job's other sources.
-    others_ms: Option<i64>,
+    other_inputs_ms: Option<i64>,
     others_connected: bool,
 }
 
@@ -55,7 +55,7 @@ impl World {
             away: vec![],
             deleted: vec![],
             backlogs: vec![],
-            others_ms: None,
+            other_inputs_ms: None,
             others_connected: false,
         };
         world.report();
@@ -88,7 +88,7 @@ impl World {
 
     fn reads(&mut self, site: &str, hours: f64, has_backlog: bool) -> Option<f64> {
         let time = SiteEventTime { watermark: Some((hours * HOUR as f64) as i64), idle: false };
-        self.partitions.record_event_time(site, time, has_backlog, self.now_ms, self.others_ms);
+        self.partitions.record_event_time(site, time, has_backlog, self.now_ms, self.other_inputs_ms);
         self.reached()
     }
 
@@ -202,7 +202,7 @@ fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
         [Some(9.0); 2],
         "it may be about to say something"
     );
-    assert_eq!(world.pass(NEAR_MS), Some(10.0));
+    assert_eq!(world.pass(TOLERATED_LAG_MS), Some(10.0));
     // A site joins the job with a day's backlog of old rows.
     world.partitions.register_site("old", world.now_ms);
     assert_eq!(world.reports("old", 1.0), Some(10.0));
@@ -288,7 +288,7 @@ impl Union {
             }
         }
         let [a, b] = &mut self.inputs;
-        (a.others_ms, b.others_ms) = (b.task.merged_watermark(), a.task.merged_watermark());
+        (a.other_inputs_ms, b.other_inputs_ms) = (b.task.merged_watermark(), a.task.merged_watermark());
         self.all.merged_watermark().map(hours)
     }
 
@@ -333,7 +333,7 @@ fn input_whose_only_site_is_deleted_at_once_is_idle_at_once() {
     assert_eq!(union.pass(1000), Some(1.0), "also in the first minute of the job");
     let mut union = union.restart();
     for input in &mut union.inputs {
-        input.partitions.restore_startup_deadline(NEAR_MS, input.now_ms);
+        input.partitions.restore_startup_deadline(TOLERATED_LAG_MS, input.now_ms);
     }
     assert_eq!(
         [union.reports(0, "a", 2.0), union.pass(1000)],
@@ -366,7 +366,10 @@ fn late_rows_of_a_returning_site_are_counted_until_it_catches_up() {
 #[test]
 fn input_without_sites_is_idle_after_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
-    assert_eq!([union.reports(0, "a", 1.0), union.pass(NEAR_MS - 1000), union.pass(1000)], [None, None, Some(1.0)]);
+    assert_eq!(
+        [union.reports(0, "a", 1.0), union.pass(TOLERATED_LAG_MS - 1000), union.pass(1000)],
+        [None, None, Some(1.0)]
+    );
     let mut union = union.restart();
     assert_eq!([union.pass(1000), union.reports(0, "a", 2.0)], [Some(1.0), Some(2.0)], "that was before");
 }
@@ -375,14 +378,14 @@ fn input_without_sites_is_idle_after_a_minute() {
 fn site_that_joins_an_idle_input_is_awaited_for_a_minute() {
     let mut union = Union::new([&["a"], &[]], None);
     union.reports(0, "a", 1.0);
-    assert_eq!(union.pass(NEAR_MS), Some(1.0));
+    assert_eq!(union.pass(TOLERATED_LAG_MS), Some(1.0));
     let now_ms = union.inputs[1].now_ms;
     union.inputs[1].partitions.register_site("b", now_ms);
     assert_eq!([union.reached(), union.reports(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
     // A restart of the job resets the one-minute wait for a joining site.
-    union.pass(NEAR_MS / 2);
+    union.pass(TOLERATED_LAG_MS / 2);
     let mut union = union.restart();
-    assert_eq!([union.reports(0, "a", 2.0), union.pass(NEAR_MS - 1000)], [None; 2]);
+    assert_eq!([union.reports(0, "a", 2.0), union.pass(TOLERATED_LAG_MS - 1000)], [None; 2]);
     assert_eq!(union.pass(1000), Some(2.0));
     assert_eq!([union.reports(1, "b", 2.0), union.reports(0, "a", 3.0)], [Some(2.0); 2], "it counts");
     assert_eq!(union.reports(1, "b", 3.0), Some(3.0));
@@ -476,7 +479,7 @@ fn union_is_never_ahead_of_a_site_that_is_waited_for_and_waits_for_none_that_is_
         // Leave the job's second source without any child site.
         union.inputs[0].away.clear();
         (union.inputs[1].away, union.inputs[1].deleted) = (SITES[1].to_vec(), SITES[1].to_vec());
-        union.pass(NEAR_MS);
+        union.pass(TOLERATED_LAG_MS);
         let most = said[0].into_iter().fold(0.0, f64::max) + 1.0;
         for site in SITES[0] {
             union.reports(0, site, most);

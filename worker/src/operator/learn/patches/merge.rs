@@ -1,6 +1,9 @@
-//! The half of a patch memory in the top tier, if its images stay at the sites. It keeps the newest vectors of each
-//! site, and publishes a memory that is chosen from all of them. An offline site counts with what it sent last, until
-//! it is deleted.
+//! Merges what all sites have learned for a patch memory, whose images must stay at the sites. It keeps the newest
+//! vectors of each site, and publishes a memory that is chosen from all of them. An offline site counts with what it
+//! sent last, until it is deleted.
+//!
+//! A patch memory is a model that finds defects in images. It is a set of feature vectors of image patches without
+//! defects, which a pretrained network, the backbone, has computed.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMergeState`, and the blob of the
 //! [`ModelVersionPublisher`].
@@ -25,6 +28,10 @@ use ef_proto::plan;
 use ef_vision::PatchSample;
 use prost::Message;
 use std::collections::BTreeMap;
+
+/// Positions in the rows that sites send; see [`plan::Federation::summary`].
+const SITE_COLUMN: usize = 0;
+const PAYLOAD_COLUMN: usize = 3;
 
 #[derive(Clone, PartialEq, Message)]
 struct PatchMergeState {
@@ -138,8 +145,8 @@ impl StreamOperator for PatchMergeOperator {
         self.state.advance_ttl_clock(context.now_ms);
         let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
 
-        let sites = batch.column(0).as_string::<i32>();
-        let encoded_vectors = batch.column(3).as_binary::<i32>();
+        let sites = batch.column(SITE_COLUMN).as_string::<i32>();
+        let encoded_vectors = batch.column(PAYLOAD_COLUMN).as_binary::<i32>();
         for (site, bytes) in sites.iter().zip(encoded_vectors) {
             let site = site.unwrap_or_default();
             let Some(vectors) = self.decode_vectors(bytes.unwrap_or_default()) else {
@@ -173,11 +180,13 @@ impl StreamOperator for PatchMergeOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if watermark == END_OF_TIME { self.create_version_if_due(true, context) } else { Ok(()) }
+        let has_input_ended = watermark == END_OF_TIME;
+        if has_input_ended { self.create_version_if_due(has_input_ended, context) } else { Ok(()) }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.create_version_if_due(false, context)
+        let has_input_ended = false;
+        self.create_version_if_due(has_input_ended, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

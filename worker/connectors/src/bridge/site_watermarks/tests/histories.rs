@@ -129,14 +129,14 @@ impl Fleet {
         }
         let time = SiteEventTime { watermark: Some(last_ms), idle: false };
         input.partitions.record_rows_read(site.name, rows.len() as u64);
-        input.partitions.record_event_time(site.name, time, !site.rows.is_empty(), self.now_ms, input.others_ms);
+        input.partitions.record_event_time(site.name, time, !site.rows.is_empty(), self.now_ms, input.other_inputs_ms);
         site.said_ms = Some(last_ms);
         self.fired();
         // To catch up, the site must also reach its own table's watermark, which may be ahead of the job's event time.
         let site = &mut self.sites[at];
         let passed_ms = self.fired_ms.max(self.union.inputs[site.input].task.merged_watermark().unwrap_or(i64::MIN));
         site.may_be_late &= last_ms < passed_ms;
-        site.given_up &= last_ms < passed_ms.saturating_sub(NEAR_MS);
+        site.given_up &= last_ms < passed_ms.saturating_sub(TOLERATED_LAG_MS);
     }
 
     /// After some minutes without a fault, event time must equal that of the slowest site that it has to wait for.
@@ -147,7 +147,7 @@ impl Fleet {
         let Some(said_ms) = least.0 else { return };
         let behind_ms = said_ms.saturating_sub(self.fired_ms);
         assert!(
-            behind_ms <= NEAR_MS + 2 * STEP_MS,
+            behind_ms <= TOLERATED_LAG_MS + 2 * STEP_MS,
             "{what}: at {} event time is {behind_ms} ms behind {least:?}",
             self.now_ms
         );
@@ -174,7 +174,12 @@ fn rows_are_late_only_after_a_timeout_and_no_other_site_is_awaited() {
         }
         (0..200).for_each(|_| fleet.step(&what));
         let present = fleet.sites.iter().any(|site| !site.is_gone);
-        assert!(!present || fleet.now_ms - fleet.fired_ms <= NEAR_MS, "{what}: {} of {}", fleet.fired_ms, fleet.now_ms);
+        assert!(
+            !present || fleet.now_ms - fleet.fired_ms <= TOLERATED_LAG_MS,
+            "{what}: {} of {}",
+            fleet.fired_ms,
+            fleet.now_ms
+        );
         let known = fleet.reported.values().sum::<u64>();
         // A restart forgets the late rows that were not reported to the user yet.
         let unsaid = fleet.late.saturating_sub(known + fleet.joined * CHUNK as u64);
