@@ -44,8 +44,8 @@ pub fn estimate_row_bytes(columns: &[ArrayRef], row_count: usize) -> Vec<usize> 
     sizes
 }
 
-/// Returns indexes for Arrow's `take` that insert NULLs into a column: each row that has a value gets the next index,
-/// the others NULL.
+/// Returns indexes for [`gather_rows`] that insert NULLs into a column. For example, `[true, false, true]` gives `[0,
+/// NULL, 1]`.
 pub fn null_padding_indexes(has_value: impl Iterator<Item = bool>) -> UInt32Array {
     let mut positions = 0..;
     has_value.map(|has_value| if has_value { positions.next() } else { None }).collect()

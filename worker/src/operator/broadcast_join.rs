@@ -1,10 +1,11 @@
 //! A broadcast join with a small table that every subtask holds completely, such as rules that change while the job
-//! runs. Each left row is joined at once with the table's current matching rows.
+//! runs. Each row of the stream (the left input) is joined at once with the table's current matching rows.
 //!
-//! Table changes are applied at the next barrier, so that they take effect at the same point of the stream in all
-//! subtasks. Before the first barrier, and in a job without checkpoints, they are applied at once.
+//! Table changes are buffered until the next checkpoint barrier, so that they take effect at the same point of the
+//! stream in all subtasks. Before the first barrier, and in a job without checkpoints, they are applied at once.
 //!
-//! At a site, the table may be a copy from a higher tier. Its source then stores it, and sends each version whole.
+//! At an edge site, the table may be a copy of one in a parent cluster (`plan.copied`). Its source then stores it, and
+//! sends each version whole: one delete that stands for all rows, followed by the new rows.
 
 mod pairs;
 #[cfg(feature = "geo")]
@@ -117,8 +118,10 @@ impl BroadcastJoinOperator {
         output: &Schema,
         is_first_subtask: bool,
     ) -> Result<BroadcastJoinOperator> {
+        // The table's last column is the row kind.
         let table_schema = Schema::new(right.fields[..right.len() - 1].to_vec());
         let pair_schema = Schema::new(left.fields.iter().chain(&table_schema.fields).cloned().collect());
+        // A spatial condition is moved out of the filter before the rest is compiled.
         let filter = &mut plan.filter.clone();
 
         Ok(BroadcastJoinOperator {
@@ -144,7 +147,8 @@ impl BroadcastJoinOperator {
         })
     }
 
-    /// Receives a batch of changes to the broadcast table.
+    /// Adds a changelog batch of the table to the pending changes. Before the first barrier, it also applies them.
+    #[deprecated(note = "RENAME receive_table_changes buffer_table_changes")]
     fn receive_table_changes(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
         let width = self.table_schema.len();
         let keys = if self.primary_key.is_empty() {
@@ -156,7 +160,7 @@ impl BroadcastJoinOperator {
         let rows = self.row_format.encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
-            let value = match RowKind::from_i8(*kind) {
+            let new_row = match RowKind::from_i8(*kind) {
                 // In a copied table, a delete clears all rows before the next version arrives.
                 Some(RowKind::Delete) if self.plan.copied => {
                     self.pending_changes = self.rows.keys().map(|key| (key.clone(), None)).collect();
@@ -172,12 +176,14 @@ impl BroadcastJoinOperator {
             };
             self.next_row_number += 1;
 
+            // Debezium leaves out large values that an update has not changed. Take them from the key's previous row.
             let filled = fill_unavailable_values(&self.row_format, &batch.columns()[..width], row, &|| {
                 self.find_latest_row(&key)
             })?;
-            self.pending_changes.push((key, value.map(|value| filled.unwrap_or(value))));
+            self.pending_changes.push((key, new_row.map(|new_row| filled.unwrap_or(new_row))));
         }
 
+        // A copied table changes only at a barrier, because a version may span several batches.
         if self.plan.copied {
             return Ok(());
         }
@@ -198,12 +204,12 @@ impl BroadcastJoinOperator {
 
     fn apply_pending_changes(&mut self) -> Result<()> {
         self.pending_since_ms = None;
-        for (key, value) in std::mem::take(&mut self.pending_changes) {
-            let previous = match &value {
-                Some(value) => self.rows.insert(key.clone(), value.clone()),
+        for (key, new_row) in std::mem::take(&mut self.pending_changes) {
+            let previous = match &new_row {
+                Some(new_row) => self.rows.insert(key.clone(), new_row.clone()),
                 None => self.rows.remove(&key),
             };
-            self.table_bytes += value.as_ref().map_or(0, |value| estimate_entry_bytes(&key, value));
+            self.table_bytes += new_row.as_ref().map_or(0, |new_row| estimate_entry_bytes(&key, new_row));
             self.table_bytes -= previous.map_or(0, |previous| estimate_entry_bytes(&key, &previous));
             self.decoded_table = None;
         }
@@ -227,6 +233,7 @@ impl BroadcastJoinOperator {
         if !self.plan.keys.is_empty() {
             let key_columns: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
             let keys = self.join_key_format.encode(&key_columns, "encoding keys")?;
+            // A row with a NULL key matches nothing, so it is not indexed.
             for row in (0..keys.num_rows()).filter(|row| key_columns.iter().all(|column| column.is_valid(*row))) {
                 let key = keys.row(row).data();
                 rows_by_key
@@ -287,6 +294,7 @@ impl BroadcastJoinOperator {
                 Some(_) if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => &[],
                 Some(keys) => table.find_rows_by_key(keys.row(row).data()),
             };
+            // With `ST_CONTAINS`, keep only the table rows whose area contains the stream row's position.
             #[cfg(feature = "geo")]
             let candidates = match self.spatial.as_ref().zip(positions.as_ref()) {
                 Some((spatial, positions)) => {
@@ -321,7 +329,8 @@ fn create_row_format(schema: &Schema, columns: &mut dyn Iterator<Item = usize>) 
 }
 
 fn estimate_entry_bytes(key: &[u8], row: &[u8]) -> usize {
-    key.len() + row.len() + 64
+    const ENTRY_OVERHEAD_BYTES: usize = 64;
+    key.len() + row.len() + ENTRY_OVERHEAD_BYTES
 }
 
 impl StreamOperator for BroadcastJoinOperator {
@@ -372,6 +381,7 @@ impl StreamOperator for BroadcastJoinOperator {
             let Some((&VERSION, mut rest)) = blob.split_first() else {
                 return Err(Error::corrupt("the state of a broadcast join has an unknown format"));
             };
+            // At most one subtask has written the table. The others wrote only the version.
             if rest.is_empty() {
                 continue;
             }
@@ -380,6 +390,7 @@ impl StreamOperator for BroadcastJoinOperator {
             }
         }
 
+        // Without a primary key, the keys are row numbers. Continue after the highest.
         let highest_key =
             self.pending_changes.iter().filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).max();
         self.next_row_number = match highest_key {
@@ -396,6 +407,7 @@ impl StreamOperator for BroadcastJoinOperator {
     }
 
     fn memory_bytes(&self) -> usize {
+        // The table is held twice: encoded and decoded.
         2 * self.table_bytes
     }
 }

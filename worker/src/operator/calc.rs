@@ -12,6 +12,7 @@ use ef_proto::schema::Schema;
 pub struct CalcOperator {
     expressions: CompiledCalc,
     watermark_ms: Option<i64>,
+    /// If set, a row for which an expression fails goes to an error table instead of failing the job.
     failed_rows: Option<FailedRows>,
 }
 

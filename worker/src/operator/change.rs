@@ -1,5 +1,8 @@
-//! `ML_CHANGE`: one change detector per key, fed with values in arrival order. A NULL or non-finite value is ignored
-//! and yields NULL. State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`ChangeDetectorState`].
+//! `ML_CHANGE`: appends a column that is TRUE where the mean of a key's values has shifted. Each key has its own
+//! detector (ADWIN or Page-Hinkley), fed in arrival order. A NULL or non-finite value is ignored and yields NULL.
+//!
+//! A key's state is a protobuf-encoded [`ChangeDetectorState`]. A slot is the small integer that identifies a key while
+//! its state is in memory.
 
 use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
@@ -17,6 +20,7 @@ use ef_proto::schema::Schema;
 use prost::Message;
 use std::sync::Arc;
 
+/// One key's detector. Only the kind that the plan selects is set.
 #[derive(Clone, PartialEq, Message)]
 struct ChangeDetectorState {
     #[prost(message, optional, tag = "1")]

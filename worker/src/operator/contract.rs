@@ -1,4 +1,7 @@
 //! The operator interface: how a task calls an operator, and how the operator emits rows.
+//!
+//! An operator has two kinds of state. Keyed state goes into a state store. Everything else, such as a watermark, is
+//! encoded as one byte string per subtask, called its blob. Only [`StreamOperator::on_batch`] must be implemented.
 
 use super::percentiles::ColumnFractions;
 use super::state::AnyKeyedState;
@@ -45,10 +48,11 @@ impl BatchBudget {
 
     /// The budget in a job that has this much of the worker's memory. A small share still allows an ordinary batch.
     pub fn from_job_memory(memory_bytes: u64) -> BatchBudget {
-        BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(64 << 20))
+        const BYTES_MIN: usize = 64 << 20;
+        BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(BYTES_MIN))
     }
 
-    /// Raises the budget for an operator that receives a batch of this size: passing rows on is not its fault.
+    /// Raises the budget to twice the size of an input batch, so that an operator does not fail just for forwarding it.
     pub fn raise_for_input(&mut self, bytes: usize) {
         self.0 = self.0.max(bytes.saturating_mul(2));
     }
@@ -69,7 +73,7 @@ impl BatchBudget {
         Err(Error::new(ErrorCode::Unavailable, message))
     }
 
-    /// Takes the memory of these columns out of the budget, which `used_bytes` has already drawn on.
+    /// Adds the memory of these columns to `used_bytes`, and fails if the total exceeds the budget.
     pub fn charge_columns(self, used_bytes: &mut usize, columns: &[ArrayRef]) -> Result<()> {
         *used_bytes += columns.iter().map(|column| column.get_buffer_memory_size()).sum::<usize>();
         self.check_fits(*used_bytes)
@@ -113,17 +117,17 @@ impl UntimelyRowCounts {
     }
 }
 
-/// What the operators downstream of one do with its rows.
+/// What an operator needs to know about the operators downstream of it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DownstreamState {
-    /// Some keep state.
+    /// Whether any downstream operator keeps state.
     pub exists: bool,
-    /// Some keep state that expires unless it is updated, and this operator's output may contain updates.
+    /// Whether downstream state expires unless it is updated, and this operator's output may contain updates.
     pub expires: bool,
-    /// The results of some depend on the order in which the rows of a key arrive.
+    /// Whether downstream results depend on the order in which the rows of a key arrive.
     pub reads_order: bool,
-    /// Some depend on event time, and can wait for results that this operator holds back, because those have a time
-    /// limit.
+    /// Whether to hold the watermark back for results that this operator has not emitted yet. True if a downstream
+    /// operator depends on event time, and the wait has a time limit.
     pub awaits_results: bool,
 }
 
@@ -142,10 +146,9 @@ pub trait CheckpointPublisher {
 
 /// One parallel instance (subtask) of a stream operator, which its task calls with batches, watermarks and checkpoints.
 ///
-/// State rule: an operator whose store is [`crate::state::StateStoreKind::Memory`] keeps all its state in its own
-/// tables and puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store
-/// its tables are a write-back cache: it puts what changed since the last snapshot (deletes included) and may evict
-/// after a put.
+/// State rule: with a [`crate::state::StateStoreKind::Memory`] store, the operator holds all its state itself, and
+/// writes all of it in every [`StreamOperator::snapshot`]. With a [`crate::state::StateStoreKind::Disk`] store, its
+/// memory is a write-back cache: it writes only changes and deletes, and may evict what it has written.
 pub trait StreamOperator: Send {
     /// Processes a batch of rows from input number `input`. If that input is a changelog, the last column is the row
     /// kind `_op`.
@@ -185,8 +188,8 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
-    /// Whether a result with event time `time` may wait for the next watermark. The task then does not forward that it
-    /// has caught up to this time, or a temporal join would not wait for that version.
+    /// Whether a result with event time `time` may still be waiting for the next watermark. If so, the task does not
+    /// pass [`StreamOperator::on_input_caught_up`] downstream, where a temporal join would otherwise miss that result.
     fn may_hold_result_at(&self, _time: i64) -> bool {
         false
     }
@@ -196,7 +199,8 @@ pub trait StreamOperator: Send {
         None
     }
 
-    /// The end of the last window that can have no further result. In a pause, it may be after the watermark.
+    /// The end of the last window that can have no further result. It may be after the watermark, because windows also
+    /// close by the clock while the input is idle.
     fn windows_closed_until_ms(&self) -> Option<i64> {
         None
     }

@@ -1,6 +1,10 @@
 //! Deduplication: emits the first row of each key by time, once, and never retracts it. With processing time it is
 //! emitted at once; with event time only when the watermark reaches it, because an earlier row may still arrive.
 //!
+//! With event time, the last batch stays pending, because a watermark usually follows it. The rows that this watermark
+//! reaches are released straight from the batch. Only later ones are encoded and buffered in their key's state, with a
+//! timer. A slot is the small integer that identifies a key while its state is in memory.
+//!
 //! After a key's row is emitted, only the key is retained. State: see `KeyedEntryState`; an entry is a tag byte,
 //! followed for a buffered row by its time and the row. A job that started when deduplication was planned as a Top-N
 //! has Top-N state ([`super::top_n`]), whose rows all count as emitted.
@@ -34,6 +38,10 @@ const EMITTED_TAG: u8 = 3;
 
 /// The estimated memory per row in addition to its data.
 const ROW_OVERHEAD_BYTES: usize = 16;
+
+const NO_WATERMARK: i64 = i64::MIN;
+
+const CANNOT_SELECT: &str = "cannot select the rows of a deduplication";
 
 /// What has become of a key's first row.
 #[derive(Default)]
@@ -117,7 +125,7 @@ impl DeduplicateOperator {
             row_format: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be buffered for deduplication".into())?,
             pending_batch: None,
-            watermark: i64::MIN,
+            watermark: NO_WATERMARK,
             untimely: UntimelyRowCounts::default(),
         })
     }
@@ -183,11 +191,11 @@ impl DeduplicateOperator {
         Ok(())
     }
 
-    /// Deduplicates the pending batch by event time. Buffers the earliest row of each key; on a tie, the one that
-    /// arrived first. Those up to `due_ms` are returned instead, in time order.
+    /// Finds each key's earliest row in the pending batch; on a tie, the one that arrived first. Returns those up to
+    /// `release_until_ms` in time order, for the caller to emit, and buffers the others. With None, it buffers all.
     fn deduplicate_pending_batch(
         &mut self,
-        due_ms: Option<i64>,
+        release_until_ms: Option<i64>,
         store: &mut dyn KeyedStateStore,
     ) -> Result<Option<TimedBatch>> {
         let Some(TimedBatch { batch, rows }) = self.pending_batch.take() else { return Ok(None) };
@@ -196,6 +204,7 @@ impl DeduplicateOperator {
         let mut candidates = Vec::with_capacity(rows.len());
         let slots = self.first_rows.find_or_load_slots(&keys, RowSelection::Some(&row_indexes), store)?;
 
+        // Drop the late rows, and those whose key has already emitted a row.
         for (index, (&(time_ms, row), &slot)) in rows.iter().zip(&slots).enumerate() {
             self.first_rows.prefetch_upcoming_entry(&slots, index);
             match self.first_rows.entry(slot) {
@@ -206,29 +215,30 @@ impl DeduplicateOperator {
             }
         }
 
+        // In time order, a key's earliest row comes first and sets the state that makes the loop skip its other rows.
         candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
         let mut released = Vec::new();
-        let mut waiting = Vec::new();
+        let mut rows_to_buffer = Vec::new();
         for (time_ms, row, slot) in candidates {
             let state = match self.first_rows.entry(slot) {
                 FirstRowState::Emitted => continue,
                 FirstRowState::Buffered(buffered_ms, _) if *buffered_ms <= time_ms => continue,
-                _ if Some(time_ms) <= due_ms => {
+                _ if release_until_ms.is_some_and(|until_ms| time_ms <= until_ms) => {
                     released.push((time_ms, row));
                     FirstRowState::Emitted
                 }
                 _ => {
-                    waiting.push((time_ms, row, slot));
-                    // The row is filled in below, where all waiting rows are encoded at once.
+                    rows_to_buffer.push((time_ms, row, slot));
+                    // The row is filled in below, where all rows to buffer are encoded at once.
                     FirstRowState::Buffered(time_ms, Box::default())
                 }
             };
             self.first_rows.update_entry(slot, |first| *first = state);
         }
 
-        let rows = UInt32Array::from_iter_values(waiting.iter().map(|(_, row, _)| *row));
+        let rows = UInt32Array::from_iter_values(rows_to_buffer.iter().map(|(_, row, _)| *row));
         let encoded = self.row_format.encode(&gather_rows(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
-        for (row, (time_ms, _, slot)) in encoded.iter().zip(waiting) {
+        for (row, (time_ms, _, slot)) in encoded.iter().zip(rows_to_buffer) {
             self.first_rows.update_entry(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
         }
 
@@ -236,28 +246,27 @@ impl DeduplicateOperator {
         Ok(Some(TimedBatch { batch, rows: released }))
     }
 
-    /// Emits stored rows, and those released from the pending batch, in time order.
+    /// Emits buffered rows, and those released from the pending batch, in time order.
     fn emit_in_time_order(
         &self,
-        stored: &[(i64, Box<[u8]>)],
+        buffered: &[(i64, Box<[u8]>)],
         released: Option<TimedBatch>,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let decoded = self.row_format.decode(stored.iter().map(|(_, row)| &**row), "a deduplication")?;
+        let decoded = self.row_format.decode(buffered.iter().map(|(_, row)| &**row), "a deduplication")?;
         match released.filter(|released| !released.rows.is_empty()) {
-            None => self.emit_inserts(decoded, stored.len(), context),
+            None => self.emit_inserts(decoded, buffered.len(), context),
             Some(released) => {
-                let columns = released.merge_in_time_order(&decoded, stored.iter().map(|(time_ms, _)| *time_ms))?;
-                self.emit_inserts(columns, stored.len() + released.rows.len(), context)
+                let columns = released.merge_in_time_order(&decoded, buffered.iter().map(|(time_ms, _)| *time_ms))?;
+                self.emit_inserts(columns, buffered.len() + released.rows.len(), context)
             }
         }
     }
 }
 
-const CANNOT_SELECT: &str = "cannot select the rows of a deduplication";
-
 impl StreamOperator for DeduplicateOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        // Buffer the previous pending batch, and remove expired keys.
         self.on_clock(context)?;
         match self.time {
             TimeDomain::Processing => self.deduplicate_by_processing_time(&batch, context),
@@ -290,12 +299,13 @@ impl StreamOperator for DeduplicateOperator {
             }
             self.first_rows.remove_empty_keys();
 
-            // The pending batch's rows are merged into the last chunk of stored ones.
+            // The pending batch's rows are merged into the last chunk of buffered ones.
             let is_last_chunk = self.first_rows.earliest_timer_ms().is_none_or(|due_ms| due_ms > time_ms);
             let batch_rows = if is_last_chunk { released.take() } else { None };
             self.emit_in_time_order(&due_rows, batch_rows, context)?;
         }
 
+        // The loop has not taken the pending batch's rows, for example because no buffered row was due.
         if released.is_some() {
             self.emit_in_time_order(&[], released, context)?;
         }
@@ -334,18 +344,20 @@ impl StreamOperator for DeduplicateOperator {
                 Some((&TOP_N_VERSION, _)) if store.kind() == StateStoreKind::Disk => {
                     return self.migrate_top_n_state(store);
                 }
+                // A memory store's entries are all loaded below, and `decode_entry` reads Top-N rows as emitted.
                 Some((&TOP_N_VERSION, _)) => {}
                 _ => return Err(self.first_rows.unknown_format_error()),
             }
         }
         // All checkpointed subtasks were at the same barrier, so any of their watermarks will do; take the lowest.
-        self.watermark = watermarks.into_iter().min().unwrap_or(i64::MIN);
-        self.first_rows.restore(store, blobs.is_empty())
+        self.watermark = watermarks.into_iter().min().unwrap_or(NO_WATERMARK);
+        let is_fresh_start = blobs.is_empty();
+        self.first_rows.restore(store, is_fresh_start)
     }
 
     fn rewind_to_clock(&mut self, now_ms: i64) {
         if ef_proto::clock::is_ahead(self.watermark, now_ms) {
-            self.watermark = i64::MIN;
+            self.watermark = NO_WATERMARK;
         }
     }
 
@@ -359,16 +371,20 @@ impl DeduplicateOperator {
     /// that marks its key as already emitted ([`EMITTED_TAG`]). The entry keeps the time of the last change and has no
     /// timer.
     fn migrate_top_n_state(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        const NO_TIMER: i64 = i64::MAX;
+
         let mut scan = ChunkedStoreScan::over_all_keys();
         while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
             for (key, value) in &entries {
                 let last_change = value
-                    .get(..8)
+                    .get(..size_of::<i64>())
                     .ok_or_else(|| Error::corrupt("a row of a Top-N is cut short in the restored state"))?;
-                store.put(key, &[last_change, &i64::MAX.to_le_bytes(), &[EMITTED_TAG]].concat())?;
+                store.put(key, &[last_change, &NO_TIMER.to_le_bytes(), &[EMITTED_TAG]].concat())?;
             }
         }
-        self.first_rows.restore(store, false)
+
+        let is_fresh_start = false;
+        self.first_rows.restore(store, is_fresh_start)
     }
 }
 

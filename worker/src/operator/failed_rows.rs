@@ -1,4 +1,6 @@
 //! Finds the rows of a batch for which an expression fails, and sends them to an error table (`'error.expressions'`).
+//!
+//! Expressions are evaluated for a whole batch, so an error does not show which row caused it. Bisection finds the row.
 
 use super::OperatorContext;
 use crate::error::{Error, ErrorCode, Result};
@@ -57,6 +59,8 @@ impl FailedRows {
         }
     }
 
+    /// Queues an error row with the input row's values as `name=value, …`. Values that cannot be cast to text are left
+    /// out.
     fn record_failed_row(&mut self, columns: &[ArrayRef], row: usize, error: Error) {
         let mut values = Vec::new();
         for ((name, cast), column) in self.columns.iter_mut().zip(columns) {
@@ -65,6 +69,8 @@ impl FailedRows {
             values.push(format!("{name}={}", if text.is_valid(0) { text.as_string::<i32>().value(0) } else { "NULL" }));
         }
 
+        // Error tables have the columns of a source's decoding errors. This row has no position in a source, so those
+        // stay zero or empty.
         let error = DecodeError::new(0, 0, None, error.message, values.join(", ").as_bytes());
         self.pending.push(&self.table, None, None, &error);
         self.total_rows += 1;

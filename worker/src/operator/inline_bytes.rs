@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::ops::Deref;
 
-/// A row in Arrow's row format. With its time, it fills a cache line.
+/// A row in Arrow's row format. With the enum's tag, its length and an 8-byte timestamp, it fills a 64-byte cache line.
 pub type InlineRow = InlineBytes<54>;
 
 /// An owned byte string that stores up to `INLINE_MAX` bytes in place.
@@ -18,7 +18,8 @@ pub enum InlineBytes<const INLINE_MAX: usize = 22> {
 impl<const INLINE_MAX: usize> InlineBytes<INLINE_MAX> {
     /// The estimated size of its allocation.
     pub fn allocated_bytes(&self) -> usize {
-        if let InlineBytes::Long(bytes) = self { bytes.len() + 16 } else { 0 }
+        const ALLOCATOR_OVERHEAD_BYTES: usize = 16;
+        if let InlineBytes::Long(bytes) = self { bytes.len() + ALLOCATOR_OVERHEAD_BYTES } else { 0 }
     }
 }
 

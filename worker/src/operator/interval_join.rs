@@ -1,12 +1,13 @@
-//! The interval join: each row is buffered until the watermark has passed the last time at which it could match.
+//! The interval join: each row is buffered until the watermark has passed the last time at which it could match. With
+//! `r.t BETWEEN l.t AND l.t + INTERVAL '5' MINUTE`, a left row of 10:00 expires at 10:05, and a right row at its own
+//! time.
 //!
-//! The time difference between a left and a right row must lie between two bounds. Each row is stored with the event
-//! time until which it is needed. A row at time t matches the rows of the other side whose retention time lies between
-//! t and t plus the interval's width.
+//! A match is normally emitted at once, and an unmatched row when it expires. That would skew a join of predictions
+//! ("fails within 3 days") with their outcomes: failures would appear days before the healthy rows of the same time.
+//! Such a join holds each match until the prediction's row expires (its horizon), and emits all rows in order of time.
 //!
-//! A match is normally emitted at once, and an unmatched row when its interval has passed. A join that attaches labels
-//! to predictions would thus report failures days before the healthy rows of the same time. So such a join keeps its
-//! matches in the state until their interval (the horizon) has passed, and emits all rows in order of time.
+//! A `side` selects one of a key's three row lists: `LEFT`, `RIGHT` or `HELD_MATCHES`. A slot is the small integer that
+//! identifies a key while its state is in memory.
 
 mod probe;
 mod rows;
@@ -28,12 +29,12 @@ use arrow_schema::SchemaRef;
 use ef_columns::select::interleave;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
-use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows};
+use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows, LEFT, RIGHT};
 use std::collections::VecDeque;
 
 /// A batch of one input while it is being joined.
 struct IntervalJoinInput<'a> {
-    /// 0 for the left input, 1 for the right.
+    /// [`LEFT`] or [`RIGHT`].
     side: usize,
     batch: &'a RecordBatch,
     times_ms: &'a [Option<i64>],
@@ -49,7 +50,7 @@ pub struct IntervalJoinOperator {
     time_columns: [usize; 2],
     /// For the left and the right input, how long past its own event time a row must be kept for the join.
     retention_ms: [i64; 2],
-    /// If matches wait for their horizon: the side whose rows have that horizon.
+    /// The input with the predictions, whose expiry a match waits for. None if matches are emitted at once.
     horizon_side: Option<usize>,
     output: SchemaRef,
     state: KeyedEntryState<IntervalJoinRows>,
@@ -75,12 +76,14 @@ impl IntervalJoinOperator {
     ) -> Result<IntervalJoinOperator> {
         let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
         let pair_schema = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+        // Rows match if `least_ms <= left time - right time <= most_ms`.
         let retention_ms = [interval.least_ms.saturating_neg(), interval.most_ms];
         let horizon_side = match plan.kind {
-            JoinKind::Left | JoinKind::Semi | JoinKind::Anti => 0,
-            JoinKind::Right => 1,
+            JoinKind::Left | JoinKind::Semi | JoinKind::Anti => LEFT,
+            JoinKind::Right => RIGHT,
             // The predictions are the side that waits longer for its matches.
-            JoinKind::Inner | JoinKind::Full => usize::from(retention_ms[1] > retention_ms[0]),
+            JoinKind::Inner | JoinKind::Full if retention_ms[RIGHT] > retention_ms[LEFT] => RIGHT,
+            JoinKind::Inner | JoinKind::Full => LEFT,
         };
 
         Ok(IntervalJoinOperator {
@@ -103,8 +106,8 @@ impl IntervalJoinOperator {
     /// Whether unmatched rows of this side are emitted.
     const fn emits_unmatched_rows(&self, side: usize) -> bool {
         match self.kind {
-            JoinKind::Left | JoinKind::Anti => side == 0,
-            JoinKind::Right => side == 1,
+            JoinKind::Left | JoinKind::Anti => side == LEFT,
+            JoinKind::Right => side == RIGHT,
             JoinKind::Full => true,
             JoinKind::Inner | JoinKind::Semi => false,
         }
@@ -137,11 +140,12 @@ impl IntervalJoinOperator {
             let Some(time_ms) = input.times_ms[row as usize] else { continue };
             let has_matched = has_matched[row as usize];
             // In a semi or anti join, a left row's first match decides its result.
-            if self.is_semi_or_anti() && side == 0 && has_matched {
+            if self.is_semi_or_anti() && side == LEFT && has_matched {
                 continue;
             }
 
             let until_ms = time_ms.saturating_add(self.retention_ms[side]);
+            // The row has already expired, so it is not buffered.
             if until_ms <= self.watermark {
                 if emits_unmatched && !has_matched {
                     unmatched.push(row);
@@ -150,6 +154,7 @@ impl IntervalJoinOperator {
             }
 
             let buffered = BufferedJoinRow { until_ms, has_matched, row: encoded.row(row as usize).as_ref().into() };
+            // A row that is far out of order is handed back, to be merged with the others in one pass.
             if let Some(buffered) = self.state.update_entry(slot, |rows| rows.insert_near_end(side, buffered)) {
                 out_of_order.push((slot, buffered));
             }
@@ -174,8 +179,13 @@ impl IntervalJoinOperator {
         side: usize,
         select_end: fn(&VecDeque<BufferedJoinRow>) -> Option<&BufferedJoinRow>,
     ) {
+        // Rows are prefetched later than their key's entry, which must be read to find them.
+        const KEYS_AHEAD: usize = 8;
+
         self.state.prefetch_upcoming_entry(slots, index);
-        if let Some(row) = slots.get(index + 8).and_then(|slot| select_end(&self.state.entry(*slot).sides[side])) {
+        if let Some(row) =
+            slots.get(index + KEYS_AHEAD).and_then(|slot| select_end(&self.state.entry(*slot).sides[side]))
+        {
             let time = std::ptr::from_ref(&row.until_ms);
             prefetch(time);
             prefetch(time.wrapping_byte_add(size_of::<BufferedJoinRow>()));
@@ -199,7 +209,7 @@ impl IntervalJoinOperator {
         let other_fields = self.input_schemas[1 - side].fields().iter();
         let nulls: Vec<ArrayRef> =
             other_fields.map(|field| new_null_array(field.data_type(), columns[0].len())).collect();
-        Ok(if side == 0 { [columns, nulls] } else { [nulls, columns] }.concat())
+        Ok(if side == LEFT { [columns, nulls] } else { [nulls, columns] }.concat())
     }
 
     /// Emits rows whose interval has passed, in the given order. Each comes with its index in
@@ -231,7 +241,8 @@ impl IntervalJoinOperator {
         self.emit_columns(columns, context)
     }
 
-    /// The next keys with rows whose interval has passed, and the time up to which to release their rows.
+    /// The next chunk of keys with expired rows, and the time up to which to evict their rows. With a horizon, that
+    /// time may be before the watermark, so that the output stays in time order across chunks.
     fn next_due_slots(&mut self, context: &mut OperatorContext<'_>) -> Result<Option<(Vec<u32>, i64)>> {
         match self.horizon_side {
             Some(_) => self.state.next_due_slots_in_order(self.watermark, context.store),
@@ -288,7 +299,7 @@ impl StreamOperator for IntervalJoinOperator {
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         // For the left rows, the right rows and the held matches.
-        let is_emitted_on_expiry = [self.emits_unmatched_rows(0), self.emits_unmatched_rows(1), true];
+        let is_emitted_on_expiry = [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true];
 
         while let Some((due_slots, until_ms)) = self.next_due_slots(context)? {
             let mut expired = Vec::new();

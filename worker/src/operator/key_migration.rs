@@ -1,5 +1,7 @@
-//! Reorders the grouping keys in the store keys of a GROUP BY or a window aggregate. That also changes their key
-//! groups.
+//! Rewrites an aggregate's store keys when a job's SQL changes from, for example, `GROUP BY a, b` to `GROUP BY b, a`.
+//!
+//! A store key is a key group, then bytes that depend on the operator, then the encoded grouping key. The grouping key
+//! is decoded, reordered and encoded again. That changes its hash, and so its key group.
 
 use super::state::KeySlots;
 use super::{session, window_aggregate};
@@ -15,7 +17,9 @@ const KEY_GROUP_BYTES: usize = 2;
 /// The kind of operator whose store keys are migrated. The operators' modules describe the bytes.
 #[derive(Clone, Copy, PartialEq)]
 enum KeyLayout {
+    /// A GROUP BY without windows.
     Groups,
+    /// A window aggregate, which stores each key once per slice of time.
     Slices,
     Sessions,
 }
@@ -25,6 +29,8 @@ pub struct KeyMigration {
     layout: KeyLayout,
     /// For each grouping key, its position in the stored keys.
     old_positions: Vec<usize>,
+    /// Key tables for the old and the new column order, used only as codecs: a key is added to get a slot (its index in
+    /// the table), and is read back from that slot in another form.
     old_keys: KeySlots,
     new_keys: KeySlots,
 }
@@ -39,6 +45,7 @@ impl KeyMigration {
             _ => KeyLayout::Groups,
         };
 
+        // The grouping keys are the first columns of the operator's output.
         let new_types: Vec<DataType> =
             operator.schema.fields[..old_positions.len()].iter().map(|key| key.ty.clone()).collect();
         let mut old_types = new_types.clone();
@@ -54,11 +61,14 @@ impl KeyMigration {
         })
     }
 
-    /// Appends the new store key to `out`. Appends nothing for a session's timer, which the operator sets again.
+    /// Writes the new store key to the empty `out`. It stays empty for a session timer, which the operator sets again.
     pub fn migrate_key(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<()> {
         let grouping_key = match self.layout {
             KeyLayout::Groups => key.get(KEY_GROUP_BYTES..).ok_or_else(|| Error::corrupt("a key is cut short"))?,
-            KeyLayout::Slices => window_aggregate::parse_store_key(key)?.1,
+            KeyLayout::Slices => {
+                let (_, grouping_key) = window_aggregate::parse_store_key(key)?;
+                grouping_key
+            }
             KeyLayout::Sessions => match session::extract_grouping_key(key)? {
                 Some(grouping_key) => grouping_key,
                 None => return Ok(()),
@@ -78,7 +88,7 @@ impl KeyMigration {
         slots.clear();
         self.new_keys.assign_slots(&new_columns, RowSelection::All(1), &mut slots)?;
 
-        // Write the new key group, the unchanged bytes that follow it, and the reordered grouping key.
+        // Encode a whole store key just for its key group. Then append the operator's bytes and the new grouping key.
         self.new_keys.encode_store_key(slots[0], out);
         out.truncate(KEY_GROUP_BYTES);
         out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);

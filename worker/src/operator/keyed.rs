@@ -1,8 +1,10 @@
-//! Keyed state with one entry per key.
+//! Keyed state with one entry and at most one event-time timer per key, like Flink's ValueState with a timer service.
 //!
-//! An entry may be due at an event time, like a timer: the operator then processes it even if no row has arrived for
-//! its key. Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64; the maximum means
-//! never), then the entry.
+//! Operators do not register timers: after each update, the entry is asked when it is next due. A slot is the small
+//! integer that identifies a key while its state is in memory. When entries are spilled to disk, their timers stay in
+//! memory.
+//!
+//! Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64, or `NEVER`), the entry.
 
 use super::state::{KeySlots, KeyedState, KeyedValues, StateTtl};
 use crate::error::{Error, Result};
@@ -36,6 +38,7 @@ pub trait KeyedStateEntry: Default {
 /// Keyed state with one entry of type `E` per key, and event-time timers.
 pub type KeyedEntryState<E> = KeyedState<KeyedEntries<E>>;
 
+/// An entry, with the size and the timer that it reported after its last update.
 #[derive(Default)]
 struct EntrySlot<E> {
     entry: E,
@@ -47,7 +50,7 @@ struct EntrySlot<E> {
 #[derive(Default)]
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
-    /// The indexes of the keys in memory that have a timer, by the event time at which it is due.
+    /// The (due time, slot) of each key in memory that has a timer.
     timers: BTreeSet<(i64, u32)>,
     /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
     /// may have been reloaded since.
@@ -156,6 +159,7 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
             && let Some(mut earliest) = self.spilled_timers.first_entry()
             && *earliest.key() <= until_ms
         {
+            // Take as many keys as still fit, from the end of the list so that the others need not move.
             let start = earliest.get().len().saturating_sub(BATCH_ROWS - keys.len());
             keys.extend(earliest.get_mut().drain(start..));
             if earliest.get().is_empty() {
@@ -163,6 +167,7 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
             }
         }
 
+        // A key that was spilled several times is listed several times.
         keys.sort_unstable();
         keys.dedup();
         keys
@@ -208,7 +213,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
                 return Ok(Some(slots));
             }
 
-            if !self.load_spilled_due_keys(until_ms, store)? {
+            // Loading a spilled key puts its timer into `timers`, where the next round finds it.
+            let has_loaded_keys = self.load_spilled_due_keys(until_ms, store)?;
+            if !has_loaded_keys {
                 self.remove_empty_keys();
                 return Ok(None);
             }
@@ -237,6 +244,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         loop {
             let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
+            // If the chunk is full, more keys may be due from its last timer on, so it covers only the time until then.
             let until_ms = times.get(BATCH_ROWS - 1).copied().unwrap_or(until_ms);
             let is_spilled_key_earlier =
                 self.values.spilled_timers.keys().next().is_some_and(|spilled_ms| *spilled_ms < until_ms);
@@ -244,7 +252,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
                 return Ok(Some((slots, until_ms)));
             }
 
-            if !self.load_spilled_due_keys(until_ms, store)? {
+            // Loading a spilled key puts its timer into `timers`, where the next round finds it.
+            let has_loaded_keys = self.load_spilled_due_keys(until_ms, store)?;
+            if !has_loaded_keys {
                 self.remove_empty_keys();
                 return Ok(None);
             }
@@ -266,10 +276,12 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
 /// The size of a stored value's header, which holds the time of the last change and the time of the key's timer.
 const HEADER_BYTES: usize = 16;
+const DUE_TIME_OFFSET: usize = 8;
 
 /// How many keys ahead an entry is prefetched.
 const PREFETCH_DISTANCE: usize = 16;
 
+/// The stored due time of an entry without a timer.
 const NEVER: i64 = i64::MAX;
 
 /// Decodes the entry in a stored value.
@@ -279,7 +291,7 @@ pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
 
 /// Reads the time of the key's timer from its stored value.
 fn decode_due_ms(value: &[u8]) -> Result<i64> {
-    take_i64(&mut value.get(8..).ok_or_else(truncated_value_error)?)
+    take_i64(&mut value.get(DUE_TIME_OFFSET..).ok_or_else(truncated_value_error)?)
 }
 
 /// Appends length-prefixed bytes.

@@ -1,5 +1,8 @@
 //! The lookup join: joins each stream row with the external table's current rows for its key.
 //!
+//! Each batch sends at most one request, with its distinct keys; a key index is a position among those. With a cache,
+//! the request leaves out the keys that are cached or that an earlier batch has already requested.
+//!
 //! Rows keep their order. Several batches may wait for responses at a time, but all are completed and emitted before a
 //! watermark, a barrier, an idle-status message or the end of input. So there is no state to snapshot, only a cache
 //! that starts empty. Only a changelog needs keyed state: see `history.rs`.
@@ -57,6 +60,7 @@ pub struct LookupJoinOperator {
     key_converter: RowConverter,
     output_builder: LookupOutputBuilder,
     cache: Option<LookupResultCache>,
+    /// For a changelog input, what each row was joined with, so that its retraction gets the same result.
     history: Option<LookupHistory>,
     /// Each lookup key that awaits a response, with the other batches that need it (batch id, key index). Used only if
     /// results are cached.
@@ -85,7 +89,8 @@ struct PendingLookupBatch {
     key_index_of_row: Vec<u32>,
     /// The response for each distinct key; None while it is in flight.
     results: Vec<Option<LookupResultRows>>,
-    /// The requested keys in the order of the request, with their bytes for the cache.
+    /// The key index and the encoding of each requested key, in the request's order. Without a cache, the encoding is
+    /// empty.
     requested_keys: Vec<(u32, Box<[u8]>)>,
     /// The number of keys without a response, including those requested by an earlier batch.
     missing_results: usize,
@@ -105,6 +110,7 @@ fn find_pending_batch(batches: &mut VecDeque<PendingLookupBatch>, id: u64) -> Op
     batches.get_mut(index as usize)
 }
 
+/// The key index of a row whose lookup key contains a NULL, and so matches nothing.
 const NO_KEY: u32 = u32::MAX;
 
 impl LookupJoinOperator {
@@ -196,7 +202,8 @@ impl LookupJoinOperator {
             let next_index = pending.results.len() as u32;
             let key_index = *key_indexes.entry(key).or_insert(next_index);
             pending.key_index_of_row.push(key_index);
-            if key_index == next_index {
+            let is_new_key = key_index == next_index;
+            if is_new_key {
                 let needs_request = self.register_distinct_key(&mut pending, key, now_ms);
                 if needs_request {
                     rows_to_request.push(row as u32);
@@ -263,6 +270,7 @@ impl LookupJoinOperator {
             return Err(self.bad_response_error(format!("received a response to request {id}, which is not pending")));
         };
 
+        // `counts` has the number of rows found for each requested key, and `rows` has those rows in the same order.
         let expected_keys = pending.requested_keys.len();
         let expected_rows: usize = counts.iter().map(|count| *count as usize).sum();
         if counts.len() != expected_keys || rows.num_rows() != expected_rows {
@@ -344,6 +352,7 @@ impl StreamOperator for LookupJoinOperator {
         while self.is_awaiting_responses() && self.poll_response(timeout, context.now_ms)? {
             timeout = Duration::ZERO;
         }
+        // Leave capacity for the next batch's request.
         self.wait_for_pending_batches(REQUESTS_MAX - 1, context)
     }
 
@@ -352,6 +361,7 @@ impl StreamOperator for LookupJoinOperator {
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        // Collect the responses that have already arrived.
         while self.is_awaiting_responses() && self.poll_response(Duration::ZERO, context.now_ms)? {}
         self.emit_completed_batches(context)?;
         self.keyed_state_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))

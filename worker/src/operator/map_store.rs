@@ -1,4 +1,7 @@
 //! A state store for operator tests, backed by a sorted map.
+//!
+//! As a disk store, it keeps its entries across checkpoints. As a memory store, it only collects the entries of the
+//! next checkpoint, and a scan reads those that were restored.
 
 use crate::error::Result;
 use crate::state::{KeyedStateStore, StagedSnapshot, StateStoreKind, StoreVisitor};

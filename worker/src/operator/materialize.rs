@@ -2,6 +2,10 @@
 //! may arrive after the new row. So all rows of a PRIMARY KEY are kept until they are retracted, and the sink gets the
 //! newest.
 //!
+//! This is Flink's SinkUpsertMaterializer. A retraction finds its row by all but the volatile columns, such as
+//! CURRENT_TIMESTAMP, whose values differ each time. A slot is the small integer that identifies a key while its state
+//! is in memory.
+//!
 //! The operator may start empty in a running job: a retraction for a key without rows deletes that key.
 //!
 //! State: see `KeyedEntryState`; an entry has for each row its length (u32), and the row in Arrow's row format with the
@@ -36,6 +40,7 @@ struct LiveRows {
 impl LiveRows {
     fn add_row(&mut self, row: Box<[u8]>) {
         if self.rows.is_empty() {
+            // Most keys have one row, but a `Vec` would allocate capacity for four.
             self.rows.reserve_exact(1);
         }
         self.bytes += row.len() + ROW_OVERHEAD_BYTES;
@@ -45,9 +50,11 @@ impl LiveRows {
     /// Removes the oldest row that begins with these columns, and returns whether the sink must be updated.
     fn retract_row(&mut self, compared_prefix: &[u8]) -> bool {
         let Some(index) = self.rows.iter().position(|row| row.starts_with(compared_prefix)) else {
+            // The row may be older than this operator. If the key has no other row, the sink must delete it.
             return self.rows.is_empty();
         };
         self.bytes -= self.rows.remove(index).len() + ROW_OVERHEAD_BYTES;
+        // The sink has only the newest row, so removing an older one changes nothing there.
         index == self.rows.len()
     }
 }
@@ -95,6 +102,7 @@ pub struct MaterializeOperator {
 
 impl MaterializeOperator {
     pub fn new(plan: &plan::TopN, schema: &Schema, max_parallelism: u16) -> Result<MaterializeOperator> {
+        // The last column is the row kind, which is not stored.
         let (compared, volatile): (Vec<usize>, Vec<usize>) =
             (0..schema.len() - 1).partition(|column| !plan.volatile.contains(column) || plan.keys.contains(column));
         let stored_columns = [compared.as_slice(), &volatile].concat();
@@ -123,7 +131,8 @@ fn create_row_format(schema: &Schema, columns: &[usize]) -> Result<RowFormat> {
 impl StreamOperator for MaterializeOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let is_retraction = take_retraction_flags(&mut batch, true)?;
+        let is_changelog = true;
+        let is_retraction = take_retraction_flags(&mut batch, is_changelog)?;
         let keys = select_columns(&batch, &self.key_columns);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
@@ -136,8 +145,8 @@ impl StreamOperator for MaterializeOperator {
             &rows
         };
 
-        // For each changed key, the first row that changed it.
-        let mut changed = Vec::new();
+        // Apply all rows before emitting any, so that each key is emitted only once.
+        let mut first_row_per_changed_key = Vec::new();
         for (row, slot) in slots.iter().enumerate() {
             self.state.update_entry(*slot, |live| {
                 let changes_newest = if is_retraction[row] {
@@ -148,25 +157,27 @@ impl StreamOperator for MaterializeOperator {
                 };
                 if changes_newest && !live.is_changed {
                     live.is_changed = true;
-                    changed.push(row);
+                    first_row_per_changed_key.push(row);
                 }
             });
         }
 
         // A changed key emits its newest row, or a delete if it has none left.
-        let output_rows = changed.iter().map(|row| self.newest_row(slots[*row]).unwrap_or(rows.row(*row).data()));
+        let output_rows =
+            first_row_per_changed_key.iter().map(|row| self.newest_row(slots[*row]).unwrap_or(rows.row(*row).data()));
         let decoded = self.stored_format.decode(output_rows, CANNOT_MATERIALIZE)?;
+        // Put the columns back from stored order into schema order.
         let mut columns = batch.columns().to_vec();
         for (column, values) in self.stored_columns.iter().zip(decoded) {
             columns[*column] = values;
         }
-        let kinds = changed.iter().map(|row| match self.newest_row(slots[*row]) {
+        let kinds = first_row_per_changed_key.iter().map(|row| match self.newest_row(slots[*row]) {
             Some(_) => RowKind::UpdateAfter as i8,
             None => RowKind::Delete as i8,
         });
         columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
 
-        for row in changed {
+        for row in first_row_per_changed_key {
             self.state.update_entry(slots[row], |live| live.is_changed = false);
             self.state.mark_maybe_empty(slots[row]);
         }

@@ -1,5 +1,5 @@
-//! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from
-//! its plan.
+//! The stream operators, and [`build`], which creates one from its plan. Operators are synchronous and single-threaded,
+//! and have no channels or I/O.
 //!
 //! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through
 //! [`OutputCollector`]. The task forwards watermarks itself, after the operator has emitted the rows that they trigger.
@@ -118,6 +118,8 @@ pub fn build(
 
     // The first arm that matches decides, so the special cases of a kind come before its general operator.
     Ok(match kind {
+        // `TopN` is the plan of several operators that keep rows by key. Every binary has these two, which correspond
+        // to Flink's ChangelogNormalize and SinkUpsertMaterializer.
         OperatorKind::TopN(spec) if spec.normalizes => {
             Box::new(normalize::NormalizeOperator::new(spec, output, max_parallelism)?)
         }
@@ -160,19 +162,22 @@ pub fn build(
         }
         OperatorKind::Over(spec) => Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Match(spec) => Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::TemporalJoin(spec) if let Some(key) = &spec.shared => {
+        // A processing-time temporal join, whose table is broadcast to all subtasks.
+        OperatorKind::TemporalJoin(spec) if let Some(primary_key) = &spec.shared => {
             let is_first_subtask = key_groups.start == 0;
-            Box::new(BroadcastJoinOperator::new(spec, key, input(0)?, input(1)?, output, is_first_subtask)?)
+            Box::new(BroadcastJoinOperator::new(spec, primary_key, input(0)?, input(1)?, output, is_first_subtask)?)
         }
         OperatorKind::TemporalJoin(spec) => {
             Box::new(TemporalJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
         }
+        // `calls` are the functions of an OVER window that is not ordered by time.
         OperatorKind::TopN(spec) if !spec.calls.is_empty() => {
             Box::new(NonTimeOverOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) if spec.window_end.is_some() => {
             Box::new(WindowTopNOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
+        // The first row of each key by time, which is never retracted.
         OperatorKind::TopN(spec)
             if spec.inserts
                 && let Some(time) = spec.time =>
@@ -208,6 +213,7 @@ pub fn build(
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),
         OperatorKind::Recommend(spec) => Box::new(RecommendOperator::new(spec, input(0)?, output, max_parallelism)?),
+        // Federated learning: merges what several edge sites have learned.
         OperatorKind::Learn(spec) if spec.federation.is_some() => {
             Box::new(SiteMergeOperator::new(spec, None, max_parallelism)?)
         }
@@ -239,7 +245,7 @@ pub fn build(
     })
 }
 
-/// The types of an aggregate's key columns.
+/// The types of an operator's key columns.
 fn key_types(key_columns: &[usize], input: &Schema) -> Result<Vec<DataType>> {
     key_columns
         .iter()

@@ -1,9 +1,12 @@
-//! Normalizes a changelog table: keeps the last row of each PRIMARY KEY, and retracts exactly that row when the key is
-//! updated or deleted. So an event needs no old row, and columns such as Kafka's timestamp may differ in it.
+//! Normalizes a changelog table, like Flink's ChangelogNormalize: keeps the last row of each PRIMARY KEY, and retracts
+//! exactly that row when the key is updated or deleted. So an event needs no old row, and columns such as Kafka's
+//! timestamp may differ in it.
 //!
-//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format. With a TTL, a
-//! deleted key has a row of length 0 until it expires. A repeated delete would otherwise pass for that of an expired
-//! row.
+//! With a state TTL, a delete for an unknown key is forwarded, because its row may have expired only here. A deleted
+//! key keeps an empty row as a tombstone, so that a second delete is not forwarded too.
+//!
+//! A state entry is the row's length (u32), and the row in Arrow's row format. A slot is the small integer that
+//! identifies a key while its state is in memory.
 
 use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
@@ -25,7 +28,7 @@ use std::sync::Arc;
 
 const CANNOT_NORMALIZE: &str = "cannot normalize a changelog";
 
-/// The current row of a key. It has no bytes if the key was deleted.
+/// The current row of a key, or an empty one as a tombstone.
 #[derive(Default)]
 struct LastRow {
     row: Option<Box<[u8]>>,
@@ -57,7 +60,7 @@ impl KeyedStateEntry for LastRow {
     }
 }
 
-/// Applies a table's changes by key. `plan.replaces` means that the input may repeat its events.
+/// Turns a table's upserts and deletes by key into a changelog with complete old rows.
 pub struct NormalizeOperator {
     plan: plan::TopN,
     schema: SchemaRef,
@@ -79,9 +82,12 @@ impl NormalizeOperator {
         })
     }
 
-    /// Whether a row that this operator lacks may exist downstream: in a sink's table, or in state that expires later.
+    /// Whether to forward the retraction of a row that this operator lacks. The row may still exist downstream: in a
+    /// sink's table, or in state that expires later.
+    #[deprecated(note = "RENAME forwards_unknown_rows forwards_unmatched_retractions")]
     fn forwards_unknown_rows(&self) -> bool {
-        !self.downstream.exists || self.plan.ttl_ms.is_some()
+        let feeds_stateful_operators = self.downstream.exists;
+        !feeds_stateful_operators || self.plan.ttl_ms.is_some()
     }
 }
 
@@ -94,37 +100,45 @@ impl StreamOperator for NormalizeOperator {
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), CANNOT_NORMALIZE)?;
 
+        let input_may_repeat = self.plan.replaces;
+        let feeds_stateful_operators = self.downstream.exists;
+        // The planner sets `volatile` only before a temporal join, to its time column.
+        let feeds_temporal_join = !self.plan.volatile.is_empty();
+
         let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
         for (index, slot) in slots.iter().copied().enumerate() {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
             let row: Box<[u8]> = rows.row(index).data().into();
+            // Take the key's row out of the state. Each case below stores what the key has afterwards.
             let mut previous = self.state.update_entry(slot, |last| last.row.take());
             let was_deleted = previous.take_if(|row| row.is_empty()).is_some();
 
-            // Before a temporal join, whose time column is volatile, a delete passes unchanged with its own time.
-            if kind == RowKind::Delete && !self.plan.volatile.is_empty() {
+            // A temporal join needs the time of the delete itself, not that of the deleted row.
+            if kind == RowKind::Delete && feeds_temporal_join {
                 changes.push((kind, row));
                 self.state.mark_maybe_empty(slot);
                 continue;
             }
 
             if kind.retracts() {
-                if previous.is_none() && !self.plan.replaces {
-                    // Only a sink can delete by key. Other operators cannot tell an expired row from one that they
-                    // never had.
-                    self.unmatched_retractions += u64::from(self.downstream.exists || was_deleted);
+                // There is no row to retract. If events may repeat, that is expected and the event is dropped.
+                if previous.is_none() && !input_may_repeat {
+                    // A sink simply deletes by key, so this counts as unmatched only if a stateful operator follows, or
+                    // if the key is known to be deleted.
+                    self.unmatched_retractions += u64::from(feeds_stateful_operators || was_deleted);
                     if self.forwards_unknown_rows() && !was_deleted {
                         previous = Some(row);
                     }
                 }
 
-                // The old row of an update is emitted with the new one.
-                if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
+                let is_followed_by_new_row = kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot);
+                if is_followed_by_new_row {
+                    // Put the old row back: the next iteration emits it together with the new one.
                     self.state.update_entry(slot, |last| last.row = previous);
                 } else {
                     changes.extend(previous.map(|row| (kind, row)));
-                    if self.plan.ttl_ms.is_some() && !self.plan.replaces {
-                        // Remember the delete, so that a repeated one is recognized.
+                    if self.plan.ttl_ms.is_some() && !input_may_repeat {
+                        // Leave a tombstone.
                         self.state.update_entry(slot, |last| last.row = Some(Box::default()));
                     }
                     self.state.mark_maybe_empty(slot);
@@ -132,12 +146,13 @@ impl StreamOperator for NormalizeOperator {
                 continue;
             }
 
+            // Debezium leaves out large values that an update has not changed. Take them from the previous row.
             let row =
                 fill_unavailable_values(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
             self.state.update_entry(slot, |last| last.row = Some(row.clone()));
             match previous {
                 // A repeated row is dropped, unless it must refresh the TTL of downstream state.
-                Some(previous) if previous == row && self.plan.replaces && !self.downstream.expires => {}
+                Some(previous) if previous == row && input_may_repeat && !self.downstream.expires => {}
                 Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
                 None => changes.push((RowKind::Insert, row)),
             }

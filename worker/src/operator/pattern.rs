@@ -1,4 +1,8 @@
-//! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern. A partial match is called a run.
+//! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern.
+//!
+//! A run is a partial match. A match is held while an older run may still take priority over it, or the next row may
+//! extend it. After that it is pending until its MEASURES are evaluated, which is done for many matches at once. A slot
+//! is the small integer that identifies a key while its state is in memory.
 //!
 //! `rules` holds the pattern's transitions, and `runs` a key's state. If all conditions read only the current row,
 //! runs are advanced in groups (`grouped_runs`), otherwise individually (`individual_runs`). `items` and `scalar`
@@ -53,7 +57,7 @@ pub struct MatchRecognizeOperator {
     /// Encodes the sort key that orders rows with equal times.
     tie_format: Option<RowFormat>,
     pending_matches: PendingMatches,
-    /// None unless event time downstream waits for held-back matches.
+    /// Keeps the output watermark from passing held matches. None if no downstream operator needs that.
     held_matches: Option<HeldMatches>,
 }
 
@@ -81,7 +85,8 @@ impl MatchRecognizeOperator {
         })
     }
 
-    /// Updates a key's partial matches and collects the resulting matches.
+    /// Runs `update` on a key's state, adds the matches that it returns to the pending ones, and records the time of
+    /// those that the key still holds.
     fn update_key_state(
         &mut self,
         slot: u32,
@@ -111,8 +116,10 @@ impl MatchRecognizeOperator {
     }
 
     fn restore_held_matches(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        const AFTER_ALL_KEYS: [u8; 32] = [0xff; 32];
+
         let Some(held) = &mut self.held_matches else { return Ok(()) };
-        store.scan(&[], &[0xff; 32], &mut |key, value| {
+        store.scan(&[], &AFTER_ALL_KEYS, &mut |key, value| {
             if let Some(key) = self.state.keys().strip_store_key_prefix(key)? {
                 held.record_held_time(key, decode_entry::<PatternKeyState>(value)?.earliest_held_match_ms());
             }
@@ -129,7 +136,8 @@ impl MatchRecognizeOperator {
         context.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
-    /// Returns the indexes of a batch's rows in processing order.
+    /// Returns the indexes of the rows whose time is not NULL. They stay in arrival order, unless ORDER BY has more
+    /// columns after the time (`plan.ties`).
     fn sort_rows_for_matching(&self, batch: &RecordBatch, times: &[Option<i64>]) -> Result<Vec<usize>> {
         let mut order: Vec<usize> = (0..batch.num_rows()).filter(|row| times[*row].is_some()).collect();
         if let Some(tie_format) = &self.tie_format {
@@ -140,7 +148,8 @@ impl MatchRecognizeOperator {
         Ok(order)
     }
 
-    /// Advances time without a row: no row will arrive before `next_ms`.
+    /// Ends the runs that exceed WITHIN, given that no row will arrive before `next_ms`, and emits the matches that
+    /// this releases.
     fn expire_partial_matches(&mut self, next_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(due_slots) = self.state.next_due_slots(next_ms, context.store)? {
             for slot in due_slots {
@@ -175,6 +184,7 @@ impl StreamOperator for MatchRecognizeOperator {
 
         for row in self.sort_rows_for_matching(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
+            // One bit for each pattern variable that the row may match.
             let variable_mask = row_results.variable_mask(row);
             // Fast path: the key has no partial pattern match and the row cannot start one.
             if !self.automaton.can_start_match(variable_mask) && self.state.entry(slots[row]).rows.is_empty() {
@@ -201,6 +211,7 @@ impl StreamOperator for MatchRecognizeOperator {
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         match self.plan.time {
             TimeDomain::Event { .. } => {
+                // Rows at the watermark itself are late, so the next row is at least a millisecond after it.
                 let next_ms = watermark.saturating_add(1);
                 self.expire_partial_matches(next_ms, context)?;
                 if let Some(held) = &mut self.held_matches {
@@ -249,7 +260,8 @@ impl StreamOperator for MatchRecognizeOperator {
             return Err(self.state.unknown_format_error());
         }
         self.restore_held_matches(store)?;
-        self.state.restore(store, blobs.is_empty())
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)
     }
 
     fn memory_bytes(&self) -> usize {

@@ -1,4 +1,8 @@
-//! Removes and reorders the columns of the rows that a regular join, a Top-N or a normalizer has stored.
+//! When a job's SQL is changed, removes and reorders the columns of the rows that a regular join, a Top-N or a
+//! changelog normalizer has stored.
+//!
+//! A stored value is a header followed by rows. Each row has its length, some attached bytes that depend on the
+//! operator, and its columns in Arrow's row format. The header and the attached bytes are copied unchanged.
 
 use super::join::side;
 use super::keyed::take_u32;
@@ -11,8 +15,11 @@ use ef_proto::state_transfer::RowProjection;
 /// The kind of operator whose stored values are migrated. The operators' modules describe the bytes.
 #[derive(Clone, Copy, PartialEq)]
 enum RowLayout {
+    /// Header: a segment count (u32). Attached: the row's arrival time and match count (u32 each).
     Join,
+    /// Header: the time of the last change (i64). Attached: the sort key, whose length precedes the row's length.
     TopN,
+    /// Header: the times of the last change and of a timer (i64 each). Nothing is attached.
     Normalizer,
 }
 
@@ -40,8 +47,8 @@ impl RowMigration {
         };
 
         let mut inputs = Vec::new();
-        for RowProjection { written, kept } in projections {
-            let fields: Vec<Field> = written.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
+        for RowProjection { written: stored_types, kept } in projections {
+            let fields: Vec<Field> = stored_types.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
             let old_format = RowFormat::of(&fields).internal(|| FAILED.into())?;
             let new_format = RowFormat::of(kept.iter().map(|column| &fields[*column])).internal(|| FAILED.into())?;
             inputs.push(InputProjection { old_format, kept_columns: kept.clone(), new_format });
@@ -60,6 +67,7 @@ impl RowMigration {
         };
         out.extend_from_slice(take_prefix(&mut value, header_bytes)?);
 
+        // A normalizer marks a deleted key with a row of length 0, which has no columns to migrate.
         let is_deleted_key = self.layout == RowLayout::Normalizer && value == [0; 4];
         if is_deleted_key {
             out.extend_from_slice(value);

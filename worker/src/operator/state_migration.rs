@@ -1,4 +1,7 @@
 //! Migrates state when a job's SQL is changed: rewrites the stored keys and values into the new operator's format.
+//!
+//! Three changes are handled: reordered grouping keys, added or removed aggregates, and removed or reordered columns of
+//! stored rows. The planner describes them in a [`StateOrigin`].
 
 use super::accumulate::AccumulatorMigration;
 use super::key_migration::KeyMigration;
@@ -43,6 +46,7 @@ impl StateMigration {
             None => new_key.extend_from_slice(key),
         }
 
+        // An operator stores either aggregates or rows, never both.
         match (&mut self.aggregates, &self.rows) {
             (Some(aggregates), _) => aggregates.migrate_value(key, value, new_value)?,
             (None, Some(rows)) => rows.migrate_value(key, value, new_value)?,
@@ -80,6 +84,7 @@ impl AggregateMigration {
 
         let mut old_aggregates = inheritance.written.clone();
         let mut new_aggregates = aggregates.to_vec();
+        // For each new aggregate, its position among the old ones, counted from 1. An added aggregate has 0.
         let mut old_positions = inheritance.from.clone();
 
         let (layout, retracting) = match kind {
@@ -91,7 +96,8 @@ impl AggregateMigration {
             }
             OperatorKind::WindowAggregate(window) => {
                 if window.phase.keeps_slices() {
-                    // Each slice also stores its row count, as a last aggregate.
+                    // At an edge site, each time slice of a window also stores its row count, as a hidden last
+                    // aggregate.
                     old_aggregates.push(ROWS);
                     new_aggregates.push(ROWS);
                     old_positions.push(old_aggregates.len());

@@ -10,7 +10,7 @@ struct StoreKeyEntry {
     /// The key's position in the shared buffer.
     offset: usize,
     len: u32,
-    group: u32,
+    id: u32,
 }
 
 /// A list of state store keys in one shared buffer, which can be sorted quickly.
@@ -28,13 +28,14 @@ impl SortedStoreKeys {
         SortedStoreKeys { common, ..SortedStoreKeys::default() }
     }
 
-    /// Adds the key that `write_key` appends.
+    /// Adds the key that `write_key` appends. `id` is any number by which the caller recognizes the key after sorting.
     #[inline]
-    pub fn push(&mut self, group: u32, write_key: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push(&mut self, id: u32, write_key: impl FnOnce(&mut Vec<u8>)) {
         let offset = self.bytes.len();
         write_key(&mut self.bytes);
         let key = &self.bytes[offset..];
 
+        // The prefix is the first 16 bytes outside the common range, padded with zeros.
         let before_common = &key[..self.common.start];
         let after_common = &key[self.common.end..];
         let after_len = after_common.len().min(16 - before_common.len());
@@ -42,7 +43,7 @@ impl SortedStoreKeys {
         prefix[..before_common.len()].copy_from_slice(before_common);
         prefix[before_common.len()..before_common.len() + after_len].copy_from_slice(&after_common[..after_len]);
 
-        self.entries.push(StoreKeyEntry { prefix: u128::from_be_bytes(prefix), offset, len: key.len() as u32, group });
+        self.entries.push(StoreKeyEntry { prefix: u128::from_be_bytes(prefix), offset, len: key.len() as u32, id });
     }
 
     pub fn sort(&mut self) {
@@ -52,9 +53,9 @@ impl SortedStoreKeys {
         });
     }
 
-    /// Iterates over the store keys, each with the index of its aggregation group.
+    /// Iterates over the store keys, each with the id that it was added with.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
-        self.entries.iter().map(|entry| (key_bytes(&self.bytes, entry), entry.group))
+        self.entries.iter().map(|entry| (key_bytes(&self.bytes, entry), entry.id))
     }
 }
 

@@ -2,6 +2,9 @@
 //! row for its key that was valid at the row's time. A left row is buffered until the watermark has passed it, or until
 //! the watermark equals its time and the sources have nothing more to read for now. A version is retained until a newer
 //! one replaces it for all future rows.
+//!
+//! For example, with exchange rates from 10:00 and 10:05, an order of 10:03 gets the first, which is dropped when the
+//! watermark reaches 10:05. A slot is the small integer that identifies a key while its state is in memory.
 
 mod key_state;
 
@@ -33,7 +36,9 @@ pub struct TemporalJoinOperator {
     row_formats: [RowFormat; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
-    /// Versions that were valid before this time may have been dropped. In a pause, that is ahead of the watermark.
+    /// Versions that were valid before this time may have been dropped. It can be ahead of the watermark, because rows
+    /// are also joined when the sources have nothing more to read.
+    #[deprecated(note = "RENAME pruned_ms versions_dropped_before_ms")]
     pruned_ms: i64,
     /// Counts of late rows and rows with a NULL time. A left row is late if the right row's version for its time may
     /// have been dropped before it arrived.
@@ -49,6 +54,7 @@ impl TemporalJoinOperator {
         max_parallelism: u16,
     ) -> Result<TemporalJoinOperator> {
         let keys: Vec<usize> = plan.keys.iter().map(|(left, _)| *left).collect();
+        // The table's last column is the row kind.
         let right = Schema::new(right.fields[..right.len() - 1].to_vec());
         let pair_schema = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
 
@@ -70,6 +76,7 @@ impl TemporalJoinOperator {
         read_timestamps_as_ms(batch.column(self.plan.left_time), &mut times)?;
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for &time_ms in times.iter().flatten() {
+            // A late row is counted, but still joined with the versions that are left.
             if time_ms <= self.watermark || time_ms < self.pruned_ms {
                 self.untimely.count_late(1, time_ms, self.watermark);
             }
@@ -80,6 +87,7 @@ impl TemporalJoinOperator {
         let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
         let encoded = self.row_formats[0].encode(batch.columns(), "encoding rows")?;
 
+        // A row that is far out of order is handed back, to be merged with its key's other such rows in one pass.
         let mut out_of_order = Vec::new();
         for (&row, slot) in joinable_rows.iter().zip(slots) {
             let Some(time_ms) = times[row as usize] else { continue };
@@ -117,6 +125,7 @@ impl TemporalJoinOperator {
 
         let mut times = Vec::new();
         read_timestamps_as_ms(batch.column(self.plan.right_time), &mut times)?;
+        // A delete without a time, such as a Kafka tombstone, applies to its key's newest version.
         for (time, kind) in times.iter_mut().zip(kinds) {
             if time.is_none() && *kind == RowKind::Delete as i8 {
                 *time = Some(TIME_OF_NEWEST_VERSION);
@@ -136,6 +145,8 @@ impl TemporalJoinOperator {
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
                 _ => {
+                    // Debezium leaves out large values that an update has not changed. Take them from the newest
+                    // version.
                     let previous = self.state.entry(slot).versions.back().and_then(|version| version.row.as_deref());
                     let filled = fill_unavailable_values(&self.row_formats[1], columns, row, &|| previous)?;
                     Some(filled.unwrap_or_else(|| encoded.row(row).data().into()))
@@ -158,7 +169,7 @@ impl TemporalJoinOperator {
                 self.state.update_entry(slot, |state| {
                     state.drain_left_rows(until_ms, &mut joined);
 
-                    // Each of these versions replaces one that is dropped now.
+                    // A version is dropped once its successor is valid. Record up to when, to recognize late rows.
                     for successor in
                         state.versions.iter().skip(1).take_while(|version| version.valid_from_ms <= until_ms)
                     {
@@ -189,6 +200,7 @@ impl TemporalJoinOperator {
         // For each left row, the index of its match in `versions`, or NULL.
         let mut version_indexes = null_padding_indexes(rows.iter().map(|row| row.right_row.is_some()));
 
+        // A row whose version fails the rest of the join condition counts as unmatched.
         if let Some(filter) = &mut self.filter {
             let mut pair_columns = columns.clone();
             pair_columns.extend(gather_rows(
@@ -205,6 +217,7 @@ impl TemporalJoinOperator {
                 .collect();
         }
 
+        // An inner join drops the unmatched rows.
         if !self.plan.outer && version_indexes.null_count() > 0 {
             let all_rows = 0..version_indexes.len() as u32;
             let matched = UInt32Array::from_iter_values(all_rows.filter(|row| version_indexes.is_valid(*row as usize)));

@@ -1,15 +1,15 @@
-//! Top-N: the first rows of each key in a sort order, as in `ROW_NUMBER() … WHERE n <= 3`. The output is a changelog
-//! with the net changes after each input batch.
-//!
-//! Ties go to the row that arrived first, except when selecting each key's newest row by time, where the last arrival
-//! wins.
+//! Top-N: the first rows of each key in a sort order, as in `ROW_NUMBER() … WHERE n <= 3`. For each batch, the operator
+//! notes the top N of the keys that it changes, applies the rows, and emits the differences as a changelog. Ties go to
+//! the row that arrived first, except when selecting each key's newest row by time (`plan.time`).
 //!
 //! With append-only input, rows that drop out of the top N are discarded. With a changelog all rows are retained,
-//! because any may re-enter the top N. There are two exceptions: if its events may be duplicated, a key keeps only its
-//! last row; and if each update improves its row's rank (`rising`), only the top N are kept.
+//! because any may re-enter the top N. There are two exceptions: if its events may be duplicated (`plan.replaces`), a
+//! key keeps only its last row; and if each update improves its row's rank, only the top N are kept. For a scalar
+//! subquery (`plan.strict`), more than N rows are an error.
 //!
-//! Store key: key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort
-//! key and its data (u32 each), and both in Arrow's row format.
+//! A slot is the small integer that identifies a key while its state is in memory. A stored value is the time of the
+//! last change (i64), then for each row the lengths of its sort key and its data (u32 each), and both in Arrow's row
+//! format.
 
 mod best_row;
 mod rising;
@@ -44,8 +44,14 @@ const ROW_OVERHEAD_BYTES: usize = 112;
 
 const CANNOT_SORT: &str = "rows cannot be sorted by these columns in a Top-N";
 
-/// Restored rows are numbered from 0, and new ones from here.
+/// Arrival numbers break ties. They are not stored: a key's restored rows are numbered from 0, and new rows from here.
 const FIRST_ARRIVAL: i64 = 1 << 40;
+
+/// The size of the time of the last change, with which a stored value begins.
+const HEADER_BYTES: usize = 8;
+
+/// The position given for a change if the output has no rank column.
+const UNUSED_POSITION: usize = 0;
 
 /// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival
 /// order.
@@ -66,12 +72,11 @@ impl KeyedValues for TopNValues {
 
     fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        self.rows[slot as usize]
-            .for_each(self.order, &mut |entry| encode_stored_row(&entry.bytes, entry.sort_key_len, out));
+        self.rows[slot as usize].for_each(self.order, &mut |row| encode_stored_row(&row.bytes, row.sort_key_len, out));
     }
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let mut value = value.get(8..).ok_or_else(truncated_value_error)?;
+        let mut value = value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?;
         while !value.is_empty() && self.rows[slot as usize].len() < self.loaded_rows_max {
             let (bytes, sort_key_len) = decode_stored_row(&mut value)?;
             self.bytes += bytes.len() + ROW_OVERHEAD_BYTES;
@@ -87,7 +92,7 @@ impl KeyedValues for TopNValues {
 
     fn reset_slot(&mut self, slot: u32) {
         let removed = std::mem::take(&mut self.rows[slot as usize]);
-        removed.for_each(self.order, &mut |entry| self.bytes -= entry.bytes.len() + ROW_OVERHEAD_BYTES);
+        removed.for_each(self.order, &mut |row| self.bytes -= row.bytes.len() + ROW_OVERHEAD_BYTES);
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
@@ -104,14 +109,15 @@ impl KeyedValues for TopNValues {
 /// A row of the output changelog.
 struct TopNOutputChange {
     kind: RowKind,
+    #[deprecated(note = "RENAME entry row")]
     entry: RankedRow,
     rank: i64,
 }
 
 impl TopNOutputChange {
     #[inline]
-    fn new(kind: RowKind, entry: &RankedRow, position: usize) -> TopNOutputChange {
-        TopNOutputChange { kind, entry: entry.clone(), rank: position as i64 + 1 }
+    fn new(kind: RowKind, row: &RankedRow, position: usize) -> TopNOutputChange {
+        TopNOutputChange { kind, entry: row.clone(), rank: position as i64 + 1 }
     }
 
     #[inline]
@@ -174,6 +180,7 @@ impl TopNOperator {
 
     /// The batch's rows, without those that sort after a full top N and so cannot change it.
     fn select_candidate_rows(&self, slots: &[u32], sort_keys: &Rows) -> Vec<u32> {
+        // A subquery must see an extra row to fail on it, and in processing time a new row always ranks first.
         let may_skip = self.keeps_only_top_rows && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
         (0..slots.len() as u32)
             .filter(|&row| {
@@ -208,6 +215,7 @@ impl TopNOperator {
         buffer.extend_from_slice(sort_key);
         buffer.extend_from_slice(data);
         self.last_arrival += 1;
+        // The lower number wins a tie, so negating it prefers the last arrival.
         let tie_breaker = if self.plan.time.is_some() { -self.last_arrival } else { self.last_arrival };
 
         let values = &mut self.state.values;
@@ -228,6 +236,7 @@ impl TopNOperator {
     fn retract_row(&mut self, slot: u32, data: &[u8]) -> bool {
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
+        // If events may be duplicated, a retraction deletes the key's only row, whatever its values.
         let removed_bytes = if self.plan.replaces {
             key_rows.first().cloned().map(|first| key_rows.remove(first, values.order))
         } else {
@@ -237,6 +246,7 @@ impl TopNOperator {
         if let Some(bytes) = removed_bytes {
             values.bytes -= bytes + ROW_OVERHEAD_BYTES;
         } else if !self.keeps_only_top_rows && !self.plan.replaces {
+            // No row was discarded on purpose, so this one should have been there.
             self.unmatched_retractions += 1;
         }
         removed_bytes.is_some()
@@ -256,7 +266,8 @@ impl TopNOperator {
         let mut changes = Vec::new();
         for (slot, old_top) in previous_tops {
             let new_top = self.top_rows(*slot);
-            if self.plan.numbered {
+            let emits_rank = self.plan.numbered;
+            if emits_rank {
                 self.diff_by_rank(old_top, &new_top, &mut changes);
             } else {
                 self.diff_by_membership(old_top, &new_top, &mut changes);
@@ -282,22 +293,23 @@ impl TopNOperator {
     fn diff_by_membership(&self, old_top: &[RankedRow], new_top: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
         if self.repeats_results {
             for unchanged in old_top.iter().filter(|old| self.contains_row(new_top, old)) {
-                changes.extend(TopNOutputChange::update_pair(unchanged, unchanged, 0));
+                changes.extend(TopNOutputChange::update_pair(unchanged, unchanged, UNUSED_POSITION));
             }
         }
 
+        // Pair each row that has entered with one that has left, as an update. The rest are inserts or deletes.
         let mut removed = old_top.iter().filter(|old| !self.contains_row(new_top, old));
         for new in new_top.iter().filter(|new| !self.contains_row(old_top, new)) {
             match removed.next() {
                 // A duplicate row is suppressed, unless there is a TTL: then it must refresh downstream state.
                 Some(old)
                     if old.row_data() == new.row_data() && self.plan.ttl_ms.is_none() && !self.repeats_results => {}
-                Some(old) => changes.extend(TopNOutputChange::update_pair(old, new, 0)),
-                None => changes.push(TopNOutputChange::new(RowKind::Insert, new, 0)),
+                Some(old) => changes.extend(TopNOutputChange::update_pair(old, new, UNUSED_POSITION)),
+                None => changes.push(TopNOutputChange::new(RowKind::Insert, new, UNUSED_POSITION)),
             }
         }
         for old in removed {
-            changes.push(TopNOutputChange::new(RowKind::Delete, old, 0));
+            changes.push(TopNOutputChange::new(RowKind::Delete, old, UNUSED_POSITION));
         }
     }
 
@@ -359,6 +371,7 @@ impl StreamOperator for TopNOperator {
                 continue;
             }
 
+            // Copy a key's top N only before its first change in this batch.
             let previous_top = if changed_slots.contains(&slot) { None } else { Some(self.top_rows(slot)) };
             let has_changed = if is_retraction[row] {
                 self.retract_row(slot, encoded.data())
@@ -374,8 +387,10 @@ impl StreamOperator for TopNOperator {
             }
         }
 
-        if self.repeats_results || (self.plan.ttl_ms.is_some() && !self.plan.inserts) {
-            // A key is not idle just because its rows stay outside the top N.
+        let is_insert_only = self.plan.inserts;
+        if self.repeats_results || (self.plan.ttl_ms.is_some() && !is_insert_only) {
+            // Treat every key in the batch as changed, so that it does not expire while its new rows stay outside the
+            // top N.
             for &slot in &slots {
                 if changed_slots.insert(slot) {
                     previous_tops.push((slot, self.top_rows(slot)));

@@ -9,7 +9,8 @@ use arrow_array::{Array, ArrayRef};
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
 const CANNOT_FILL: &str = "cannot restore a value that Debezium has left out";
 
-/// Encodes a row with the previous row's values in place of unavailable ones. None if all are available.
+/// Encodes a row with the values of its key's previous row in place of placeholders. None if it has no placeholder, or
+/// there is no previous row.
 pub fn fill_unavailable_values<'a>(
     format: &RowFormat,
     columns: &[ArrayRef],
@@ -21,6 +22,7 @@ pub fn fill_unavailable_values<'a>(
     }
     let Some(previous) = find_previous() else { return Ok(None) };
 
+    // Start from the previous row, and overwrite each value that the new row does have.
     let mut filled = format.decode([previous].into_iter(), CANNOT_FILL)?;
     for (value, column) in filled.iter_mut().zip(columns) {
         if !is_debezium_placeholder(column, row) {

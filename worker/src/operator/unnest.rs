@@ -1,4 +1,8 @@
-//! UNNEST: emits each row once per array element or map entry. Stateless.
+//! UNNEST: emits each row once per array element or map entry. If the column is an integer instead, the row is repeated
+//! that many times. The operator has no state.
+//!
+//! An output row has the input's columns before the unnested one, the element's fields, its position from 1 if the plan
+//! is `numbered`, and the row kind if the input is a changelog.
 
 use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
 use super::{OperatorContext, StreamOperator};
@@ -155,6 +159,7 @@ impl StreamOperator for UnnestOperator {
         for (row, row_size) in row_sizes.into_iter().enumerate() {
             let element_range =
                 if array.is_null(row) { 0..0 } else { elements.offsets[row]..elements.offsets[row + 1] };
+            // As in an outer join, a row without elements is emitted once, with NULLs.
             if element_range.is_empty() && self.spec.outer {
                 output.input_rows.push(row as u32);
                 output.element_indexes.append_null();

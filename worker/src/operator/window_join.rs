@@ -1,5 +1,8 @@
 //! The window join: joins two windowed inputs on equal windows and equal keys.
 //!
+//! Window bounds are in the local time of the windows' time zone, so watermarks are converted before they are compared.
+//! A chunk is one state store entry: rows of one input, window and key group. Arrays of two hold left, then right.
+//!
 //! Both sides are buffered per window until the watermark passes the window's last millisecond. The window is then
 //! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
 //! state is read back one key group at a time, so a window may be larger than memory.
@@ -28,6 +31,8 @@ mod side;
 #[cfg(test)]
 mod tests;
 
+const NO_WATERMARK: i64 = i64::MIN;
+
 /// Joins two windowed inputs on equal windows and equal keys.
 pub struct WindowJoinOperator {
     hash_join: WindowHashJoin,
@@ -37,11 +42,16 @@ pub struct WindowJoinOperator {
     windows: BTreeMap<WindowId, [WindowJoinSide; 2]>,
     key_groups: Range<u16>,
     store_kind: StateStoreKind,
-    /// Converts instants to the local time in which windows and `watermark` are measured.
+    /// Converts instants to the local time in which windows are measured.
     time_zone: WindowTimeZone,
-    /// Windows that end at or before this time have fired.
+    /// Windows whose last millisecond is at or before this local time have fired. It follows the watermark, but also
+    /// the clock while the input is idle.
+    #[deprecated(note = "RENAME watermark fired_until_local_ms")]
     watermark: i64,
+    /// The input's latest watermark, as an instant.
+    #[deprecated(note = "RENAME event_time input_watermark")]
     event_time: i64,
+    /// Estimates from the clock how far event time has advanced while the input is idle.
     idle_time: IdleEventTime,
     untimely: UntimelyRowCounts,
     /// The sequence number of the next chunk of rows that is written to the state store.
@@ -95,8 +105,8 @@ impl WindowJoinOperator {
             windows: BTreeMap::new(),
             key_groups,
             store_kind: StateStoreKind::Memory,
-            watermark: i64::MIN,
-            event_time: i64::MIN,
+            watermark: NO_WATERMARK,
+            event_time: NO_WATERMARK,
             idle_time: IdleEventTime::default(),
             time_zone: WindowTimeZone::from_name(spec.zone.as_deref())?,
             untimely: UntimelyRowCounts::default(),
@@ -125,8 +135,8 @@ impl WindowJoinOperator {
             for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
                 for batch in std::mem::take(&mut side.unwritten_batches) {
                     let stored_chunks = &mut side.stored_chunks;
-                    codec.write_chunks(&batch, *window, &mut self.next_sequence, store, |group, sequence| {
-                        stored_chunks.push((group, sequence))
+                    codec.write_chunks(&batch, *window, &mut self.next_sequence, store, |key_group, sequence| {
+                        stored_chunks.push((key_group, sequence))
                     })?;
                     side.written_batches.push(batch);
                 }
@@ -189,14 +199,15 @@ impl WindowJoinOperator {
                 self.pending_deletes.extend(
                     side.stored_chunks
                         .iter()
-                        .map(|(group, sequence)| codec.encode_store_key(*group, window, *sequence)),
+                        .map(|(key_group, sequence)| codec.encode_store_key(*key_group, window, *sequence)),
                 );
             }
         }
         Ok(())
     }
 
-    /// Joins a partly spilled window, one key group at a time.
+    /// Joins a partly spilled window: writes its remaining rows to the store, and reads all back one key group at a
+    /// time.
     fn fire_spilled_window(
         &mut self,
         window: WindowId,
@@ -206,18 +217,18 @@ impl WindowJoinOperator {
         for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
             for batch in std::mem::take(&mut side.unwritten_batches) {
                 let stored_chunks = &mut side.stored_chunks;
-                codec.write_chunks(&batch, window, &mut self.next_sequence, context.store, |group, sequence| {
-                    stored_chunks.push((group, sequence))
+                codec.write_chunks(&batch, window, &mut self.next_sequence, context.store, |key_group, sequence| {
+                    stored_chunks.push((key_group, sequence))
                 })?;
             }
             side.written_batches = Vec::new();
         }
 
-        let groups: BTreeSet<u16> =
-            sides.iter().flat_map(|side| &side.stored_chunks).map(|(group, _)| *group).collect();
-        for group in groups {
-            let left = read_stored_rows(&self.codecs[0], group, window, context.store)?;
-            let right = read_stored_rows(&self.codecs[1], group, window, context.store)?;
+        let key_groups: BTreeSet<u16> =
+            sides.iter().flat_map(|side| &side.stored_chunks).map(|(key_group, _)| *key_group).collect();
+        for key_group in key_groups {
+            let left = read_stored_rows(&self.codecs[0], key_group, window, context.store)?;
+            let right = read_stored_rows(&self.codecs[1], key_group, window, context.store)?;
             self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
         }
         Ok(())
@@ -261,11 +272,13 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
+        // A window's end is exclusive, so it fires at the millisecond before.
         self.windows.keys().next().map(|window| self.time_zone.local_to_instant(window.end_ms - 1))
     }
 
     fn windows_closed_until_ms(&self) -> Option<i64> {
-        (self.watermark > i64::MIN).then(|| self.time_zone.local_to_instant(self.watermark).saturating_add(1))
+        // Add one to turn a window's last millisecond into its exclusive end.
+        (self.watermark > NO_WATERMARK).then(|| self.time_zone.local_to_instant(self.watermark).saturating_add(1))
     }
 
     fn may_hold_result_at(&self, _time: i64) -> bool {
@@ -295,6 +308,7 @@ impl StreamOperator for WindowJoinOperator {
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         let Some(time) = self.idle_time.extrapolate_event_time(self.event_time, context.now_ms) else { return Ok(()) };
         let time = self.time_zone.watermark_to_local(time);
+        // Advance only to the last millisecond of a window that has rows, so that later windows still accept rows.
         if let Some(last_ended) = self.windows.keys().take_while(|window| window.has_ended_by(time)).last() {
             self.watermark = self.watermark.max(last_ended.end_ms - 1);
         }
@@ -303,7 +317,11 @@ impl StreamOperator for WindowJoinOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         match self.store_kind {
-            StateStoreKind::Disk => self.write_to_store(store, false)?,
+            StateStoreKind::Disk => {
+                let should_evict = false;
+                self.write_to_store(store, should_evict)?;
+            }
+            // A memory store needs all rows at every checkpoint, so they never count as written.
             StateStoreKind::Memory => {
                 let mut sequence = 0;
                 for (window, sides) in &self.windows {
@@ -325,11 +343,11 @@ impl StreamOperator for WindowJoinOperator {
             watermarks.push(decode_watermark(blob)?);
         }
 
-        // In a pause, each subtask closes only the windows for which it has rows. None of these may be joined a second
-        // time.
-        self.watermark = watermarks.iter().copied().max().unwrap_or(i64::MIN);
+        // While the input is idle, each subtask fires only the windows for which it has rows, so the subtasks' times
+        // can differ. Take the highest, so that no window is joined a second time.
+        self.watermark = watermarks.iter().copied().max().unwrap_or(NO_WATERMARK);
         self.event_time = match watermarks.into_iter().min() {
-            None | Some(i64::MIN) => i64::MIN,
+            None | Some(NO_WATERMARK) => NO_WATERMARK,
             Some(lowest) => self.time_zone.local_to_instant(lowest),
         };
 
@@ -344,8 +362,8 @@ impl StreamOperator for WindowJoinOperator {
 
     fn rewind_to_clock(&mut self, now_ms: i64) {
         if ef_proto::clock::is_ahead(self.event_time, now_ms) {
-            self.watermark = i64::MIN;
-            self.event_time = i64::MIN;
+            self.watermark = NO_WATERMARK;
+            self.event_time = NO_WATERMARK;
         }
     }
 
@@ -354,7 +372,8 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.write_to_store(store, true)
+        let should_evict = true;
+        self.write_to_store(store, should_evict)
     }
 
     fn state_summary(&self) -> Option<StateSummary> {

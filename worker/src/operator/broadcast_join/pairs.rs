@@ -22,6 +22,7 @@ pub(super) struct CandidatePairs {
 pub(super) struct PairEmitter<'a> {
     pub(super) output: &'a SchemaRef,
     pub(super) filter: &'a mut Option<CompiledExpr>,
+    /// If set, a pair for which the filter raises an error goes to an error table instead of failing the job.
     pub(super) failed_rows: &'a mut Option<FailedRows>,
     pub(super) batch: &'a RecordBatch,
     pub(super) table_columns: &'a [ArrayRef],

@@ -51,6 +51,7 @@ impl SpatialCondition {
                 && is_geometry_from(area, left.len()..usize::MAX)
                 && is_geometry_from(position, 0..left.len())
             {
+                // The area is evaluated on the table alone, whose columns follow the stream's in the filter.
                 let area = CompiledExpr::compile(&area.clone().map_columns(&|column| column - left.len()), right)?;
                 let position = CompiledExpr::compile(position, left)?;
                 conjuncts.remove(index);

@@ -1,6 +1,12 @@
 //! Matches a batch of one input with the rows that an interval join has buffered for the other.
+//!
+//! A key's buffered rows are sorted by their expiry time (`until_ms`). A new row at time t matches those that expire
+//! between t and t plus the width of the join's interval, so its candidates are one contiguous range.
+//!
+//! Some joins hold each match back until the row of one input (`horizon_side`) expires, to emit all rows in time order.
+//! A slot is the small integer that identifies a key while its state is in memory.
 
-use super::rows::{BufferedJoinRow, HELD_MATCHES};
+use super::rows::{BufferedJoinRow, HELD_MATCHES, LEFT, RIGHT};
 use super::{IntervalJoinInput, IntervalJoinOperator};
 use crate::error::Result;
 use crate::expr::EvalContext;
@@ -33,8 +39,8 @@ impl IntervalJoinOperator {
         context: &mut OperatorContext<'_>,
     ) -> Result<Vec<bool>> {
         let other_side = 1 - input.side;
-        let width_ms = self.retention_ms[0].saturating_add(self.retention_ms[1]);
-        // The matches of the side that is behind are among the oldest rows of the other.
+        let width_ms = self.retention_ms[LEFT].saturating_add(self.retention_ms[RIGHT]);
+        // If this input lags in event time, its matches are among the other's oldest rows, so search from that end.
         let is_behind = self.newest_ms[input.side] < self.newest_ms[other_side];
         let mut has_matched = vec![false; input.batch.num_rows()];
         let mut candidates = Vec::new();
@@ -48,14 +54,16 @@ impl IntervalJoinOperator {
             );
             let Some(time_ms) = input.times_ms[batch_row as usize] else { continue };
             let key_rows = self.state.entry(slot);
-            let until_ms = time_ms.saturating_add(width_ms);
-            if key_rows.first_until_ms[other_side].is_none_or(|first_ms| first_ms > until_ms) {
+            let latest_ms = time_ms.saturating_add(width_ms);
+            // The other input has no rows for this key, or even its oldest is too new.
+            if key_rows.first_until_ms[other_side].is_none_or(|first_ms| first_ms > latest_ms) {
                 continue;
             }
 
-            let mut remaining = find_rows_in_interval(&key_rows.sides[other_side], time_ms, until_ms, is_behind);
+            let mut remaining = find_rows_in_interval(&key_rows.sides[other_side], time_ms, latest_ms, is_behind);
             while !remaining.is_empty() {
-                let chunk = remaining.start..remaining.end.min(remaining.start + BATCH_ROWS - candidates.len());
+                let free_capacity = BATCH_ROWS - candidates.len();
+                let chunk = remaining.start..remaining.end.min(remaining.start + free_capacity);
                 remaining.start = chunk.end;
                 candidates.extend(chunk.map(|row| CandidateMatch { batch_row, slot, buffered_row: row as u32 }));
                 if candidates.len() == BATCH_ROWS {
@@ -89,6 +97,7 @@ impl IntervalJoinOperator {
             selected.retain(|index| passes.is_valid(*index as usize) && passes.value(*index as usize));
         }
 
+        // Record every match, but keep only those that yield an output row.
         selected.retain(|index| self.record_match(1 - input.side, candidates[*index as usize], has_matched));
         if selected.is_empty() {
             return Ok(());
@@ -96,7 +105,8 @@ impl IntervalJoinOperator {
 
         let selected = UInt32Array::from(selected);
         if self.is_semi_or_anti() {
-            columns.truncate(self.input_schemas[0].fields().len());
+            // These joins emit only the left columns.
+            columns.truncate(self.input_schemas[LEFT].fields().len());
         }
         if selected.len() < candidates.len() {
             columns = gather_rows(&columns, &selected, "cannot select the output rows of an interval join")?;
@@ -121,7 +131,7 @@ impl IntervalJoinOperator {
         let buffered_columns = self.decode_rows(other_side, buffered_rows)?;
 
         let left_and_right =
-            if input.side == 0 { [batch_columns, buffered_columns] } else { [buffered_columns, batch_columns] };
+            if input.side == LEFT { [batch_columns, buffered_columns] } else { [buffered_columns, batch_columns] };
         Ok(left_and_right.concat())
     }
 
@@ -130,13 +140,15 @@ impl IntervalJoinOperator {
     fn record_match(&mut self, buffered_side: usize, pair: CandidateMatch, has_matched: &mut [bool]) -> bool {
         let mut is_first_match = !std::mem::replace(&mut has_matched[pair.batch_row as usize], true);
 
-        if self.emits_unmatched_rows(buffered_side) || (self.kind == JoinKind::Semi && buffered_side == 0) {
+        // Updating the buffered row changes the state, so do it only if its flag will be read.
+        if self.emits_unmatched_rows(buffered_side) || (self.kind == JoinKind::Semi && buffered_side == LEFT) {
             let row = pair.buffered_row as usize;
             let had_matched = self.state.entry(pair.slot).sides[buffered_side][row].has_matched;
             if !had_matched {
                 self.state.update_entry(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
             }
             if self.is_semi_or_anti() {
+                // What counts is the left row's first match, and here the left row is the buffered one.
                 is_first_match = !had_matched;
             }
         }
@@ -161,6 +173,7 @@ impl IntervalJoinOperator {
         let mut out_of_order = Vec::new();
 
         for (CandidateMatch { batch_row, slot, buffered_row }, output_row) in matches.zip(&encoded) {
+            // The horizon is the expiry time of the pair's row from `horizon_side`.
             let until_ms = match input.times_ms[batch_row as usize] {
                 Some(time_ms) if self.horizon_side == Some(side) => time_ms.saturating_add(self.retention_ms[side]),
                 _ => self.state.entry(slot).sides[1 - side][buffered_row as usize].until_ms,
@@ -176,19 +189,19 @@ impl IntervalJoinOperator {
     }
 }
 
-/// Returns the indexes of the rows whose retention time is between `from_ms` and `until_ms`, both included.
+/// Returns the indexes of the rows that expire between `earliest_ms` and `latest_ms`, both included.
 #[inline]
 fn find_rows_in_interval(
     rows: &VecDeque<BufferedJoinRow>,
-    from_ms: i64,
-    until_ms: i64,
+    earliest_ms: i64,
+    latest_ms: i64,
     searches_from_start: bool,
 ) -> Range<usize> {
     let first = if searches_from_start {
-        partition_point_from_start(rows.len(), |index| rows[index].until_ms < from_ms)
+        partition_point_from_start(rows.len(), |index| rows[index].until_ms < earliest_ms)
     } else {
-        partition_point_from_end(rows.len(), |index| rows[index].until_ms < from_ms)
+        partition_point_from_end(rows.len(), |index| rows[index].until_ms < earliest_ms)
     };
-    let count = partition_point_from_start(rows.len() - first, |index| rows[first + index].until_ms <= until_ms);
+    let count = partition_point_from_start(rows.len() - first, |index| rows[first + index].until_ms <= latest_ms);
     first..first + count
 }

@@ -1,7 +1,7 @@
 //! The rows that an interval join buffers for one key.
 //!
 //! Stored entry: for the left rows, the right rows and any held matches, their number (u32), then for each row its
-//! retention time (i64), whether it has matched (u32), and its length-prefixed bytes in Arrow's row format.
+//! expiry time (i64), whether it has matched (u32), and its length-prefixed bytes in Arrow's row format.
 
 use crate::error::Result;
 use crate::operator::inline_bytes::InlineBytes;
@@ -10,7 +10,10 @@ use crate::operator::search_from_end::partition_point_from_start;
 use crate::operator::time_order;
 use std::collections::VecDeque;
 
-/// The index of the matches that wait for their horizon, after those of the left and the right rows.
+/// The indexes of the two inputs in [`IntervalJoinRows::sides`].
+pub const LEFT: usize = 0;
+pub const RIGHT: usize = 1;
+/// The index of the joined rows that are held back, so that they are emitted in time order with the unmatched rows.
 pub const HELD_MATCHES: usize = 2;
 
 /// A row that an interval join retains.
@@ -33,15 +36,15 @@ impl BufferedJoinRow {
 pub struct IntervalJoinRows {
     /// The left rows, the right rows, and the output rows at [`HELD_MATCHES`], which are stored only if there are any.
     pub sides: [VecDeque<BufferedJoinRow>; 3],
-    /// The time of each side's first row, which would otherwise cost a cache miss for each change.
+    /// A copy of `until_ms` of each side's first row. Reading the row itself would cost a cache miss for each change.
     pub first_until_ms: [Option<i64>; 3],
     /// The bytes of the rows that are too long to be stored in place.
     heap_bytes: usize,
 }
 
 impl IntervalJoinRows {
-    /// Gives the row back if it is far out of order. It must then be passed to
-    /// [`IntervalJoinRows::merge_out_of_order`].
+    /// Inserts a row in time order and returns None. A row that is far out of order is counted but handed back instead.
+    /// The caller must pass it to [`IntervalJoinRows::merge_out_of_order`], which inserts many in one pass.
     #[inline]
     pub fn insert_near_end(&mut self, side: usize, buffered: BufferedJoinRow) -> Option<BufferedJoinRow> {
         self.heap_bytes += buffered.row.allocated_bytes();
@@ -68,7 +71,7 @@ impl IntervalJoinRows {
         }
 
         self.first_until_ms[side] = rows.front().map(BufferedJoinRow::retained_until_ms);
-        // A burst must not leave its memory behind.
+        // Free the spare capacity that a burst of rows has left.
         if rows.capacity() > 8 * rows.len() + 64 {
             rows.shrink_to(4 * rows.len());
         }
@@ -94,6 +97,7 @@ impl KeyedStateEntry for IntervalJoinRows {
     fn decode_entry(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
         let mut rows = IntervalJoinRows::default();
         for side in 0..=HELD_MATCHES {
+            // The third list is stored only if it has rows.
             if side == HELD_MATCHES && bytes.is_empty() {
                 break;
             }

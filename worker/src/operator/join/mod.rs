@@ -1,6 +1,12 @@
 //! The regular (unbounded) equi-join: each row is matched with all earlier rows of the other input. An output row is
 //! retracted when one of its input rows is retracted, or when a null-padded row finds a match.
 //!
+//! Inputs are numbered 0 (left) and 1 (right). A slot is the small integer that identifies a key while its state is in
+//! memory. In the state store, a key's rows are split into entries called segments.
+//!
+//! Once one input has ended, only a restored job could still match the other's new rows. So storing them is first
+//! deferred until a checkpoint needs them, and after a minute it is skipped.
+//!
 //! All rows of a batch probe the other input together, because they change only the match counts of its rows, not the
 //! rows themselves.
 
@@ -38,6 +44,7 @@ pub struct RegularJoinOperator {
     keys: KeySlots,
     sides: [JoinSideState; 2],
     is_changelog_input: [bool; 2],
+    /// Whether a NULL key equals another NULL key.
     matches_nulls: bool,
     filter: Option<CompiledExpr>,
     /// The schema that the filter reads: the left columns, then the right columns.
@@ -45,8 +52,7 @@ pub struct RegularJoinOperator {
     output: SchemaRef,
     /// Whether the output is a changelog.
     emits_changelog: bool,
-    /// The processing time at which each join input ended. After [`SETTLED_MS`] more, the other input's rows need no
-    /// longer be stored.
+    /// The processing time at which each input ended; see [`STORE_AFTER_END_MS`].
     ended_ms: [Option<i64>; 2],
     /// Whether each input has ended, or may have before a restore.
     may_have_ended: [bool; 2],
@@ -64,9 +70,10 @@ pub struct RegularJoinOperator {
 /// Once one join input has ended this long ago, the other input's rows are no longer stored, because no new match can
 /// arrive. The delay protects jobs stopped with drain: their inputs all end within seconds, but deliver more rows after
 /// resuming from the savepoint.
+#[deprecated(note = "RENAME SETTLED_MS STORE_AFTER_END_MS")]
 const SETTLED_MS: i64 = 60_000;
 
-/// The fewest rows of a batch that is deferred. Lower in tests.
+/// Smaller batches are not deferred, because they take more memory than their stored rows would. Lower in tests.
 const DEFERRED_ROWS_MIN: usize = if cfg!(test) { 2 } else { 256 };
 
 /// An input batch of a join. Each row has the index of its join key among the keys in memory, and a flag for
@@ -95,6 +102,7 @@ impl RegularJoinOperator {
     ) -> Result<RegularJoinOperator> {
         let retracting = [plan.left_retracting, plan.right_retracting];
         let [left, right] = [(left, retracting[0]), (right, retracting[1])].map(|(schema, retracting)| {
+            // Leave out a changelog's last column, the row kind.
             let columns = schema.len() - usize::from(retracting);
             Schema::new(schema.fields[..columns].to_vec())
         });
@@ -127,6 +135,7 @@ impl RegularJoinOperator {
     /// For each join input, the processing time in seconds before which stored rows have exceeded the state TTL.
     fn ttl_cutoffs_s(&self) -> [u32; 2] {
         self.ttls_ms.map(|ttl_ms| {
+            // Without a TTL nothing expires: no row has arrived before second 0.
             let Some(ttl_ms) = ttl_ms else { return 0 };
             let ttl_s = u32::try_from(ttl_ms.div_ceil(1000)).unwrap_or(u32::MAX);
             millis_to_seconds(self.now_ms).saturating_sub(ttl_s)
@@ -159,11 +168,13 @@ impl RegularJoinOperator {
 
     /// Loads from the store the rows of keys that are not in memory yet.
     fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        if !self.keys.prepare_store_lookup(store)? {
+        let needs_lookup = self.keys.prepare_store_lookup(store)?;
+        if !needs_lookup {
             return Ok(());
         }
 
-        // Read each key's first segment on both sides. It has the number of segments, so a second round reads the rest.
+        // A request is (slot, input, segment). The first round reads segment 0 of both inputs, which records the number
+        // of segments. The second round reads the rest.
         let mut requests: Vec<(u32, usize, u32)> =
             self.keys.newly_added_slots().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
         while !requests.is_empty() {
@@ -219,6 +230,7 @@ impl RegularJoinOperator {
             }
 
             let matches = self.filter_candidates(batch, candidates)?;
+            // The matches are ordered by batch row, so each row's are at the front of those that remain.
             let mut remaining = &matches[..];
             for row in first_row..next_row {
                 let match_count = remaining.iter().take_while(|(batch_row, _)| *batch_row <= row).count();
@@ -239,10 +251,11 @@ impl RegularJoinOperator {
 
     /// Whether a batch of this input can wait in `deferred`: nothing will read, retract or expire its rows.
     fn can_defer_storing(&self, input: usize) -> bool {
+        let has_ttl = self.ttls_ms.iter().any(Option::is_some);
         self.ended_ms[1 - input].is_some()
             && !self.can_skip_storing(input)
             && !self.is_changelog_input[input]
-            && !self.needs_clock_ticks()
+            && !has_ttl
     }
 
     /// Stores the rows of all deferred batches.
@@ -279,8 +292,9 @@ impl RegularJoinOperator {
             }
 
             if batch.is_retraction[row] {
-                // Rows need not be stored once the other input has ended.
-                let is_missing = !side.remove_row(*slot, bytes.as_ref()) && !self.may_have_ended[1 - batch.input];
+                let was_stored = side.remove_row(*slot, bytes.as_ref());
+                // If the other input has ended, storing the row may have been skipped on purpose.
+                let is_missing = !was_stored && !self.may_have_ended[1 - batch.input];
                 self.unmatched_retractions += u64::from(is_missing);
             }
 
@@ -343,6 +357,7 @@ impl StreamOperator for RegularJoinOperator {
         }
 
         self.now_ms = self.now_ms.max(context.now_ms);
+        // This batch probes the other input's rows, so none of those may stay deferred.
         if self.deferred.last().is_some_and(|(last, _)| last.input != input) {
             self.store_deferred_batches()?;
         }
@@ -351,13 +366,13 @@ impl StreamOperator for RegularJoinOperator {
         self.load_new_keys_from_store(context.store)?;
         let match_counts = self.probe_other_side(&input_batch, context)?;
 
-        // Deferred rows count with the size that they will have when stored, so that a spill stays within the budget.
+        // Every batch is queued in `deferred`, but most are stored at once below. Until then it counts with the
+        // estimated size of its stored rows, so that a spill stays within the budget.
         let data_bytes: usize =
             batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok()).sum();
         self.deferred_bytes += data_bytes * 5 / 4 + side::ROW_OVERHEAD_BYTES * batch.num_rows();
         self.deferred.push((input_batch, match_counts));
 
-        // A small batch takes more memory than its rows would.
         if self.can_defer_storing(input) && batch.num_rows() >= DEFERRED_ROWS_MIN {
             return Ok(());
         }
@@ -368,6 +383,7 @@ impl StreamOperator for RegularJoinOperator {
         self.now_ms = self.now_ms.max(context.now_ms);
         let Some(ttl_ms) = self.ttls_ms.into_iter().flatten().min() else { return Ok(()) };
         let cutoffs_s = self.ttl_cutoffs_s();
+        // This visits all rows in memory, so it runs only four times per TTL, and at most once a second.
         if self.now_ms >= self.next_expiry_ms {
             let emptied_slots: Vec<u32> = self
                 .sides
@@ -407,7 +423,9 @@ impl StreamOperator for RegularJoinOperator {
             return Err(Error::corrupt("the state of a join has an unknown format"));
         }
 
-        self.keys.init_for_store(store, blobs.is_empty());
+        let is_fresh_start = blobs.is_empty();
+        self.keys.init_for_store(store, is_fresh_start);
+        // From a disk store, a key is loaded only when a row arrives for it.
         if self.keys.is_on_disk() {
             self.sides.iter_mut().for_each(JoinSideState::track_dirty_segments);
             return Ok(());
@@ -451,6 +469,8 @@ fn millis_to_seconds(ms: i64) -> u32 {
 
 /// Returns the part of a store key between the key group and the input number.
 fn extract_join_key(store_key: &[u8]) -> Result<&[u8]> {
+    const KEY_GROUP_BYTES: usize = 2;
+
     let end = store_key.len().saturating_sub(side::KEY_SUFFIX_BYTES);
-    store_key.get(2..end).ok_or_else(|| Error::corrupt("a key of a join's state is cut short"))
+    store_key.get(KEY_GROUP_BYTES..end).ok_or_else(|| Error::corrupt("a key of a join's state is cut short"))
 }

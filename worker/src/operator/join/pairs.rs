@@ -1,4 +1,8 @@
 //! Matches the rows of a regular join and produces its output: joined pairs and null-padded rows.
+//!
+//! A pair is a row of the incoming batch and a stored row of the other input. Inputs are numbered 0 (left) and 1
+//! (right), so `1 - input` is the other one. In outer, semi and anti joins, a stored row counts its matches, because
+//! its own result changes when it gets its first match or loses its last.
 
 use super::side::JoinRowPosition;
 use super::{JoinCandidates, JoinInputBatch, RegularJoinOperator};
@@ -78,6 +82,7 @@ impl RegularJoinOperator {
         let kind = if is_retraction { RowKind::Delete } else { RowKind::Insert };
         let opposite_kind = if is_retraction { RowKind::Insert } else { RowKind::Delete };
 
+        // Semi and anti joins emit a left row by itself, and at most once.
         if self.is_semi_or_anti() && input == 0 {
             let is_emitted = if self.kind == JoinKind::Anti { matches.is_empty() } else { !matches.is_empty() };
             if is_emitted {
@@ -106,14 +111,16 @@ impl RegularJoinOperator {
 
             // The null-padded row is retracted when its first match arrives, and emitted again when its last match is
             // retracted.
-            let unmatched = JoinOutputChange { kind: opposite_kind, batch_row: None, stored_row: Some(position) };
+            let stored_row_alone =
+                JoinOutputChange { kind: opposite_kind, batch_row: None, stored_row: Some(position) };
             match self.kind {
-                JoinKind::Semi if is_only_match => changes.push(JoinOutputChange { kind, ..unmatched }),
-                JoinKind::Anti if is_only_match => changes.push(unmatched),
+                // A semi join's left row appears and disappears with its only match; an anti join's does the opposite.
+                JoinKind::Semi if is_only_match => changes.push(JoinOutputChange { kind, ..stored_row_alone }),
+                JoinKind::Anti if is_only_match => changes.push(stored_row_alone),
                 JoinKind::Semi | JoinKind::Anti => {}
                 _ if !is_only_match => changes.push(pair),
-                _ if is_retraction => changes.extend([pair, unmatched]),
-                _ => changes.extend([unmatched, pair]),
+                _ if is_retraction => changes.extend([pair, stored_row_alone]),
+                _ => changes.extend([stored_row_alone, pair]),
             }
         }
     }
@@ -153,7 +160,8 @@ impl RegularJoinOperator {
 
         let side = &self.sides[input];
         let columns = side.decode_rows(changes.iter().filter_map(|change| change.stored_row))?;
-        if columns.first().is_some_and(|column| column.is_empty()) {
+        let has_no_stored_rows = columns.first().is_some_and(|column| column.is_empty());
+        if has_no_stored_rows {
             return Ok(side
                 .schema
                 .fields()

@@ -1,4 +1,5 @@
-//! The rows of one join input by key, in memory and in the store.
+//! The rows of one input of a regular join by key, in memory and in the state store. A slot is the small integer that
+//! identifies a key while its state is in memory.
 //!
 //! A key's rows are split into segments, so that a key with many rows is not rewritten completely each time. Store key
 //! (big endian): key group u16, the key's bytes, input u8, segment u32. Value (little endian): the key's segment count
@@ -39,8 +40,7 @@ pub struct StoredJoinRow {
     pub arrival_s: u32,
 }
 
-/// The position of a row in a join's state: the index of its join key among the keys in memory, and its index among
-/// that key's rows.
+/// The position of a stored row: its key's slot, and its index among that key's rows.
 pub type JoinRowPosition = (u32, u32);
 
 /// The stored rows of one input of a regular join, by key.
@@ -50,11 +50,11 @@ pub struct JoinSideState {
     row_format: RowFormat,
     rows_by_slot: Vec<Vec<StoredJoinRow>>,
     /// A hash index that finds a stored row by its key and contents, for retractions. None if the input is append-only.
+    #[deprecated(note = "RENAME index positions_by_content")]
     index: Option<HashTable<JoinRowPosition>>,
     hasher: RandomState,
-    /// The state store entries that changed since the last write. A key's rows can span several entries, so each is
-    /// identified by the key's index and the entry's number. None for the memory backend, which writes all state at
-    /// every snapshot.
+    /// The (slot, segment) pairs that have changed since the last write. None for the memory backend, which writes all
+    /// state at every snapshot.
     dirty_segments: Option<HashSet<(u32, u32), RandomState>>,
     bytes: usize,
 }
@@ -119,11 +119,11 @@ impl JoinSideState {
         }
 
         self.bytes += row.bytes.len() + ROW_OVERHEAD_BYTES;
-        if let Some(index) = &mut self.index {
+        if let Some(positions) = &mut self.index {
             let hash = self.hasher.hash_one((slot, &row.bytes));
             rows.push(row);
             let rows_by_slot = &self.rows_by_slot;
-            index.insert_unique(hash, (slot, row_index), |(slot, row_index)| {
+            positions.insert_unique(hash, (slot, row_index), |(slot, row_index)| {
                 self.hasher.hash_one((*slot, &rows_by_slot[*slot as usize][*row_index as usize].bytes))
             });
         } else {
@@ -134,9 +134,9 @@ impl JoinSideState {
 
     /// Removes one row with these contents, and returns whether there was one.
     pub fn remove_row(&mut self, slot: u32, bytes: &[u8]) -> bool {
-        let Some(index) = &mut self.index else { return false };
+        let Some(positions) = &mut self.index else { return false };
         let hash = self.hasher.hash_one((slot, bytes));
-        let found = index.find_entry(hash, |(row_slot, row_index)| {
+        let found = positions.find_entry(hash, |(row_slot, row_index)| {
             *row_slot == slot && *self.rows_by_slot[slot as usize][*row_index as usize].bytes == *bytes
         });
         let Ok(entry) = found else { return false };
@@ -151,10 +151,10 @@ impl JoinSideState {
         let rows = &mut self.rows_by_slot[slot as usize];
         let last = rows.len() as u32 - 1;
         if row_index != last
-            && let Some(index) = &mut self.index
+            && let Some(positions) = &mut self.index
         {
             let hash = self.hasher.hash_one((slot, &rows[last as usize].bytes));
-            if let Some(position) = index.find_mut(hash, |position| *position == (slot, last)) {
+            if let Some(position) = positions.find_mut(hash, |position| *position == (slot, last)) {
                 *position = (slot, row_index);
             }
         }
@@ -164,8 +164,7 @@ impl JoinSideState {
         self.mark_segment_dirty(slot, row_index);
         self.mark_segment_dirty(slot, last);
         if (last as usize).is_multiple_of(SEGMENT_ROWS) {
-            // The key's rows now need fewer state store entries, so rewrite its first entry, which records how many
-            // there are.
+            // The key has one segment less, so rewrite its first, which records how many there are.
             self.mark_segment_dirty(slot, 0);
         }
     }
@@ -179,14 +178,12 @@ impl JoinSideState {
         let Some(dirty_segments) = &mut self.dirty_segments else { return };
         dirty_segments.insert((slot, row_index / SEGMENT_ROWS as u32));
         if (row_index as usize).is_multiple_of(SEGMENT_ROWS) {
-            // The row may start a new state store entry, so also rewrite the key's first entry, which records how many
-            // there are.
+            // The row may start a new segment, so also rewrite the key's first, which records how many there are.
             dirty_segments.insert((slot, 0));
         }
     }
 
-    /// Removes the rows that arrived before second `before_s`, and returns the indexes of the keys that have no rows
-    /// left.
+    /// Removes the rows that arrived before second `before_s`, and returns the slots that have no rows left.
     pub fn remove_expired_rows(&mut self, before_s: u32) -> Vec<u32> {
         let mut emptied_slots = Vec::new();
         for slot in 0..self.rows_by_slot.len() as u32 {
@@ -197,12 +194,13 @@ impl JoinSideState {
                     row_index += 1;
                     continue;
                 }
-                if let Some(index) = &mut self.index {
+                if let Some(positions) = &mut self.index {
                     let hash = self.hasher.hash_one((slot, &row.bytes));
-                    if let Ok(found) = index.find_entry(hash, |position| *position == (slot, row_index)) {
+                    if let Ok(found) = positions.find_entry(hash, |position| *position == (slot, row_index)) {
                         found.remove();
                     }
                 }
+                // The key's last row moves to `row_index`, and is checked next.
                 self.swap_remove_row(slot, row_index);
             }
 
@@ -215,12 +213,11 @@ impl JoinSideState {
 
     pub fn memory_bytes(&self) -> usize {
         let dirty_segments = self.dirty_segments.as_ref().map_or(0, HashSet::allocation_size);
-        let index = self.index.as_ref().map_or(0, HashTable::allocation_size);
-        self.bytes + self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty_segments + index
+        let positions = self.index.as_ref().map_or(0, HashTable::allocation_size);
+        self.bytes + self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty_segments + positions
     }
 
-    /// Appends the suffix of a state store key: the number of the join input, then `segment`, which numbers the chunks
-    /// in which a key's rows are stored.
+    /// Appends the end of a store key: the input number and the segment number.
     pub fn append_store_key_suffix(&self, segment: u32, out: &mut Vec<u8>) {
         out.push(self.input);
         out.extend_from_slice(&segment.to_be_bytes());
@@ -272,7 +269,7 @@ impl JoinSideState {
         Ok(())
     }
 
-    /// For a key that has no rows left, returns the numbers of its state store entries that may still exist.
+    /// For a key that has no rows left, returns the segments that the caller must delete from the store.
     pub fn take_dirty_segments(&mut self, slot: u32) -> Range<u32> {
         let Some(dirty_segments) = &mut self.dirty_segments else { return 0..0 };
 

@@ -15,6 +15,7 @@ pub type LookupResultRows = Arc<[Box<[u8]>]>;
 const ENTRY_BYTES: usize = 160;
 const ROW_BYTES: usize = 32;
 
+/// Marks an end of the LRU list, which is linked by indexes into `slots`.
 const NO_SLOT: u32 = u32::MAX;
 
 /// An LRU cache of a lookup join's results by key.
@@ -81,7 +82,8 @@ impl LookupResultCache {
         let bytes = estimate_entry_bytes(key, &rows);
         let is_too_large = bytes as u64 > self.limits.bytes_max
             || self.limits.rows_max.is_some_and(|max| rows_towards_limit(&rows) > max);
-        if is_too_large || (rows.is_empty() && !self.limits.missing_keys) {
+        let caches_empty_results = self.limits.missing_keys;
+        if is_too_large || (rows.is_empty() && !caches_empty_results) {
             return;
         }
 

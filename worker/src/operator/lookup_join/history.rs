@@ -1,5 +1,5 @@
-//! The lookup results that the live rows of a changelog were joined with. The table may have changed when a row is
-//! retracted.
+//! Remembers what a lookup join has found for each row of a changelog. A retraction must repeat that result exactly,
+//! even if the external table has changed since. The state is keyed by the columns that identify an input row.
 //!
 //! State: see `KeyedEntryState`; an entry has for each copy of the input row the number of table rows (u32), and for
 //! each of those its length (u32) and its values in Arrow's row format.
@@ -85,8 +85,9 @@ impl LookupHistory {
         Ok(LookupHistory { row_key: plan.row_key.clone(), state, unmatched_retractions: 0 })
     }
 
-    /// Records the results of added rows, and points `result_of_row` of retractions to their stored results. A
-    /// retraction of an unknown row keeps the table's current rows, as in Flink.
+    /// Stores the result of each added row. `result_of_row` has each row's index in `results`. For a retraction, the
+    /// stored result is appended to `results`, and its index is changed to that. A retraction of an unknown row keeps
+    /// the table's current rows, as in Flink.
     pub fn record_inserts_and_resolve_retractions(
         &mut self,
         batch: &RecordBatch,
@@ -95,7 +96,8 @@ impl LookupHistory {
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let is_retraction = take_retraction_flags(&mut batch.clone(), true)?;
+        let is_changelog = true;
+        let is_retraction = take_retraction_flags(&mut batch.clone(), is_changelog)?;
         let keys = select_columns(batch, &self.row_key);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 

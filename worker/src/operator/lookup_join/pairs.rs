@@ -113,6 +113,7 @@ impl LookupOutputBuilder {
         results: &[LookupResultRows],
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
+        // Concatenate the results of all keys to decode them at once, and note where each key's rows begin.
         let mut first_row_of_key = Vec::with_capacity(results.len());
         let mut table_rows: Vec<&[u8]> = Vec::new();
         for rows in results {
@@ -182,6 +183,7 @@ impl LookupOutputBuilder {
         let mut passes = passes.values().iter();
         let unfiltered = std::mem::take(pairs);
 
+        // `passes` has a value only for the pairs with a table row, so it advances only for those.
         for row_pairs in unfiltered.chunk_by(|a, b| a.input_row == b.input_row) {
             let previous_len = pairs.len();
             for pair in row_pairs {
@@ -197,12 +199,14 @@ impl LookupOutputBuilder {
     }
 
     fn build_output_columns(&self, sources: &LookupJoinColumns<'_>, pairs: &[RowPair]) -> Result<Vec<ArrayRef>> {
+        // Usually each input row yields one output row. The input columns are then reused without a copy.
         let has_each_row_once = pairs.len() == sources.batch.num_rows()
             && pairs.iter().enumerate().all(|(index, pair)| pair.input_row as usize == index);
         let input_rows = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.input_row));
         let take_input_rows =
             |column: &ArrayRef| if has_each_row_once { Ok(column.clone()) } else { take(column, &input_rows) };
 
+        // The table's key columns are copied from the input row's lookup key, and are NULL if it has no match.
         let matched_input_rows: UInt32Array =
             pairs.iter().map(|pair| pair.table_row.and(Some(pair.input_row))).collect();
         let table_rows: UInt32Array = pairs.iter().map(|pair| pair.table_row).collect();

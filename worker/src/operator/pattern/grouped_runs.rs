@@ -2,6 +2,10 @@
 //! its positions in the pattern, so runs with the same positions form a group, and a row costs one step per group
 //! rather than per run.
 //!
+//! A position is a pattern variable and its row count, as far as that matters. In `a+ b`, a thousand `a` rows start a
+//! thousand runs, which are all at the same position. A position is `Waiting` if the match is complete unless the next
+//! row extends it.
+//!
 //! A run is identified by its first row. Its group's positions cover all paths that it may have taken; the actual path
 //! is reconstructed once it has matched ([`super::path_finder`]).
 
@@ -50,6 +54,7 @@ impl RunStartRows {
         std::iter::once(self.first).chain(self.later.iter().copied())
     }
 
+    /// Adds a start row, keeping the lowest in `first`.
     fn add(&mut self, start: u64) {
         self.later.insert(start.max(self.first));
         self.first = start.min(self.first);
@@ -96,6 +101,7 @@ impl GroupedPartialMatches {
             for position in positions.iter() {
                 let previous_len = successors.len();
                 automaton.append_successors(Some(*position), variable_mask, &mut successors);
+                // A waiting position without a successor means that the match ended with the previous row.
                 ended_before_row |= position.stage == MatchStage::Waiting && successors.len() == previous_len;
             }
 
@@ -109,6 +115,7 @@ impl GroupedPartialMatches {
             } else if !successors.is_empty() {
                 successors.sort_unstable();
                 successors.dedup();
+                // The group stays, at its new positions. In all other cases it has completed or failed.
                 std::mem::swap(positions, &mut successors);
                 return true;
             }
@@ -141,6 +148,7 @@ impl GroupedPartialMatches {
         self.groups.dedup_by(|(positions, starts), (previous_positions, merged_starts)| {
             let is_same = positions == previous_positions;
             if is_same {
+                // `dedup_by` drops this group, so the placeholder left in it is never read.
                 merged_starts.merge(std::mem::replace(starts, RunStartRows::new(0)));
             }
             is_same

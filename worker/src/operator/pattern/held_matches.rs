@@ -1,12 +1,13 @@
-//! Holds the output watermark back at the matches that are complete but not emitted yet, so that they are not late
-//! downstream. Nothing of this is stored: it is rebuilt from the keys' state.
+//! `MATCH_RECOGNIZE` holds a complete match back while an older partial match may take priority, or the next row may
+//! extend it. This file keeps the output watermark from passing such matches, so that they are not late downstream. Its
+//! data is not checkpointed, but rebuilt from the keys' state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The estimated memory per key in addition to the two copies of its bytes.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
-/// For each key with held-back matches, a time that none of them precedes.
+/// For each key with held matches, a lower bound on their event times.
 pub struct HeldMatches {
     by_key: BTreeMap<Box<[u8]>, i64>,
     by_time: BTreeSet<(i64, Box<[u8]>)>,

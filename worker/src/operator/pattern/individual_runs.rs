@@ -2,6 +2,9 @@
 //! result differs between runs, so each run keeps its own path. A simple condition is interpreted for each run;
 //! any other is evaluated once per row, vectorized over all runs that need it.
 //!
+//! A key's rows are numbered consecutively. A path is a run's first row and its row count for each pattern variable. A
+//! transition is one variable to which a run can assign the newest row; a run with several is copied.
+//!
 //! Runs whose conditions read equal values behave identically from then on. When there are many runs, such runs are
 //! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
 
@@ -31,8 +34,8 @@ pub struct PartialMatch {
     pub aggregate_states: RunAggregateStates,
     /// Whether this partial match will be complete unless the next row extends it.
     pub is_waiting: bool,
-    /// Older partial matches that behave identically and were merged into this one, by their first row. They are all at
-    /// the same pattern variable, and their row counts for it are updated only when needed.
+    /// The paths of older, equivalent runs that were merged into this one, by their first row. They end in the same
+    /// variable as `path`, but their row counts for it are stale until `extended_to` updates them.
     merged_paths: BTreeMap<u64, MatchPath>,
 }
 
@@ -93,6 +96,7 @@ impl PartialMatch {
     }
 
     fn push_row(&mut self, variable: u8) {
+        // Merged paths are updated only when the variable changes, so that a repetition costs nothing for them.
         if self.path.parts.last().is_some_and(|(last, _)| *last != variable) {
             let end = self.path.end_row();
             for path in self.merged_paths.values_mut() {
@@ -129,6 +133,7 @@ impl PartialMatch {
 
     /// Merges an equivalent partial match into this one.
     fn merge(&mut self, mut other: PartialMatch) {
+        // Move the smaller set of paths into the larger.
         if self.merged_paths.len() < other.merged_paths.len() {
             std::mem::swap(self, &mut other);
         }
@@ -187,10 +192,13 @@ impl IndividualPartialMatches {
         evaluator: &mut dyn ConditionEvaluator,
         completed: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
+        // Any row may start a match, so add an empty run. It is removed below if it has no transition.
+        let newest_row = rows.next_row_number() - 1;
+        let is_waiting = false;
         self.runs.push_back(PartialMatch::new(
-            MatchPath::starting_at(rows.next_row_number() - 1),
+            MatchPath::starting_at(newest_row),
             RunAggregateStates::new(),
-            false,
+            is_waiting,
         ));
 
         let mut transitions = std::mem::take(evaluator.transition_buffer());
@@ -250,7 +258,8 @@ impl IndividualPartialMatches {
         completed
     }
 
-    /// Extends each partial match by its transitions, and removes those that have none.
+    /// Extends each run by its transitions, and removes those that have none. `transitions` are ordered by run.
+    /// `aggregate_states` has one element per transition, or is empty if no condition reads an aggregate.
     #[inline]
     fn apply_transitions(
         &mut self,
@@ -272,6 +281,7 @@ impl IndividualPartialMatches {
             // A partial match that has completed is not extended: any longer match from it would start at the same row.
             let is_open = completed.is_empty() || run.remove_completed_paths(completed);
             for (index, transition) in run_transitions.iter().enumerate() {
+                // Take the states even for a completed run, to stay in step with the transitions.
                 let states = aggregate_states.next().unwrap_or_default();
                 if !is_open {
                     continue;
@@ -313,6 +323,7 @@ impl IndividualPartialMatches {
         }
 
         self.runs = merged;
+        // Merging reads all runs, so wait until their number has doubled.
         self.merge_threshold = 2 * self.runs.len();
         Ok(())
     }
@@ -337,10 +348,12 @@ impl IndividualPartialMatches {
         }
 
         self.runs.retain_mut(|run| {
+            // `path` is the newest of the run's paths. If it starts too early, so do all merged ones.
             let is_removed = run.path.start < until;
             if run.merged_paths.is_empty() && !has_timed_out {
                 return !is_removed;
             }
+            // Set the surviving paths aside, which leaves only those to remove in `merged_paths`.
             let newer = if is_removed { BTreeMap::new() } else { run.merged_paths.split_off(&until) };
             if has_timed_out && run.is_waiting {
                 run.all_merged_paths()

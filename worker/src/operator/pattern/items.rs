@@ -1,5 +1,10 @@
-//! Evaluates a pattern's conditions from their inputs (items): values of a partial match's rows, and aggregates over
-//! them.
+//! Compiles the DEFINE conditions of a `MATCH_RECOGNIZE`, and evaluates those that read only the current row.
+//!
+//! A condition is an expression over items: values taken from a match's rows by FIRST, LAST or an aggregate. For
+//! example, `b AS b.v > AVG(a.v)` has the items `LAST(b.v)` and `AVG(a.v)`, and is evaluated on one column for each.
+//!
+//! A condition on the current row alone is evaluated once for a whole batch. Any other must be evaluated for each run
+//! (partial match), which `current_row` does.
 
 mod current_row;
 mod navigation;
@@ -23,6 +28,9 @@ use std::collections::BTreeSet;
 
 const CANNOT_READ_VALUES: &str = "cannot read the values of a MATCH_RECOGNIZE pattern";
 
+/// A row's variable mask is a `u64` with one bit for each pattern variable.
+const MASK_VARIABLES_MAX: usize = 64;
+
 /// Evaluates the DEFINE conditions of a `MATCH_RECOGNIZE`.
 pub struct PatternExpressions {
     items: Vec<PatternItem>,
@@ -34,8 +42,8 @@ pub struct PatternExpressions {
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     navigated_columns: BTreeSet<usize>,
-    /// For each variable whose condition reads earlier rows, that condition. None unless all of them can be
-    /// interpreted.
+    /// By variable, a faster form of each `PerRun` condition that needs no arrays; None for other conditions. The whole
+    /// list is None if any `PerRun` condition has no such form.
     scalar_conditions: Option<Vec<Option<ScalarExpr>>>,
     /// A reused buffer.
     transitions: Vec<RunTransition>,
@@ -129,7 +137,8 @@ impl PatternExpressions {
         let mut aggregates = Vec::new();
         for (item, PatternItem { kind, .. }) in pattern.items.iter().enumerate() {
             if let PatternItemKind::Aggregate(aggregate) = kind {
-                let accumulators = GroupAccumulators::new(std::slice::from_ref(aggregate), false)?;
+                let retracting = false;
+                let accumulators = GroupAccumulators::new(std::slice::from_ref(aggregate), retracting)?;
                 aggregates.push(PatternAggregate {
                     item,
                     accumulators,
@@ -138,6 +147,7 @@ impl PatternExpressions {
             }
         }
 
+        // An outer None, for an unsupported condition, makes `collect` below return None for the whole list.
         let scalar_conditions =
             conditions.iter().zip(&pattern.variables).map(|(condition, variable)| match condition {
                 Condition::PerRun(..) => {
@@ -162,9 +172,9 @@ impl PatternExpressions {
         })
     }
 
-    /// Whether all conditions read only the current row.
+    /// Whether all conditions read only the current row, and their results fit into its variable mask.
     pub fn conditions_read_only_current_row(&self) -> bool {
-        self.conditions.len() <= 64
+        self.conditions.len() <= MASK_VARIABLES_MAX
             && !self.conditions.iter().any(|condition| matches!(condition, Condition::PerRun(..)))
     }
 
@@ -194,6 +204,7 @@ impl PatternExpressions {
             by_variable.push(match condition {
                 Condition::CurrentRow(compiled) => {
                     let result = compiled.evaluate_columns(&item_columns, row_count, &EvalContext::at(now_ms))?;
+                    // Keep the rows for which the result is TRUE, not FALSE or NULL.
                     ConditionResult::Rows(known_as(result.as_boolean(), true))
                 }
                 Condition::Always => ConditionResult::Always,
@@ -250,7 +261,7 @@ impl RowConditionResults {
     /// Returns a bit mask of the pattern variables, among the first 64, that the row may match.
     pub fn variable_mask(&self, row: usize) -> u64 {
         let mut mask = 0;
-        for variable in 0..self.by_variable.len().min(64) {
+        for variable in 0..self.by_variable.len().min(MASK_VARIABLES_MAX) {
             let may_match = self.is_satisfied(variable, row) != Some(false);
             mask |= u64::from(may_match) << variable;
         }

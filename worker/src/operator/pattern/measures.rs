@@ -1,5 +1,8 @@
-//! Collects completed matches with the rows that their measures read, and evaluates the measures for all of them at
-//! once.
+//! Collects completed `MATCH_RECOGNIZE` matches, and evaluates their MEASURES for all of them at once.
+//!
+//! A measure is an expression over items: FIRST, LAST or aggregate values of a match's rows. A key drops those rows
+//! right after the match, so the ones that items read are copied here. Rows have a number (u64) in their key's buffer,
+//! and copies an index (u32) here. A slot is the small integer that identifies a key while its state is in memory.
 
 use super::items::{MANY_MATCHES, item_schema, items_read_by};
 use super::rows::{MatchPath, PatternRowBuffer};
@@ -26,8 +29,10 @@ pub struct PendingMatches {
     nulls: Vec<ArrayRef>,
     measured_items: Vec<MeasuredItem>,
     row_format: RowFormat,
-    /// For each match, the slot of its key, and whether it was completed together with many others of that key.
+    /// For each match, the slot of its key.
     slots: Vec<u32>,
+    /// For each match, whether its key completed so many at once that it pays to share aggregate state between them.
+    #[deprecated(note = "RENAME is_among_many may_share_state")]
     is_among_many: Vec<bool>,
     /// The copied rows, and the end of each.
     row_bytes: Vec<u8>,
@@ -40,6 +45,7 @@ struct MeasuredItem {
     item: PatternItem,
     accumulators: Option<GroupAccumulators>,
     /// For each match, the copied rows that the item reads: at most one, unless it is an aggregate.
+    #[deprecated(note = "RENAME rows copied_ranges")]
     rows: Vec<Range<u32>>,
 }
 
@@ -50,11 +56,14 @@ impl PendingMatches {
             pattern.measures.iter().map(|expr| CompiledExpr::compile(expr, &schema)).collect::<Result<_>>()?;
 
         let item_indexes: BTreeSet<usize> = pattern.measures.iter().flat_map(items_read_by).collect();
+        let retracting = false;
         let mut measured_items = Vec::new();
         for index in item_indexes {
             let item = pattern.items[index].clone();
             let accumulators = match &item.kind {
-                PatternItemKind::Aggregate(call) => Some(GroupAccumulators::new(std::slice::from_ref(call), false)?),
+                PatternItemKind::Aggregate(call) => {
+                    Some(GroupAccumulators::new(std::slice::from_ref(call), retracting)?)
+                }
                 PatternItemKind::First(_) | PatternItemKind::Last(_) => None,
             };
             measured_items.push(MeasuredItem { index, item, accumulators, rows: Vec::new() });
@@ -87,6 +96,7 @@ impl PendingMatches {
         self.is_among_many.resize(self.slots.len(), matches.len() >= MANY_MATCHES);
 
         let first_copy = self.row_ends.len() as u32;
+        // Copies a row, and returns the range that contains just the copy's index.
         let mut copy_row = |row: u64| {
             self.row_bytes.extend_from_slice(&rows.get(row).bytes);
             self.row_ends.push(self.row_bytes.len());
@@ -103,6 +113,7 @@ impl PendingMatches {
             }
         }
 
+        // Converts row numbers to indexes of copies. Valid only if all rows were copied.
         let to_copied_range =
             |rows: Range<u64>| first_copy + (rows.start - first_row) as u32..first_copy + (rows.end - first_row) as u32;
         for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured_items {
@@ -118,7 +129,7 @@ impl PendingMatches {
     /// Removes all matches, and returns the slots of their keys and a column for each measure.
     pub fn drain_and_evaluate_measures(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
         let slots = std::mem::take(&mut self.slots);
-        let is_among_many = std::mem::take(&mut self.is_among_many);
+        let may_share_state = std::mem::take(&mut self.is_among_many);
         let bytes = std::mem::take(&mut self.row_bytes);
         let row_ends = std::mem::take(&mut self.row_ends);
 
@@ -131,13 +142,15 @@ impl PendingMatches {
             let rows = std::mem::take(rows);
             values[*index] = match (&item.kind, accumulators) {
                 (PatternItemKind::First(navigation) | PatternItemKind::Last(navigation), _) => {
+                    // Each range has one row, or is empty, which yields NULL.
                     let row_indexes: UInt32Array = rows.into_iter().map(|mut rows| rows.next()).collect();
                     take(&columns[navigation.column], &row_indexes).internal(|| CANNOT_READ.into())?
                 }
                 (PatternItemKind::Aggregate(call), Some(accumulators)) => {
                     // A user-defined aggregate may depend on the order of its rows.
+                    let is_user_defined = call.own.is_some();
                     aggregate_row_ranges(accumulators, &columns, &rows, &|index| {
-                        is_among_many[index] && call.own.is_none()
+                        may_share_state[index] && !is_user_defined
                     })?
                 }
                 (PatternItemKind::Aggregate(_), None) => continue,
@@ -153,8 +166,9 @@ impl PendingMatches {
     }
 }
 
-/// Computes an aggregate over each range of rows. If a range ends where the next, shorter one does, and `may_share`
-/// allows it, it reuses that one's state. So each row is added once, however many matches end at the same row.
+/// Computes an aggregate over each range of rows, with one accumulator group per range. If `may_share` allows it, a
+/// range reuses the state of the next one with the same end: for `0..9` and `2..9`, the first adds only rows 0 and 1,
+/// and merges the second's state. So each row is added once, however many matches end at the same row.
 fn aggregate_row_ranges(
     accumulators: &mut GroupAccumulators,
     columns: &[ArrayRef],
@@ -177,11 +191,13 @@ fn aggregate_row_ranges(
     while group_rows.peek().is_some() {
         let (groups, rows): (Vec<u32>, Vec<u32>) = group_rows.by_ref().take(BATCH_ROWS).unzip();
         let rows = UInt32Array::from(rows);
+        let retraction_signs = None;
+        let first_sequence = 0;
         accumulators.update(
             &groups,
             &gather_rows(columns, &rows, CANNOT_READ)?,
-            None,
-            0,
+            retraction_signs,
+            first_sequence,
             RowSelection::Some(rows.values()),
         )?;
     }

@@ -1,7 +1,9 @@
-//! Reconstructs which rows of a match belong to which variable, for conditions that read only the current row. It finds
-//! the first path through the pattern that ends where the match does, preferring the earlier variable at each row.
+//! Reconstructs which rows of a `MATCH_RECOGNIZE` match belong to which pattern variable (its path). If conditions read
+//! only the current row, matching records just the first and the last row, and the path is searched for afterwards.
 //!
-//! Matches with the same end share a memo table, so each position is explored only once for all of them.
+//! A position is a variable and its row count so far. A depth-first search over (row, position) finds the first path
+//! that ends where the match does, preferring the earlier variable at each row. Matches with the same end share a memo
+//! table, so each position is explored only once for all of them.
 
 use super::grouped_runs::{MatchEnd, MatchEndCause};
 use super::rows::{MatchPath, PatternRowBuffer};
@@ -87,6 +89,7 @@ impl<'a> MatchPathFinder<'a> {
         while let Some(frame) = stack.last_mut() {
             let PathSearchFrame { row, position, .. } = *frame;
             let continuation = match resolved {
+                // The frame is new, or its last successor has failed: try the next one.
                 None | Some((_, PathContinuation::DeadEnd)) => {
                     if let Some(successor) = frame.untried.pop() {
                         resolved = self.resolve_or_push_position(row + 1, successor, &mut stack);
@@ -125,6 +128,8 @@ impl<'a> MatchPathFinder<'a> {
             return None;
         }
 
+        // This is the match's last row, so the path must end for the same reason as the match did. `Waiting` means
+        // complete unless the next row extends it.
         let is_end = match self.match_end.cause {
             MatchEndCause::LastRow => position.stage == MatchStage::Complete,
             MatchEndCause::NextRow => {

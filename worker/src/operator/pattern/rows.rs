@@ -1,5 +1,6 @@
-//! A key's buffer of the rows that partial and completed matches need, each stored once, and the path (assignment of
-//! rows to variables) of a match.
+//! The rows that a key's `MATCH_RECOGNIZE` matches need, each stored once and numbered consecutively, and the path by
+//! which a match refers to them. For example, the path "start 7, a × 2, b × 1" assigns rows 7 and 8 to `a`, and row 9
+//! to `b`.
 
 use super::rules::PatternAutomaton;
 use crate::error::{Error, Result};
@@ -57,6 +58,7 @@ impl PatternRowBuffer {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
         self.row_bytes += row.bytes.allocated_bytes() + ROW_OVERHEAD_BYTES;
+        // Many keys have only one row, so avoid allocating capacity for more.
         reserve_first_row(&mut self.rows);
         self.rows.push_back(row);
     }
@@ -132,6 +134,7 @@ impl MatchPath {
         MatchPath { start, parts: SmallVec::new() }
     }
 
+    /// The number of the row after the match's last.
     pub fn end_row(&self) -> u64 {
         self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
     }
@@ -167,6 +170,7 @@ impl MatchPath {
             }
             part_start += u64::from(*count);
         }
+        // The variable has no rows yet, so its range is empty or has only the next row.
         part_start..part_start + extra_rows
     }
 

@@ -1,10 +1,15 @@
-//! A pattern as a state machine: the transitions of a run (partial match) on the next row.
+//! A `MATCH_RECOGNIZE` pattern as a state machine: where a partial match can move with the next row. A pattern is a
+//! sequence of variables, each with a minimum and a maximum number of rows.
 //!
 //! As in Flink, a row that matches a greedy variable is not offered to later variables, and a match completes at the
-//! first row where it can. Flink refuses an optional variable after a greedy one. Here a run waits as long as a greedy
-//! variable may take more rows: `hot+ cool?` matches as soon as a cool row arrives, or a row that is neither.
+//! first row where it can. Unlike Flink, an optional variable may follow a greedy one. The match then waits as long as
+//! the greedy variable may take more rows: `hot+ cool?` matches as soon as a cool row arrives, or a row that is
+//! neither.
 
 use ef_proto::plan::{Match, MatchSkipStrategy};
+
+/// The start mask of a pattern whose possible first variables do not fit into 64 bits.
+const ANY_ROW_MAY_START: u64 = 0;
 
 /// The position of a partial match in the pattern after its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,9 +46,10 @@ pub struct PatternAutomaton {
     /// For each pattern variable, how close a partial match is to complete once that variable has its minimum number of
     /// rows.
     stages: Vec<MatchStage>,
-    /// A bit mask of the pattern variables with which a match can start. 0 if one of them is beyond the first 64.
+    /// A bit mask of the pattern variables with which a match can start, or [`ANY_ROW_MAY_START`].
     start_mask: u64,
     pub within_ms: Option<u64>,
+    /// The AFTER MATCH SKIP clause, and the variable that it names, if any.
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
 }
@@ -56,10 +62,13 @@ impl PatternAutomaton {
             .map(|variable| VariableQuantifier {
                 min_rows: variable.least,
                 max_rows: variable.most,
+                // A fixed count such as `a{3}` leaves no choice, so it is never greedy.
                 is_greedy: variable.greedy && variable.most != Some(variable.least),
             })
             .collect();
 
+        // A match is open while a later variable still requires rows. After that it waits if this or a later variable
+        // is greedy, not counting the pattern's last.
         let last_required = quantifiers.iter().rposition(|quantifier| quantifier.min_rows > 0).unwrap_or(0);
         let last_variable = quantifiers.len().saturating_sub(1);
         let stages = (0..quantifiers.len())
@@ -76,7 +85,8 @@ impl PatternAutomaton {
 
         // A match can start with any variable up to the first required one.
         let first_required = quantifiers.iter().take_while(|quantifier| quantifier.min_rows == 0).count();
-        let start_mask = if first_required < 64 { u64::MAX >> (63 - first_required) } else { 0 };
+        // Set the bits from 0 to `first_required`, both included.
+        let start_mask = if first_required < 64 { u64::MAX >> (63 - first_required) } else { ANY_ROW_MAY_START };
 
         PatternAutomaton {
             quantifiers,
@@ -120,7 +130,7 @@ impl PatternAutomaton {
 
     /// Whether a row can start a partial match. `variable_mask` has a bit for each variable that the row may match.
     pub fn can_start_match(&self, variable_mask: u64) -> bool {
-        self.start_mask == 0 || variable_mask & self.start_mask != 0
+        self.start_mask == ANY_ROW_MAY_START || variable_mask & self.start_mask != 0
     }
 
     /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match;

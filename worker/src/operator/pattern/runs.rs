@@ -1,8 +1,9 @@
-//! A key's pattern state: the partial matches (runs) that may still complete, the matches that wait for an older run,
-//! and the rows of both.
+//! A key's `MATCH_RECOGNIZE` state: its runs (partial matches), its completed matches, and the rows of both. Rows are
+//! numbered consecutively, and a run or match is identified by the number of its first row.
 //!
-//! As in Flink, a run that started earlier has priority over later matches as long as it may still complete. Both
-//! WITHIN and AFTER MATCH SKIP remove runs oldest first.
+//! As in Flink, a run that started earlier has priority as long as it may still complete. So a completed match is held
+//! until no such run is left, and is then released to the operator. Both WITHIN and AFTER MATCH SKIP remove runs oldest
+//! first.
 
 use super::grouped_runs::{GroupedPartialMatches, MatchEnd};
 use super::individual_runs::{ConditionEvaluator, IndividualPartialMatches};
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 /// The time that marks the end of input. `END_OF_TIME` itself is reserved for entries that are never due.
 const END_OF_INPUT_MS: i64 = END_OF_TIME - 1;
 
-/// One key's `MATCH_RECOGNIZE` state: its partial matches, its pending matches and their rows.
+/// One key's `MATCH_RECOGNIZE` state: its partial matches, its held matches and their rows.
 #[derive(Default)]
 pub struct PatternKeyState {
     pub rows: PatternRowBuffer,
@@ -130,19 +131,26 @@ impl PatternKeyState {
     /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the
     /// matches that this completes.
     pub fn expire_partial_matches(&mut self, automaton: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
-        let until = match automaton.within_ms {
+        let first_unexpired_row = match automaton.within_ms {
             _ if now_ms >= END_OF_INPUT_MS => self.rows.next_row_number(),
             Some(within_ms) => self.rows.first_row_younger_than(within_ms, now_ms),
             None => self.rows.first,
         };
-        if until == self.rows.first {
+        // No row has expired, and so no run has.
+        if first_unexpired_row == self.rows.first {
             return Ok(vec![]);
         }
 
-        let last = self.rows.next_row_number() - 1;
+        // A run that only waited for more rows becomes a match that ends with the newest row.
+        let last_row = self.rows.next_row_number() - 1;
+        let has_timed_out = true;
         match &mut self.storage {
-            PartialMatchStorage::Grouped(runs, completed) => runs.remove_started_before(until, Some(last), completed),
-            PartialMatchStorage::Individual(runs, completed) => runs.remove_started_before(until, true, completed),
+            PartialMatchStorage::Grouped(runs, completed) => {
+                runs.remove_started_before(first_unexpired_row, Some(last_row), completed)
+            }
+            PartialMatchStorage::Individual(runs, completed) => {
+                runs.remove_started_before(first_unexpired_row, has_timed_out, completed)
+            }
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly | PartialMatchStorage::Version1(..) => {
                 return Err(uninitialized_error());
             }
@@ -159,6 +167,7 @@ impl PatternKeyState {
         match &mut self.storage {
             PartialMatchStorage::Grouped(_, completed) if completed.is_empty() => {}
             PartialMatchStorage::Grouped(runs, completed) => {
+                // Grouped runs do not record which row belongs to which variable, so a finder reconstructs that.
                 let mut finders: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
                 while let Some(start) = first_releasable_start(completed, || runs.oldest_start_row())
                     && let Some(match_end) = completed.get(&start).copied()
@@ -172,6 +181,8 @@ impl PatternKeyState {
                         )
                     })?;
 
+                    // AFTER MATCH SKIP discards all runs and matches that start before `next_start`, including this
+                    // one.
                     let next_start = path.next_match_start(automaton)?;
                     runs.remove_started_before(next_start, None, completed);
                     remove_started_before(completed, next_start);
@@ -183,7 +194,8 @@ impl PatternKeyState {
                     && let Some((_, path)) = completed.pop_first()
                 {
                     let next_start = path.next_match_start(automaton)?;
-                    runs.remove_started_before(next_start, false, completed);
+                    let has_timed_out = false;
+                    runs.remove_started_before(next_start, has_timed_out, completed);
                     remove_started_before(completed, next_start);
                     released.push(path);
                 }
@@ -219,7 +231,7 @@ impl PatternKeyState {
         }
     }
 
-    /// Forgets rows that no partial match needs.
+    /// Forgets the rows that no run or held match needs, and updates `has_held_match`.
     pub fn drop_unneeded_rows(&mut self) {
         let completed_start = self.oldest_completed_start();
         let first_needed = self.oldest_run_start().into_iter().chain(completed_start).min();
@@ -234,7 +246,7 @@ impl PatternKeyState {
         };
     }
 
-    /// A time that the last row of no held-back match precedes. None if no match is held back.
+    /// A lower bound on the times at which the held matches end. None if no match is held.
     pub fn earliest_held_match_ms(&self) -> Option<i64> {
         if !self.has_held_match {
             return None;
@@ -248,7 +260,7 @@ impl PatternKeyState {
         Some(self.rows.get(row_number).time_ms)
     }
 
-    /// The time at which the oldest partial match expires.
+    /// The time at which the oldest run exceeds WITHIN. If there is none, a held match is due at the end of input.
     pub fn next_expiry_ms(&self) -> Option<i64> {
         match (self.oldest_run_start(), self.within_ms) {
             (Some(first), Some(within_ms)) => {
@@ -259,11 +271,15 @@ impl PatternKeyState {
     }
 
     pub fn heap_bytes(&self) -> usize {
+        // The estimated memory per completed match.
+        const MATCH_END_BYTES: usize = 40;
+        const MATCH_PATH_BYTES: usize = 80;
+
         let runs = match &self.storage {
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly => 0,
-            PartialMatchStorage::Grouped(runs, completed) => runs.heap_bytes() + completed.len() * 40,
+            PartialMatchStorage::Grouped(runs, completed) => runs.heap_bytes() + completed.len() * MATCH_END_BYTES,
             PartialMatchStorage::Individual(runs, completed) | PartialMatchStorage::Version1(runs, completed) => {
-                runs.heap_bytes() + completed.len() * 80
+                runs.heap_bytes() + completed.len() * MATCH_PATH_BYTES
             }
         };
         self.rows.heap_bytes() + runs

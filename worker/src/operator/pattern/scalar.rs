@@ -1,7 +1,8 @@
-//! Evaluates a DEFINE condition for one partial match, directly on the encoded rows that it reads.
+//! Evaluates a DEFINE condition of `MATCH_RECOGNIZE` for one partial match, directly on the encoded rows that it reads.
+//! The condition's inputs, such as `LAST(a.price)`, are called items.
 //!
 //! Building arrays for a few values costs many times more than comparing them. So the usual conditions (comparisons,
-//! logic and simple arithmetic) are interpreted here, with the results of [`CompiledExpr`], which evaluates all others.
+//! logic and simple arithmetic) are interpreted here. All others go to [`CompiledExpr`]; both must give equal results.
 
 mod encoding;
 
@@ -20,6 +21,7 @@ pub enum ScalarExpr {
     /// A column of the row that a FIRST or LAST selects.
     Item {
         item: PatternItem,
+        /// The columns to skip in the encoded row to reach this one.
         preceding_fields: Vec<FieldEncoding>,
         encoding: FieldEncoding,
     },
@@ -29,7 +31,7 @@ pub enum ScalarExpr {
     Encoded(Box<[u8]>),
     Unary(UnaryOp, Box<ScalarExpr>),
     Binary(BinaryOp, Box<[ScalarExpr; 2]>),
-    /// Wraps an integer to a type with this many bits less than 64.
+    /// Discards this many high bits and extends the sign, so that an integer overflows as its narrower type would.
     Narrow(u32, Box<ScalarExpr>),
     ToDouble(Box<ScalarExpr>),
     Abs(Box<ScalarExpr>),
@@ -46,6 +48,9 @@ pub enum ScalarValue<'a> {
 }
 
 use ScalarValue::{Encoded, Float, Int, Null};
+
+const FALSE: i64 = 0;
+const TRUE: i64 = 1;
 
 /// The number of bits of an integer type.
 fn integer_bits(ty: &DataType) -> Option<u32> {
@@ -129,8 +134,8 @@ impl ScalarExpr {
         if is_arithmetic { binary.narrow_to_type(result_type) } else { Some(binary) }
     }
 
-    /// Arithmetic is done in 64 bits. That gives the wrapped result of narrower integers, but not the rounding of
-    /// FLOAT.
+    /// Makes 64-bit arithmetic give the result of type `ty`. None unless that is an integer or DOUBLE: the rounding of
+    /// FLOAT, for example, would differ.
     fn narrow_to_type(self, ty: &DataType) -> Option<ScalarExpr> {
         match integer_bits(ty) {
             Some(bits) => Some(ScalarExpr::Narrow(64 - bits, Box::new(self))),
@@ -139,6 +144,8 @@ impl ScalarExpr {
         }
     }
 
+    /// Encodes the literal as a row and reads it back, so that it has the same form as the column values it is compared
+    /// with.
     fn compile_literal(expr: &Expr) -> Option<ScalarExpr> {
         let encoding = FieldEncoding::from_data_type(&expr.ty)?;
         let mut constant = CompiledExpr::compile(expr, &Schema::new(Vec::new())).ok()?;
@@ -155,7 +162,7 @@ impl ScalarExpr {
     /// Whether the condition is TRUE if the newest row is added to `path` as a row of `variable`.
     pub fn is_satisfied(&self, rows: &PatternRowBuffer, path: &MatchPath, variable: usize) -> bool {
         let result = self.evaluate(&|item| path.find_item_row(item, Some(variable)).map(|row| &*rows.get(row).bytes));
-        matches!(result, Int(1))
+        matches!(result, Int(TRUE))
     }
 
     fn evaluate<'a>(&'a self, read_row: &impl Fn(&PatternItem) -> Option<&'a [u8]>) -> ScalarValue<'a> {
@@ -194,23 +201,28 @@ fn apply_unary_op(op: UnaryOp, value: ScalarValue<'_>) -> ScalarValue<'static> {
     let truth = match (op, value) {
         (UnaryOp::Negate, Int(number)) => return Int(number.wrapping_neg()),
         (UnaryOp::Negate, Float(number)) => return Float(-number),
-        (UnaryOp::Not, Int(truth)) => truth == 0,
+        (UnaryOp::Not, Int(truth)) => truth == FALSE,
         (UnaryOp::Negate | UnaryOp::Not, _) => return Null,
         (UnaryOp::IsNull, _) => matches!(value, Null),
         (UnaryOp::IsNotNull, _) => !matches!(value, Null),
-        (UnaryOp::IsTrue, _) => matches!(value, Int(1)),
-        (UnaryOp::IsNotTrue, _) => !matches!(value, Int(1)),
-        (UnaryOp::IsFalse, _) => matches!(value, Int(0)),
-        (UnaryOp::IsNotFalse, _) => !matches!(value, Int(0)),
+        (UnaryOp::IsTrue, _) => matches!(value, Int(TRUE)),
+        (UnaryOp::IsNotTrue, _) => !matches!(value, Int(TRUE)),
+        (UnaryOp::IsFalse, _) => matches!(value, Int(FALSE)),
+        (UnaryOp::IsNotFalse, _) => !matches!(value, Int(FALSE)),
     };
     Int(truth.into())
 }
 
 #[inline]
 fn apply_binary_op(op: BinaryOp, left: ScalarValue<'_>, right: ScalarValue<'_>) -> ScalarValue<'static> {
+    // Logic and arithmetic return directly. Comparisons continue with the operands' order, which is None for NaN.
     let order = match (op, left, right) {
-        (BinaryOp::And, Int(0), _) | (BinaryOp::And, _, Int(0)) | (BinaryOp::Or, Int(0), Int(0)) => return Int(0),
-        (BinaryOp::Or, Int(1), _) | (BinaryOp::Or, _, Int(1)) | (BinaryOp::And, Int(1), Int(1)) => return Int(1),
+        (BinaryOp::And, Int(FALSE), _) | (BinaryOp::And, _, Int(FALSE)) | (BinaryOp::Or, Int(FALSE), Int(FALSE)) => {
+            return Int(FALSE);
+        }
+        (BinaryOp::Or, Int(TRUE), _) | (BinaryOp::Or, _, Int(TRUE)) | (BinaryOp::And, Int(TRUE), Int(TRUE)) => {
+            return Int(TRUE);
+        }
         (BinaryOp::Add, Int(a), Int(b)) => return Int(a.wrapping_add(b)),
         (BinaryOp::Sub, Int(a), Int(b)) => return Int(a.wrapping_sub(b)),
         (BinaryOp::Mul, Int(a), Int(b)) => return Int(a.wrapping_mul(b)),

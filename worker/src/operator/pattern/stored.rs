@@ -1,7 +1,9 @@
-//! The encoding of a key's pattern state: −1 (i64), version (u8), kind (u8), whether a match is pending (u8), WITHIN
-//! (i64 ms, −1 for none), the first row's number (u64), the row count (u32), then each row: its time (i64) and its
-//! bytes with a u32 length prefix. If all conditions read only the current row, each row also has its variable bits
-//! (u64) and the partial matches (runs) are rebuilt from the rows. Otherwise the runs and the pending matches follow.
+//! Encodes a key's `MATCH_RECOGNIZE` state: its buffered rows, its runs (partial matches), and the completed matches
+//! that are held back. A path is a match's first row and its row count for each pattern variable.
+//!
+//! Header: −1 (i64), version (u8), kind (u8), whether a match is held (u8), WITHIN (i64 ms, −1 for none). Rows: the
+//! first one's number (u64), their count (u32), then each one's time (i64) and length-prefixed bytes. The rest depends
+//! on the kind.
 //!
 //! Version 1 had no header and stored a variable for each row of a run. It starts with a row number, which is never −1.
 
@@ -15,8 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 const HEADER_MARKER: i64 = -1;
 const VERSION: u8 = 2;
 
+/// Each row also has a bit mask (u64) of the variables that it satisfies, from which the runs are rebuilt.
 const ROWS_ONLY_KIND: u8 = 0;
+/// The runs and the completed matches follow the rows. Used if a condition reads earlier rows.
 const INDIVIDUAL_KIND: u8 = 1;
+/// Laid out like [`INDIVIDUAL_KIND`], for state that was restored from version 1 and has not been converted yet.
 const VERSION_1_KIND: u8 = 2;
 
 fn take_byte(bytes: &mut &[u8]) -> Result<u8> {
@@ -119,6 +124,7 @@ impl KeyedStateEntry for PatternKeyState {
     }
 
     fn heap_bytes(&self) -> usize {
+        // This calls the inherent method of the same name.
         self.heap_bytes()
     }
 

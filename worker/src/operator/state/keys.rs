@@ -41,24 +41,23 @@ impl KeySlots {
         })
     }
 
-    /// Returns in `slots` the slot (index in the key table) of each row's key, allocating slots for new keys.
+    /// Writes the slot of each row's key to `slots`. A new key gets a free slot.
     pub fn assign_slots(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
-    /// Returns each key's index in the key table (its slot), adding keys that are new. The keys are encoded by
-    /// [`KeySlots::encode_key`].
+    /// Like [`KeySlots::assign_slots`], for keys that were encoded by [`KeySlots::encode_key`].
     pub fn assign_slots_to_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
-    /// The indexes of the keys that the last call of `assign_slots` or `assign_slots_to_encoded` added.
+    /// The slots of the keys that the last call of `assign_slots` or `assign_slots_to_encoded` added.
     pub fn newly_added_slots(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
-    /// An exclusive upper bound on the indexes (slots) of the keys in the key table.
+    /// An exclusive upper bound on the slots in use.
     pub fn slot_bound(&self) -> usize {
         self.table.bound()
     }
@@ -67,7 +66,7 @@ impl KeySlots {
         self.table.len()
     }
 
-    /// Returns the keys at these key table indexes (slots) as columns.
+    /// Returns the keys in these slots as columns.
     pub fn export_key_columns(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         self.table.export(slots)
     }
@@ -84,12 +83,14 @@ impl KeySlots {
 
     /// Extracts the grouping key from a state store key. None if its prefix shows that the entry is of another kind.
     pub fn strip_store_key_prefix<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
-        let key = key.get(2..).ok_or_else(|| Error::corrupt("a key of an operator's state is cut short"))?;
+        const KEY_GROUP_BYTES: usize = 2;
+
+        let key =
+            key.get(KEY_GROUP_BYTES..).ok_or_else(|| Error::corrupt("a key of an operator's state is cut short"))?;
         Ok(key.strip_prefix(self.prefix))
     }
 
-    /// Whether the keys that the last `assign_slots` added in memory must be looked up in the state store, which may
-    /// have values for them.
+    /// Returns whether the store may have values for the newly added keys. If so, makes the store ready to be read.
     pub fn prepare_store_lookup(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
         if !self.has_keys_only_on_disk || self.table.fresh().is_empty() {
             return Ok(false);
@@ -99,7 +100,7 @@ impl KeySlots {
         Ok(true)
     }
 
-    /// Removes a key from the key table. Its index (`slot`) may be reused for another key.
+    /// Removes a key from the key table. Its slot may be reused for another key.
     pub fn remove(&mut self, slot: u32) {
         self.table.remove(slot);
     }

@@ -52,25 +52,24 @@ pub trait AnyKeyedState {
     fn unknown_format_error(&self) -> Error;
 }
 
-/// Flag of an index in the operator's list of keys in memory: the index is currently assigned to a key.
-const USED: u8 = 1;
-/// Flag of a key in memory: the key has a value.
-const LIVE: u8 = 2;
-/// Flag of a key in memory: its value has changed since it was last written to the state store.
+/// Slot flag: the slot is assigned to a key.
+const HAS_KEY: u8 = 1;
+/// Slot flag: the key has a value. A key that was only looked up has none.
+const HAS_VALUE: u8 = 2;
+/// Slot flag: the value has changed since it was last written to the store.
 const DIRTY: u8 = 4;
-/// Flag of a key in memory: the state store has an entry for the key.
+/// Slot flag: the disk store has an entry for the key, which must be deleted with the key.
 const STORED: u8 = 8;
 
 /// An operator's keyed state: one value per key, held in memory and backed by a state store.
 pub struct KeyedState<V> {
     pub values: V,
     keys: KeySlots,
-    /// The flags (`USED`, `LIVE`, `DIRTY`, `STORED`) of each key in memory, by the key's index.
+    /// The flags of each slot; 0 for a free one.
     flags: Vec<u8>,
     /// The time at which each key's value last changed. Empty if the times are not needed.
     changed_ms: Vec<i64>,
-    /// The indexes of the keys to check for removal after the batch: they are new, or their values may have become
-    /// empty.
+    /// The slots to check for removal after the batch: their keys are new, or their values may have become empty.
     maybe_empty_slots: Vec<u32>,
     ttl: StateTtl,
     next_expiry_ms: i64,
@@ -113,8 +112,7 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(slots)
     }
 
-    /// Writes the index of each row's key into a reusable buffer. Keys that are not in memory are added and loaded from
-    /// the state store.
+    /// Like [`Self::find_or_load_slots`], but writes the slots into a reusable buffer.
     pub fn find_or_load_slots_into(
         &mut self,
         keys: &[ArrayRef],
@@ -126,8 +124,7 @@ impl<V: KeyedValues> KeyedState<V> {
         self.load_new_keys_from_store(store)
     }
 
-    /// Returns each key's index in the key table, loading keys that are not in memory from the store. The keys are
-    /// encoded by [`KeySlots::encode_key`].
+    /// Like [`Self::find_or_load_slots`], for keys that were encoded by [`KeySlots::encode_key`].
     pub fn find_or_load_encoded_keys(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         let slots = self.keys.assign_slots_to_encoded(keys)?;
         self.load_new_keys_from_store(store)?;
@@ -165,7 +162,7 @@ impl<V: KeyedValues> KeyedState<V> {
             }
         }
         for slot in self.keys.newly_added_slots() {
-            self.flags[slot as usize] = USED;
+            self.flags[slot as usize] = HAS_KEY;
             self.maybe_empty_slots.push(slot);
         }
     }
@@ -179,34 +176,36 @@ impl<V: KeyedValues> KeyedState<V> {
         if self.keys.is_on_disk() {
             self.flags[index] |= STORED;
         }
+        // An expired value is not loaded. Unless the key gets a new one, `remove_empty_keys` deletes it.
         if self.values.is_stored_value_expired(value, &self.ttl)? {
             return Ok(());
         }
 
-        self.flags[index] |= LIVE;
+        self.flags[index] |= HAS_VALUE;
         if let Some(changed_ms) = self.changed_ms.get_mut(index) {
             *changed_ms = V::decode_last_change_ms(value)?;
         }
         self.values.load_slot_value(slot, value)
     }
 
-    /// Marks the value of the key with index `slot` as new or changed.
+    /// Marks the value of the key in `slot` as new or changed.
     #[inline]
     pub fn mark_changed(&mut self, slot: u32) {
-        self.flags[slot as usize] |= LIVE | DIRTY;
+        self.flags[slot as usize] |= HAS_VALUE | DIRTY;
         if let Some(changed_ms) = self.changed_ms.get_mut(slot as usize) {
             *changed_ms = self.ttl.now_ms;
         }
     }
 
-    /// Notes that the value of the key with index `slot` may have become empty, so that `remove_empty_keys` checks it.
+    /// Notes that the value of the key in `slot` may have become empty, so that `remove_empty_keys` checks it.
     pub fn mark_maybe_empty(&mut self, slot: u32) {
         self.maybe_empty_slots.push(slot);
     }
 
     /// Forgets a key.
     pub fn remove(&mut self, slot: u32) {
-        if std::mem::take(&mut self.flags[slot as usize]) & STORED != 0 {
+        let old_flags = std::mem::take(&mut self.flags[slot as usize]);
+        if old_flags & STORED != 0 {
             let mut key = Vec::new();
             self.keys.encode_store_key(slot, &mut key);
             self.keys.schedule_delete(key);
@@ -219,7 +218,8 @@ impl<V: KeyedValues> KeyedState<V> {
     pub fn remove_empty_keys(&mut self) {
         while let Some(slot) = self.maybe_empty_slots.pop() {
             let flags = self.flags[slot as usize];
-            let is_empty_key = if flags & LIVE != 0 { self.values.is_empty(slot) } else { flags & USED != 0 };
+            // A slot may be listed twice, so its key may already have been removed.
+            let is_empty_key = if flags & HAS_VALUE != 0 { self.values.is_empty(slot) } else { flags & HAS_KEY != 0 };
             if is_empty_key {
                 self.remove(slot);
             }
@@ -229,7 +229,8 @@ impl<V: KeyedValues> KeyedState<V> {
     /// Advances the TTL clock. Must be called before rows are processed, so that expired state is not visible.
     pub fn advance_ttl_clock(&mut self, now_ms: i64) {
         self.ttl.now_ms = self.ttl.now_ms.max(now_ms);
-        if self.ttl.started_ms == 0 {
+        let is_first_call = self.ttl.started_ms == 0;
+        if is_first_call {
             self.ttl.started_ms = self.ttl.now_ms;
         }
     }
@@ -244,7 +245,7 @@ impl<V: KeyedValues> KeyedState<V> {
 
     #[inline]
     pub fn has_value(&self, slot: u32) -> bool {
-        self.flags[slot as usize] & LIVE != 0
+        self.flags[slot as usize] & HAS_VALUE != 0
     }
 
     fn encode_stored_value(&self, slot: u32, out: &mut Vec<u8>) {
@@ -262,7 +263,7 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
-    /// Spills all values to the store, but keeps the keys with the indexes `slots` in memory as well.
+    /// Spills all values to the store, but keeps the keys in `slots` in memory as well.
     pub fn spill_and_retain(
         &mut self,
         slots: impl IntoIterator<Item = u32>,
@@ -297,7 +298,7 @@ impl<V: KeyedValues> KeyedState<V> {
     fn write_changed_values(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut sorted = SortedStoreKeys::default();
         for slot in 0..self.flags.len() as u32 {
-            if self.flags[slot as usize] & (LIVE | DIRTY) == LIVE | DIRTY {
+            if self.flags[slot as usize] & (HAS_VALUE | DIRTY) == HAS_VALUE | DIRTY {
                 sorted.push(slot, |out| self.keys.encode_store_key(slot, out));
             }
         }
@@ -308,7 +309,7 @@ impl<V: KeyedValues> KeyedState<V> {
             value.clear();
             self.encode_stored_value(slot, &mut value);
             store.put(key, &value)?;
-            self.flags[slot as usize] = USED | LIVE | STORED;
+            self.flags[slot as usize] = HAS_KEY | HAS_VALUE | STORED;
         }
         Ok(())
     }
@@ -331,6 +332,7 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.advance_ttl_clock(now_ms);
         let StateTtl { ttl_ms: Some(ttl_ms), now_ms, .. } = self.ttl else { return Ok(()) };
+        // This visits all keys in memory, so it runs only four times per TTL, and at most once a second.
         if now_ms >= self.next_expiry_ms {
             for slot in 0..self.flags.len() as u32 {
                 let is_expired = self.has_value(slot) && self.ttl.is_expired(self.changed_ms[slot as usize]);
@@ -354,6 +356,7 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()> {
         self.keys.init_for_store(store, is_fresh_start);
+        // From a disk store, a key is normally loaded only when a row arrives for it.
         if self.keys.is_on_disk() && (is_fresh_start || !V::SCANS_ON_RESTORE) {
             return Ok(());
         }
@@ -384,7 +387,10 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.values.memory_bytes() + self.flags.capacity() + self.changed_ms.capacity() * 8
+        self.keys.memory_bytes()
+            + self.values.memory_bytes()
+            + self.flags.capacity()
+            + self.changed_ms.capacity() * size_of::<i64>()
     }
 
     fn unknown_format_error(&self) -> Error {

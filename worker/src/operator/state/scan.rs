@@ -19,6 +19,7 @@ impl ChunkedStoreScan {
     }
 
     pub fn over_all_keys() -> ChunkedStoreScan {
+        // The upper bound sorts after every store key.
         ChunkedStoreScan::new(Vec::new(), vec![0xff; 32])
     }
 
@@ -39,6 +40,7 @@ impl ChunkedStoreScan {
         self.from = match entries.last() {
             // Resume at the smallest key after the last one.
             Some((last, _)) if entries.len() == BATCH_ROWS => [last, &[0][..]].concat(),
+            // The scan has reached the end, so leave an empty range for the next call.
             _ => self.to.clone(),
         };
         Ok((!entries.is_empty()).then_some(entries))

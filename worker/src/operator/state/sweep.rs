@@ -8,7 +8,7 @@ use crate::state::KeyedStateStore;
 /// entry of a key that is in memory: if that key was updated since, it is written again.
 #[derive(Default)]
 pub struct StoreSweep {
-    /// The store key at which the scan resumes.
+    /// The store key at which the scan resumes. Empty between scans.
     cursor: Vec<u8>,
     next_step_ms: i64,
     next_scan_ms: i64,
@@ -16,6 +16,9 @@ pub struct StoreSweep {
 
 /// The number of entries that one step reads.
 const STEP_ENTRIES: usize = 1 << 16;
+
+/// An upper bound for a scan that sorts after every store key.
+const AFTER_ALL_KEYS: [u8; 32] = [0xff; 32];
 
 impl StoreSweep {
     /// Runs one step if it is due. `is_expired` gets an entry's key and value.
@@ -36,7 +39,7 @@ impl StoreSweep {
         let mut entries_read = 0;
         let mut last_key = Vec::new();
         let mut expired_keys = Vec::new();
-        store.scan(&self.cursor, &[0xff; 32], &mut |key, value| {
+        store.scan(&self.cursor, &AFTER_ALL_KEYS, &mut |key, value| {
             if is_expired(key, value)? {
                 expired_keys.push(key.to_vec());
             }

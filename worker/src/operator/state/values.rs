@@ -22,10 +22,10 @@ pub trait KeyedValues {
     /// Grows the storage to hold the values of `slots` keys.
     fn resize(&mut self, slots: usize);
 
-    /// Appends the encoded value of the key with index `slot` to `out`. `changed_ms` is the time of its last change.
+    /// Appends the encoded value of the key in `slot` to `out`. `changed_ms` is the time of its last change.
     fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
-    /// Loads a stored value for the key with index `slot`, which has no value in memory yet.
+    /// Loads a stored value for the key in `slot`, which has no value in memory yet.
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
     /// Reads the time of the last change from a stored value.
@@ -59,15 +59,15 @@ pub trait KeyedValues {
         false
     }
 
-    /// Whether the value of the key with this index is empty, so that the key can be removed.
+    /// Whether the value of the key in this slot is empty, so that the key can be removed.
     fn is_empty(&self, _slot: u32) -> bool {
         false
     }
 
-    /// Clears the value of the key with index `slot`, so that another key can reuse the index.
+    /// Clears the value of the key in `slot`, so that another key can reuse the slot.
     fn reset_slot(&mut self, slot: u32);
 
-    /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' indexes to
+    /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' slots to
     /// their keys.
     fn clear(&mut self, keys: &KeySlots) -> Result<()>;
 

@@ -89,14 +89,15 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     /// The earliest time at which a left row can be emitted or a version of the right row can be dropped.
     fn next_timer_ms(&self) -> Option<i64> {
         let row = self.left_rows.front().map(|(time_ms, _)| *time_ms);
+        // The oldest version can be dropped when the second becomes valid.
         let version = self.versions.get(1).map(|version| version.valid_from_ms);
         row.into_iter().chain(version).min()
     }
 }
 
 impl TemporalJoinKeyState {
-    /// Gives the row back if it is far out of order. It must then be passed to
-    /// [`TemporalJoinKeyState::merge_left_rows`].
+    /// Inserts a row in time order and returns None. A row that is far out of order is counted but handed back instead.
+    /// The caller must pass it to [`TemporalJoinKeyState::merge_left_rows`], which inserts many in one pass.
     pub(super) fn add_left_row(&mut self, time_ms: i64, row: Box<[u8]>) -> Option<LeftRow> {
         self.bytes += row.len();
         time_order::insert_near_end(&mut self.left_rows, (time_ms, row), |(time_ms, _)| *time_ms)
@@ -112,6 +113,7 @@ impl TemporalJoinKeyState {
     pub(super) fn drain_left_rows(&mut self, until_ms: i64, joined: &mut Vec<RowWithVersion>) {
         while let Some((time_ms, left_row)) = self.left_rows.pop_front_if(|(time_ms, _)| *time_ms <= until_ms) {
             self.bytes -= left_row.len();
+            // The last version that starts at or before the row's time.
             let valid_version =
                 self.versions.partition_point(|version| version.valid_from_ms <= time_ms).checked_sub(1);
             let right_row = valid_version.and_then(|index| self.versions[index].row.clone());
@@ -130,6 +132,7 @@ impl TemporalJoinKeyState {
         };
         self.set_version(valid_from_ms, row);
 
+        // A buffered row at or before the watermark may still need the old versions.
         if self.left_rows.front().is_none_or(|(time_ms, _)| *time_ms > watermark) {
             self.drop_obsolete_versions(watermark);
         }
@@ -155,6 +158,7 @@ impl TemporalJoinKeyState {
         while self.versions.get(1).is_some_and(|successor| successor.valid_from_ms <= from_ms) {
             self.bytes -= self.versions.pop_front().map_or(0, |version| version.size_in_bytes());
         }
+        // A deletion with no version before it means the same as no version at all.
         self.versions.pop_front_if(|version| version.row.is_none() && version.valid_from_ms <= from_ms);
     }
 }

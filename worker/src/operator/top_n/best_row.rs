@@ -1,8 +1,12 @@
 //! The Top-1 of append-only rows, such as each device's latest reading. It has the results and the stored format of
 //! [`super::TopNOperator`], but keeps each key's row in place, and changes it at most once for each batch.
+//!
+//! A key's winner is its best row in the current batch, if that beats the stored row. Only winners are encoded and
+//! stored. A slot is the small integer that identifies a key while its state is in memory.
 
 use super::{
-    CANNOT_SORT, decode_stored_row, encode_sort_keys, encode_stored_row, new_row_ranks_after_old, truncated_value_error,
+    CANNOT_SORT, HEADER_BYTES, decode_stored_row, encode_sort_keys, encode_stored_row, new_row_ranks_after_old,
+    truncated_value_error,
 };
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
@@ -30,7 +34,8 @@ struct BestRow {
     bytes: Option<InlineBytes<70>>,
     /// The length of the sort key.
     sort_key_len: u32,
-    /// While a batch is read: the key's position among those with a better row in it, counted from 1.
+    /// The position of this key's winner in the batch's list of winners, counted from 1. Storing the winner resets it.
+    #[deprecated(note = "RENAME winner winner_position")]
     winner: Option<NonZeroU32>,
 }
 
@@ -83,7 +88,7 @@ impl KeyedValues for BestRows {
     }
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let mut rows = value.get(8..).ok_or_else(truncated_value_error)?;
+        let mut rows = value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?;
         if !rows.is_empty() {
             let (bytes, sort_key_len) = decode_stored_row(&mut rows)?;
             self.replace_row(slot, Some(bytes), sort_key_len);
@@ -123,7 +128,8 @@ pub struct BestRowOperator {
 impl BestRowOperator {
     /// Whether this operator can run the Top-N.
     pub fn supports_plan(plan: &plan::TopN) -> bool {
-        plan.limit == 1 && !plan.retracting && !plan.strict
+        let fails_on_extra_rows = plan.strict;
+        plan.limit == 1 && !plan.retracting && !fails_on_extra_rows
     }
 
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<BestRowOperator> {
@@ -140,7 +146,9 @@ impl BestRowOperator {
     /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state
     /// expires.
     fn refresh_ttl_of_unchanged_keys(&mut self, slots: &[u32]) -> Vec<u32> {
-        if !self.repeats_results && (self.plan.ttl_ms.is_none() || self.plan.inserts) {
+        let is_insert_only = self.plan.inserts;
+        let refreshes_ttl = self.repeats_results || (self.plan.ttl_ms.is_some() && !is_insert_only);
+        if !refreshes_ttl {
             return Vec::new();
         }
 
@@ -152,12 +160,14 @@ impl BestRowOperator {
         unchanged
     }
 
-    /// Each key's best row in the batch, if it beats the stored one. Keys are in the order of their first such row.
+    /// Returns the batch row of each winner, and sets its key's `winner_position`. Keys are in the order in which they
+    /// first beat their stored row.
     fn find_new_best_rows(&mut self, slots: &[u32], sort_keys: &Rows) -> Vec<u32> {
         let rows = &mut self.state.values.rows;
         let mut winners = Vec::<u32>::new();
         for (row, slot) in slots.iter().enumerate() {
             if let Some(upcoming) = slots.get(row + PREFETCH_DISTANCE).map(|slot| &rows[*slot as usize]) {
+                // A `BestRow` is larger than a cache line.
                 prefetch(upcoming);
                 prefetch(&upcoming.sort_key_len);
             }
@@ -185,7 +195,8 @@ impl BestRowOperator {
         new_rows: &'a Rows,
         unchanged_slots: &[u32],
     ) -> Vec<(RowKind, &'a [u8])> {
-        // A duplicate row is suppressed, unless it must refresh the TTL of downstream state.
+        // An update to an equal row is suppressed, unless it must refresh the TTL of downstream state. As in the
+        // general Top-N, this operator's own TTL counts only if the output has no rank column (`numbered`).
         let suppresses_duplicates = (self.plan.numbered || self.plan.ttl_ms.is_none()) && !self.repeats_results;
 
         let mut changes = Vec::with_capacity(2 * old_rows.len());
@@ -229,6 +240,7 @@ impl StreamOperator for BestRowOperator {
         let winners = UInt32Array::from(self.find_new_best_rows(&slots, &sort_keys));
         let new_rows =
             self.row_format.encode(&gather_rows(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
+        // This must precede the loop, which resets the keys' winner positions.
         let unchanged_slots = self.refresh_ttl_of_unchanged_keys(&slots);
 
         let mut old_rows = Vec::with_capacity(winners.len());

@@ -9,9 +9,12 @@ use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, TopN};
 
 /// Whether each retraction that reaches this Top-N is followed by a row of the same partition that ranks higher.
 pub fn ranks_only_rise(plan: &Plan, id: OperatorId, top_n: &TopN) -> bool {
+    // The `TopN` plan also describes OVER windows (`calls`), window Top-N and deduplication (`time`).
     let is_plain =
         top_n.calls.is_empty() && top_n.window_end.is_none() && top_n.time.is_none() && top_n.ttl_ms.is_none();
-    if !is_plain || !top_n.retracting || top_n.replaces || top_n.strict {
+    let input_may_repeat = top_n.replaces;
+    let is_scalar_subquery = top_n.strict;
+    if !is_plain || !top_n.retracting || input_may_repeat || is_scalar_subquery {
         return false;
     }
 
@@ -20,6 +23,7 @@ pub fn ranks_only_rise(plan: &Plan, id: OperatorId, top_n: &TopN) -> bool {
 }
 
 /// Whether an operator's input column is a count that only rises, and `key_columns` are among its grouping keys.
+/// Follows the columns upstream through projections to a GROUP BY. None if they lead to no suitable one.
 fn is_rising_count(plan: &Plan, id: OperatorId, count_column: usize, key_columns: Vec<usize>) -> Option<bool> {
     let mut inputs = plan.inputs_of(id);
     let input = inputs.next()?.from;
@@ -41,9 +45,11 @@ fn is_rising_count(plan: &Plan, id: OperatorId, count_column: usize, key_columns
                 key_columns.into_iter().map(source_column).collect::<Option<_>>()?,
             )
         }
+        // A count could fall if rows were retracted or its state expired.
         OperatorKind::GroupAggregate(group) if !group.retracting && group.ttl_ms.is_none() => {
+            // The aggregate's output has its keys first, then its aggregates.
             let call = group.aggregates.get(count_column.checked_sub(group.keys.len())?)?;
-            // Otherwise another aggregate could change while the count stays.
+            // Every update must raise the count. That holds if it is the only aggregate, or an unfiltered COUNT(*).
             let always_changes = group.aggregates.len() == 1 || (call.arg.is_none() && call.filter.is_none());
             let is_count = call.function == AggregateFunction::Count;
             Some(is_count && always_changes && key_columns.iter().all(|key| *key < group.keys.len()))

@@ -1,7 +1,9 @@
 //! The rows that a Top-N retains for one key, in rank order.
 //!
-//! Most rows of a large changelog are retracted before they come near the top. So the Top-N keeps only the best sorted,
-//! and the others are in a hash table. Moving the boundary takes linear time, and is needed only after as many changes.
+//! At first all rows are in a sorted tree. But most rows of a large changelog are retracted before they come near the
+//! top, so sorting them is wasted. The first retraction among many rows therefore builds a hash index of all rows. From
+//! then on, the tree holds only those up to a boundary row, somewhat beyond the top N. Choosing a new boundary takes
+//! linear time, but is needed only after a proportional number of changes.
 
 use crate::operator::counted_tree::CountedTree;
 use foldhash::fast::FixedState;
@@ -14,7 +16,7 @@ use std::sync::Arc;
 /// Up to this many rows, the row to retract is found by a scan.
 const SCANNED_MAX: usize = 32;
 
-/// When the boundary moves, this fraction of the rows is sorted in addition to the top N.
+/// When the boundary moves, one in this many rows is sorted in addition to the top N, as a reserve for retractions.
 const SORTED_FRACTION: usize = 32;
 
 /// The bytes of a sort key that are compared without reading the row's memory.
@@ -51,7 +53,8 @@ impl RankedRow {
     }
 }
 
-/// No sort key is a prefix of another, so padding does not change their order.
+/// Builds a row's `sort_prefix`. Padding a short key with zeros keeps the order, because no sort key is a prefix of
+/// another.
 fn pack_sort_key_prefix(sort_key: &[u8]) -> [u64; 2] {
     let mut sort_prefix = [0; 16];
     let length = sort_key.len().min(PREFIX_BYTES);
@@ -76,7 +79,7 @@ pub const BY_ARRIVAL: RowOrder = |a, b| a.tie_breaker.cmp(&b.tie_breaker);
 /// The rows of one key of a Top-N.
 #[derive(Default)]
 pub struct RankedRows {
-    /// All rows, or those up to the boundary of the index.
+    /// All rows, or those up to the index's boundary. The tree is a multiset: adding a row -1 times removes it.
     sorted_rows: CountedTree<RankedRow>,
     len: usize,
     /// Built for the first retraction among many rows.
@@ -126,8 +129,12 @@ impl RowIndex {
             self.rows.find_entry(hash, |equal| equal.hash == hash && equal.first.row_data() == data).ok()?;
         let EqualRows { first, other_tie_breakers, .. } = entry.get_mut();
         Some(match other_tie_breakers.as_mut().and_then(|other_tie_breakers| other_tie_breakers.pop_first()) {
+            // An equal row remains. It takes over the entry, and the old tie breaker is returned with the removed row.
             Some(next) => RankedRow { tie_breaker: std::mem::replace(&mut first.tie_breaker, next), ..first.clone() },
-            None => entry.remove().0.first,
+            None => {
+                let (removed, _) = entry.remove();
+                removed.first
+            }
         })
     }
 
@@ -174,7 +181,9 @@ impl RankedRows {
         let Some(index) = &mut self.index else { return };
         let sorted_count = self.sorted_rows.count_rows() as usize;
         let target_count = limit.saturating_add(SCANNED_MAX + self.len / SORTED_FRACTION);
-        if sorted_count >= limit.min(self.len) && sorted_count / 4 <= target_count {
+        let has_too_few = sorted_count < limit.min(self.len);
+        let has_too_many = sorted_count / 4 > target_count;
+        if !has_too_few && !has_too_many {
             return;
         }
 
@@ -183,6 +192,7 @@ impl RankedRows {
         if target_count < rows.len() {
             let (_, boundary, _) = rows.select_nth_unstable_by(target_count, order);
             index.boundary = Some(boundary.clone());
+            // The boundary row itself is sorted too.
             rows.truncate(target_count + 1);
         }
 
@@ -215,7 +225,7 @@ impl RankedRows {
 
     /// Removes a row that [`RankedRows::first`] or [`RankedRows::last`] has returned, and returns its size.
     pub fn remove(&mut self, row: RankedRow, order: RowOrder) -> usize {
-        // The index gives up the first of several equal rows. They differ only in their arrival.
+        // Of several rows with equal data, the index removes the first, so remove that same one from the tree.
         let row = self.index.as_mut().and_then(|index| index.remove(row.row_data())).unwrap_or(row);
         self.remove_from_sorted_rows(row, order)
     }

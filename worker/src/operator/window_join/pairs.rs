@@ -20,7 +20,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// A window join's residual condition: returns TRUE, FALSE or NULL for each pair of left and right columns.
+/// The join condition beyond equal keys. Given row pairs and the processing time, it returns TRUE, FALSE or NULL for
+/// each.
 pub type WindowJoinFilter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanArray> + Send>;
 
 /// The hash join of one window's left and right rows.
@@ -43,6 +44,9 @@ struct CandidatePairs {
     right_rows: Vec<u32>,
 }
 
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
+
 /// Marks the end of a linked list of right rows with equal join keys.
 const END_OF_CHAIN: u32 = u32::MAX;
 
@@ -60,7 +64,7 @@ impl WindowHashJoin {
         ));
 
         let types: Vec<_> =
-            key_columns[0].iter().map(|column| left_schema.field(*column).data_type().clone()).collect();
+            key_columns[LEFT].iter().map(|column| left_schema.field(*column).data_type().clone()).collect();
         let key_converter = if types.is_empty() || types == [Arrow::Int64] {
             None
         } else {
@@ -90,6 +94,7 @@ impl WindowHashJoin {
             let right_keys = encode_join_keys(converter, right, right_columns)?;
             self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
         } else {
+            // A single BIGINT key needs no encoding.
             let left_keys: Vec<_> = left.column(left_columns[0]).as_primitive::<Int64Type>().iter().collect();
             let right_keys: Vec<_> = right.column(right_columns[0]).as_primitive::<Int64Type>().iter().collect();
             self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
@@ -124,7 +129,7 @@ impl WindowHashJoin {
         for (row, key) in left_keys.iter().enumerate() {
             let mut right_row = key.as_ref().and_then(|key| chain_heads.get(key)).copied().unwrap_or(END_OF_CHAIN);
             if needs_only_first_match {
-                has_matched[0][row] = right_row != END_OF_CHAIN;
+                has_matched[LEFT][row] = right_row != END_OF_CHAIN;
                 continue;
             }
 
@@ -141,14 +146,16 @@ impl WindowHashJoin {
         self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
         match self.kind {
             JoinKind::Inner => Ok(()),
-            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[0], 0, out),
-            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[1], 1, out),
+            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out),
+            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out),
             JoinKind::Full => {
-                self.emit_unmatched_rows(left, &has_matched[0], 0, out)?;
-                self.emit_unmatched_rows(right, &has_matched[1], 1, out)
+                self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out)?;
+                self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out)
             }
-            JoinKind::Semi => emit_rows_by_match_status(left, &has_matched[0], true, out),
-            JoinKind::Anti => emit_rows_by_match_status(left, &has_matched[0], false, out),
+            JoinKind::Semi | JoinKind::Anti => {
+                let wants_matched = self.kind == JoinKind::Semi;
+                emit_rows_by_match_status(left, &has_matched[LEFT], wants_matched, out)
+            }
         }
     }
 
@@ -174,8 +181,8 @@ impl WindowHashJoin {
         let mut pairs = RecordBatch::try_new(self.pair_schema.clone(), columns)
             .internal(|| "cannot build the row pairs of a join".into())?;
         let mut mark_matched = |index: usize| {
-            has_matched[0][left_rows.value(index) as usize] = true;
-            has_matched[1][right_rows.value(index) as usize] = true;
+            has_matched[LEFT][left_rows.value(index) as usize] = true;
+            has_matched[RIGHT][right_rows.value(index) as usize] = true;
         };
 
         match &mut self.filter {
@@ -197,7 +204,7 @@ impl WindowHashJoin {
         out.emit(pairs)
     }
 
-    /// Emits the unmatched rows of one side (0 left, 1 right), padded with NULLs for the other.
+    /// Emits the unmatched rows of one side, padded with NULLs for the other.
     fn emit_unmatched_rows(
         &self,
         batch: &RecordBatch,
@@ -205,11 +212,12 @@ impl WindowHashJoin {
         side: usize,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        for_each_selected_chunk(has_matched, false, |rows| {
-            let other_schema = if side == 0 { &self.right_schema } else { &self.left_schema };
+        let wants_matched = false;
+        for_each_selected_chunk(has_matched, wants_matched, |rows| {
+            let other_schema = if side == LEFT { &self.right_schema } else { &self.left_schema };
             let nulls = other_schema.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
             let side_columns = gather_rows(batch.columns(), &rows, "cannot select the rows of a join")?;
-            let columns: Vec<ArrayRef> = if side == 0 {
+            let columns: Vec<ArrayRef> = if side == LEFT {
                 side_columns.into_iter().chain(nulls).collect()
             } else {
                 nulls.chain(side_columns).collect()

@@ -1,4 +1,4 @@
-//! The rows of one side of one window, in memory and in the store, and their state layout.
+//! The rows that a window join buffers for one input (side) in one window, and their layout in the state store.
 //!
 //! Key (big endian): key group u16 ‖ side u8 ‖ window end i64 ‖ window start i64 ‖ sequence u64. Times have their sign
 //! bit flipped so that they sort. Value: a chunk of rows of that key group, window and side, each as a length (u32

@@ -1,4 +1,7 @@
-//! Finds the ways in which the newest row can extend each partial match (run), by evaluating the pattern's conditions.
+//! Finds the ways (transitions) in which the newest row can extend each partial `MATCH_RECOGNIZE` match (run).
+//!
+//! A run offers the row to its current pattern variable, and then to each later one that it may skip to. For example,
+//! in the reluctant `a+? b`, a run that has matched `a` has two transitions if the row satisfies both conditions.
 
 use super::{ConditionEvaluator, PartialMatch, RunAggregateStates};
 use crate::error::Result;
@@ -22,7 +25,8 @@ impl RunTransition {
     }
 }
 
-/// The variable of a partial match's last row, and its number of rows.
+/// The variable of a run's last row, and that variable's row count. An empty run is at the first variable, with no
+/// rows.
 fn last_variable_and_count(path: &MatchPath) -> (usize, u32) {
     path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count))
 }
@@ -40,6 +44,7 @@ pub(super) fn append_run_transitions(
     let (first_variable, mut count) = last_variable_and_count(path);
     for variable in first_variable..automaton.variable_count() {
         let can_repeat = automaton.can_repeat(variable, count);
+        // A greedy variable is tested even if it is full, because a row that satisfies it is not offered to later ones.
         let needs_condition = can_repeat || automaton.is_greedy(variable);
         let is_satisfied = needs_condition && evaluator.evaluate_condition_for_run(variable, rows, path);
         if is_satisfied && can_repeat {
@@ -61,6 +66,7 @@ pub(super) fn append_all_transitions(
     evaluator: &mut dyn ConditionEvaluator,
     transitions: &mut Vec<RunTransition>,
 ) -> Result<()> {
+    // The cursor of a run that cannot offer the row to any further variable.
     const NO_VARIABLE: usize = usize::MAX;
 
     // For each partial match, the variable to try next and its row count for that variable.

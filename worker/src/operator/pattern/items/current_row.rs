@@ -1,4 +1,9 @@
-//! Evaluates a pattern's conditions and aggregates for the current row, as the next row of each partial match (run).
+//! Evaluates the DEFINE conditions of a `MATCH_RECOGNIZE` for the current row, as the next row of each run (partial
+//! match).
+//!
+//! A condition reads items: FIRST, LAST or aggregate values over a run's rows. Each run carries the encoded state of
+//! the aggregates that conditions read. To add the current row, those states are loaded into GROUP BY accumulators,
+//! with one group per run.
 
 use super::{CANNOT_READ_VALUES, Condition, PatternAggregate, PatternExpressions, RowConditionResults};
 use crate::error::Result;
@@ -16,6 +21,7 @@ pub struct CurrentPatternRow<'a> {
     pub expressions: &'a mut PatternExpressions,
     pub batch: &'a RecordBatch,
     pub row: usize,
+    /// The results of the conditions that read only the current row, computed beforehand for the whole batch.
     pub row_results: &'a RowConditionResults,
     pub now_ms: i64,
 }
@@ -33,6 +39,7 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
 
         // Take the condition out while it is evaluated, because reading its items borrows all the expressions.
         let mut condition = std::mem::replace(&mut self.expressions.conditions[variable], Condition::Always);
+        // The other kinds of condition have returned above.
         let Condition::PerRun(compiled, read_items) = &mut condition else { return Ok(vec![true; runs.len()]) };
         let evaluated = self
             .read_item_values(variable, rows, runs, read_items)
@@ -119,7 +126,8 @@ impl CurrentPatternRow<'_> {
         Ok(values)
     }
 
-    /// Computes the `wanted` aggregates over each partial match's rows plus the current row.
+    /// Computes the `wanted` aggregates over each run's rows plus the current row. The result for run i is left in
+    /// group i of the aggregate's accumulators.
     fn accumulate_current_row(
         &mut self,
         variable: usize,
@@ -129,6 +137,7 @@ impl CurrentPatternRow<'_> {
     ) -> Result<()> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
         let repeated_row = UInt32Array::from(vec![self.row as u32; runs.len()]);
+        // The current row, repeated for each run. It is built when the first aggregate needs it.
         let mut columns = None;
         let carried_aggregates =
             self.expressions.aggregates.iter_mut().filter(|aggregate| aggregate.is_read_by_condition).enumerate();
@@ -147,17 +156,21 @@ impl CurrentPatternRow<'_> {
                 }
             }
 
+            // An aggregate such as `SUM(a.v)` takes only the rows of its own variable.
             if self.expressions.items[*item].variable.is_none_or(|item_variable| item_variable == variable) {
                 if columns.is_none() {
                     columns = Some(gather_rows(self.batch.columns(), &repeated_row, CANNOT_READ_VALUES)?);
                 }
+                // All copies are the same row, so each is at offset 0 from its row number.
                 let row_offsets = vec![0; runs.len()];
                 let columns = columns.as_deref().unwrap_or_default();
+                let current_row_number = rows.next_row_number() - 1;
+                let retraction_signs = None;
                 accumulators.update(
                     &groups,
                     columns,
-                    None,
-                    rows.next_row_number() - 1,
+                    retraction_signs,
+                    current_row_number,
                     RowSelection::Some(&row_offsets),
                 )?;
             }

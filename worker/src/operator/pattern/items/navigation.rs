@@ -1,4 +1,7 @@
-//! Reads the values that FIRST and LAST select from the rows of partial matches (runs).
+//! Reads the values that FIRST and LAST select from the rows of partial `MATCH_RECOGNIZE` matches (runs).
+//!
+//! An item is one input of a condition, such as `LAST(a.price, 1)`. A run's path records which of its key's numbered
+//! rows belong to which pattern variable, and so determines the row that an item reads.
 //!
 //! For a few runs, only the rows that they read are decoded. For many, all retained rows are decoded once and cached.
 
@@ -27,8 +30,8 @@ struct ItemRead {
 }
 
 impl PatternExpressions {
-    /// Returns one column for each input of the pattern's conditions and measures. A `wanted` input that is not an
-    /// aggregate gets one value per match; the others get a single NULL.
+    /// Returns a column for each item. A `wanted` FIRST or LAST gets one value per path; the others get a single NULL.
+    /// If `next_row_variable` is set, the current row counts as a row of that variable in each path.
     pub(super) fn read_navigation_values(
         &self,
         wanted: &BTreeSet<usize>,
@@ -53,6 +56,11 @@ impl PatternExpressions {
     }
 
     fn read_from_column_cache(&self, reads: &[ItemRead], rows: &mut PatternRowBuffer) -> Result<Vec<ArrayRef>> {
+        // The indexes into `arrays` below.
+        const NULL: usize = 0;
+        const OLDER: usize = 1;
+        const RECENT: usize = 2;
+
         let cache = self.update_column_cache(rows)?;
 
         let mut values = self.nulls.clone();
@@ -62,9 +70,9 @@ impl PatternExpressions {
             let sources: Vec<(usize, usize)> = row_numbers
                 .iter()
                 .map(|row| match *row {
-                    None => (0, 0),
-                    Some(row) if row < cache.recent_start => (1, (row - cache.start) as usize),
-                    Some(row) => (2, (row - cache.recent_start) as usize),
+                    None => (NULL, 0),
+                    Some(row) if row < cache.recent_start => (OLDER, (row - cache.start) as usize),
+                    Some(row) => (RECENT, (row - cache.recent_start) as usize),
                 })
                 .collect();
             values[*item] = interleave(&arrays, &sources).internal(|| CANNOT_READ_VALUES.into())?;
@@ -98,14 +106,17 @@ impl PatternExpressions {
         Ok(values)
     }
 
-    /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded.
+    /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded. Appending
+    /// copies an array, so they go into the short `recent` columns, which are only rarely appended to the `older` ones.
     fn update_column_cache<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
         let first = rows.first;
         let end = rows.next_row_number();
+        // Discard a cache that ends before the first retained row.
         let cache = rows.decoded_columns.take().filter(|cache| cache.end >= first);
 
         let first_new_row = cache.as_ref().map_or(first, |cache| cache.end);
         let mut new_columns = self.decode_rows((first_new_row..end).map(|row| rows.get(row)))?;
+        // Columns that no condition reads stay empty.
         for (index, column) in new_columns.iter_mut().enumerate() {
             if !self.navigated_columns.contains(&index) {
                 *column = column.slice(0, 0);
@@ -174,6 +185,7 @@ impl PatternExpressions {
                 if is_final {
                     put_bytes(encoded.row(run_index).as_ref(), out)
                 } else {
+                    // The item needs `offset + 1` rows to have a value. More rows make no difference.
                     out.extend_from_slice(&count.min(offset + 1).to_le_bytes())
                 }
             }

@@ -4,6 +4,16 @@ use super::ScalarValue;
 use super::ScalarValue::{Encoded, Float, Int, Null};
 use ef_proto::schema::DataType;
 
+const NULL_MARKER: u8 = 0;
+const NON_EMPTY_MARKER: u8 = 2;
+const CONTINUATION_MARKER: u8 = 255;
+
+/// The sizes of a string's blocks, each with the byte that follows it.
+const SMALL_BLOCK_BYTES: usize = 8 + 1;
+const LARGE_BLOCK_BYTES: usize = 32 + 1;
+/// Large blocks follow the first marker and four small blocks.
+const LARGE_BLOCKS_OFFSET: usize = 1 + 4 * SMALL_BLOCK_BYTES;
+
 /// How a column is laid out in Arrow's row format. Each value begins with a byte that is 0 for NULL.
 #[derive(Clone, Copy)]
 pub enum FieldEncoding {
@@ -34,7 +44,7 @@ impl FieldEncoding {
         })
     }
 
-    /// The length of the value at the start of `bytes`.
+    /// The length of the value at the start of `bytes`, including its marker byte.
     #[inline]
     pub(super) fn value_length(self, bytes: &[u8]) -> usize {
         match self {
@@ -43,11 +53,11 @@ impl FieldEncoding {
             FieldEncoding::Float32 => 5,
             FieldEncoding::Float64 => 9,
             FieldEncoding::Decimal => 17,
-            FieldEncoding::Bytes if bytes[0] < 2 => 1,
+            FieldEncoding::Bytes if bytes[0] < NON_EMPTY_MARKER => 1,
             FieldEncoding::Bytes => {
-                let mut length = 10;
-                while bytes[length - 1] == 255 {
-                    length += if length < 37 { 9 } else { 33 };
+                let mut length = 1 + SMALL_BLOCK_BYTES;
+                while bytes[length - 1] == CONTINUATION_MARKER {
+                    length += if length < LARGE_BLOCKS_OFFSET { SMALL_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
                 }
                 length
             }
@@ -56,7 +66,7 @@ impl FieldEncoding {
 
     #[inline]
     pub(super) fn decode_value(self, bytes: &[u8]) -> ScalarValue<'_> {
-        if bytes[0] == 0 {
+        if bytes[0] == NULL_MARKER {
             return Null;
         }
 
@@ -76,7 +86,7 @@ impl FieldEncoding {
     }
 }
 
-/// Decodes the integer of `width` bytes that follows the null marker.
+/// Decodes the integer of `width` bytes that follows the marker byte. The XOR restores its inverted sign bit.
 #[inline]
 fn decode_integer(bytes: &[u8], width: usize) -> i64 {
     // Fast path: read eight bytes at once, and shift out those of later columns.
