@@ -218,6 +218,7 @@ fn is_known_key(key: &str) -> bool {
 
 fn find_similar_key(key: &str) -> Option<&'static str> {
     let lowercase = key.to_lowercase();
+    // Allow one typo in six characters, and at least two.
     let max_distance = (key.chars().count() / 6).max(2);
 
     let closest = known_setting_keys().min_by_key(|known_key| edit_distance(known_key, &lowercase))?;
@@ -322,7 +323,9 @@ fn is_time_zone(value: &str) -> bool {
 /// user is there to restart it, and stores its checkpoints locally.
 pub fn apply_site_defaults(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], is_at_site: bool) {
     if is_at_site {
+        // Some options, such as the checkpoint directory, apply only to the top tier.
         config.retain(|key, _| !job_config::is_for_the_top(key));
+        // Retain three checkpoints, unless the job sets a number under the current key or that of Flink 1.x.
         if !config.contains_key(job_config::RETAINED) {
             config.entry(job_config::RETAINED_BEFORE.into()).or_insert_with(|| "3".into());
         }
@@ -333,6 +336,7 @@ pub fn apply_site_defaults(config: &mut BTreeMap<String, String>, operators: &[P
         _ => false,
     });
     if sends_over_bridge || is_at_site {
+        // Tolerate any number of failed checkpoints.
         config.entry(job_config::TOLERABLE.into()).or_insert_with(|| i32::MAX.to_string());
     }
 }

@@ -5,6 +5,9 @@
 //!
 //! Operator ids depend only on the first step ([`graph::id`]), so that parallelism, placement and SET options do not
 //! change them.
+//!
+//! A job can be divided among *tiers*, from devices up to the cloud; a *site* is one location in a tier. Each runs its
+//! own *part* of the job, which `options.cut` selects.
 
 pub mod config;
 pub mod graph;
@@ -68,10 +71,12 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
         inserts: &script.inserts,
         statement_spans: &statement_spans,
     };
+    // Row samples and error messages must not show images that have to stay in their tier.
     let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
     let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
     narrow::prune_unread_row_fields(&mut part.graph);
 
+    // The caller's parallelism for an operator takes precedence over the one that its table declares.
     let mut overrides = options.overrides.clone();
     for (node, parallelism) in table_parallelisms {
         overrides.entry(ids[node.0]).or_insert(parallelism);
@@ -83,6 +88,7 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
     let (operators, edges) =
         spread::parallelize_graph(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
 
+    // Workers parse these table options again, after filling in site labels and secrets.
     let deferred_options = deferred_by_node
         .into_iter()
         .map(|(node, deferred)| DeferredOptions { operator: ids[node.0], ..deferred })
@@ -130,6 +136,7 @@ fn build_job_graph(
 
     for insert in &script.inserts {
         lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
+        // A model guard judges predictions by their true labels, so it needs rows whose labels are final.
         lowering.needs_labels = match &insert.target {
             InsertTarget::Table(name) => {
                 catalog.tables.get(name).is_some_and(|table| table.connector_name() == Guard::CONNECTOR)
@@ -141,6 +148,7 @@ fn build_job_graph(
         sinks
             .add_insert(insert, relation, &mut lowering.graph)
             .map_err(|error| error.with_fallback_span(insert.span))?;
+        // The nodes that were just added belong to this statement.
         statement_spans.resize(lowering.graph.nodes.len(), insert.span);
     }
 
@@ -186,6 +194,7 @@ fn assemble_plan(
     config::apply_site_defaults(&mut config, &operators, settings.is_at_site);
     config::apply_camera_defaults(&mut config, &operators);
 
+    // The code of user-defined functions, by its digest.
     let modules = script
         .catalog
         .functions

@@ -1,4 +1,8 @@
-//! Writes the description of a plan's state, which its checkpoints store.
+//! Writes the JSON description of a plan's state, which its checkpoints store. When the job restarts with edited SQL,
+//! the description shows which state still fits, and which can be dropped without a loss (is *disposable*).
+//!
+//! A *meaning* describes what one operator's state contains. A *published* table is one that the job copies to its edge
+//! sites, for broadcast joins there.
 
 use super::{VALUES_TABLE, wording};
 use ef_proto::connector::{BroadcastOptions, SinkConnector};
@@ -8,13 +12,16 @@ use ef_proto::plan::{EdgeOutput, JoinKind, OperatorKind, Plan, PlanOperator};
 use ef_proto::state_transfer::{PublishedMeaning, StateDescription, StateMeanings, is_replayable};
 use std::collections::BTreeSet;
 
-/// The size up to which a plan has a whole description. It is below the limit for submitted plans.
+/// The maximum size of a plan together with its description. It is below the limit for submitted plans.
 const PLAN_BYTES_MAX: usize = 320 << 10;
 
+/// Returns the description, or only its hash if it would make the plan too large.
 pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
     let mut meanings = meanings.clone();
-    // Each worker fills in these options, so the plan has only placeholders.
-    for deferred in &plan.given {
+    // Each worker fills in site labels and secrets in these tables' options, so the planner does not know their
+    // location.
+    let deferred_options = &plan.given;
+    for deferred in deferred_options {
         meanings.entry(deferred.operator).and_modify(|meaning| meaning.location.clear());
     }
 
@@ -24,6 +31,7 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
         .filter(|operator| has_disposable_state(plan, operator))
         .map(|operator| operator.id)
         .collect();
+    // The state of these joins is disposable once the listed sources have finished.
     let disposable_after =
         plan.operators.iter().filter_map(|join| Some((join.id, list_bounded_sources_of_join(plan, join)?))).collect();
     let published =
@@ -38,7 +46,7 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
     }
 }
 
-/// None unless the operator publishes the rows of a table that cannot be read again.
+/// None unless the operator is a sink that publishes a table whose source cannot be replayed.
 fn describe_published_table(plan: &Plan, operator: &PlanOperator) -> Option<PublishedMeaning> {
     let OperatorKind::Sink(sink) = &operator.kind else { return None };
     let SinkConnector::Described(spec) = &sink.connector else { return None };
@@ -56,12 +64,13 @@ fn describe_published_table(plan: &Plan, operator: &PlanOperator) -> Option<Publ
     })
 }
 
-/// Names the input columns of an operator, and adds their source and conditions to `selection`. None if the source can
-/// be read again, or if anything but projections and filters lies between the two.
+/// Names the input columns of an operator by how they are computed, and adds the id of their source and the filters
+/// since then to `source_and_filters`. None if the source can be replayed, or if anything but projections and filters
+/// lies between the two.
 fn trace_input_column_names(
     plan: &Plan,
     operator: OperatorId,
-    selection: &mut BTreeSet<String>,
+    source_and_filters: &mut BTreeSet<String>,
 ) -> Option<Vec<String>> {
     let [edge] = plan.inputs_of(operator).collect::<Vec<_>>()[..] else { return None };
     if edge.output != EdgeOutput::Main {
@@ -71,25 +80,29 @@ fn trace_input_column_names(
     let input = plan.operator(edge.from)?;
     match &input.kind {
         OperatorKind::Source(source) if !is_replayable(&source.connector) => {
-            selection.insert(input.id.to_string());
+            source_and_filters.insert(input.id.to_string());
             Some(wording::name_source_columns(source, &input.schema))
         }
         OperatorKind::Calc(calc) => {
-            let names = trace_input_column_names(plan, input.id, selection)?;
+            // Another version of a user-defined function's module may produce other rows.
+            let with_modules = true;
+            let names = trace_input_column_names(plan, input.id, source_and_filters)?;
             for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
-                selection.insert(wording::describe_expr(condition, &names, true));
+                source_and_filters.insert(wording::describe_expr(condition, &names, with_modules));
             }
-            Some(calc.project.iter().map(|expr| wording::describe_expr(expr, &names, true)).collect())
+            Some(calc.project.iter().map(|expr| wording::describe_expr(expr, &names, with_modules)).collect())
         }
         _ => None,
     }
 }
 
-/// Whether the state is only a copy of rows that the SQL, a source table or a sink table has.
+/// Whether the state only duplicates rows that also exist in a VALUES clause, a source table or a sink table.
 fn has_disposable_state(plan: &Plan, operator: &PlanOperator) -> bool {
     match &operator.kind {
         OperatorKind::Source(source) => source.table == VALUES_TABLE || operator.kind.copied_table().is_some(),
+        // An upsert materializer, or a changelog normalizer on whose retractions no other state depends.
         OperatorKind::TopN(top) => top.materializes || top.normalizes && !plan.feeds_state(operator.id),
+        // A broadcast join, or the sink that publishes its table.
         kind => kind.shared_input().is_some() || kind.published_stream().is_some(),
     }
 }
@@ -110,6 +123,8 @@ fn list_bounded_sources_of_join(plan: &Plan, operator: &PlanOperator) -> Option<
         _ => return None,
     };
 
+    // Collect all operators upstream of the bounded input, then keep those without inputs. One backward pass suffices,
+    // because operators are in topological order.
     let mut upstream: Vec<OperatorId> = list_input_operators(plan, operator.id, table_input).collect();
     for earlier in plan.operators.iter().rev() {
         if upstream.contains(&earlier.id) {

@@ -53,7 +53,8 @@ fn format_node_signature(node: &GraphNode, graph: &OperatorGraph, node_hashes: &
     }
 
     let mut signature = node.kind.about().identity();
-    // A join that holds rows back has other state than one that emits them at once, and a job may have both.
+    // An interval join may hold each row until its time bound (its horizon) has passed. Its state differs from that of
+    // the same join without the delay, and a job may have both.
     if matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()) {
         signature.push_str(" after the horizon");
     }
@@ -66,6 +67,7 @@ fn format_node_signature(node: &GraphNode, graph: &OperatorGraph, node_hashes: &
     for (index, ports) in node.inputs.iter().enumerate() {
         let mut port_signatures: Vec<String> =
             ports.iter().map(|port| format_port_signature(*port, graph, node_hashes)).collect();
+        // The order of a union's branches must not affect the id.
         port_signatures.sort();
         let _ = write!(signature, " input {index}: {}", port_signatures.join(" "));
     }
@@ -96,6 +98,7 @@ fn format_calc_signature_without_row_kind(
     let inputs = format_input_hash(port, node_hashes);
     let row_kind_column = schema.len() - 1;
     let mut stripped = calc.clone();
+    // A Calc that does not forward the row kind filters out the deleted rows instead. Leave that condition out.
     if calc.project.last().is_none_or(|last| last.kind != ExprKind::Column(row_kind_column)) {
         stripped.filter =
             stripped.filter.and_then(|filter| remove_first_condition(filter, &build_not_deleted_filter(schema)));

@@ -1,7 +1,8 @@
-//! Finds the joins that attach late labels to predictions, and the operators that depend on them.
+//! Finds the joins that attach *labels* (true outcomes, which arrive later) to a model's predictions, and the operators
+//! that depend on them.
 //!
 //! The *horizon* of a row in an interval join is the time after which no label can match it. A *guard* counts the
-//! mistakes of each model version during a rollout.
+//! mistakes of each model version while a candidate is rolled out to replace the current version, the champion.
 
 use super::{GraphNode, OperatorGraph};
 use ef_proto::plan::OperatorKind;
@@ -17,6 +18,7 @@ pub fn mark_nodes_after_horizon_joins(graph: &OperatorGraph) -> Vec<bool> {
 /// A notice for each guard whose labels come from a join without time bounds, which has no horizon to wait for.
 pub fn list_unbounded_label_join_notices(graph: &OperatorGraph) -> Vec<String> {
     let is_scored = mark_matching_and_downstream_nodes(graph, |node| matches!(node.kind, OperatorKind::Score(_)));
+    // Start at each regular join that reads predictions, and whose inputs are both unbounded.
     let has_no_horizon = mark_matching_and_downstream_nodes(graph, |node| {
         matches!(&node.kind, OperatorKind::Join(join) if join.interval.is_none())
             && node.inputs.iter().flatten().any(|port| is_scored[port.node.0])

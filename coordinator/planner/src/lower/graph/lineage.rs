@@ -1,5 +1,11 @@
 //! Follows rows from their tables through a job's operators, and names each column by how it was computed.
-//! [`super::meaning`] describes state with these names. Checkpoints store them, so their wording must not change.
+//!
+//! For `SELECT price * 2 AS p FROM orders WHERE paid`, the *lineage* has the origin `orders`, the filter `paid`, and
+//! one column that is named after `price * 2`, whatever its alias or position. A union has a lineage for each branch.
+//!
+//! [`super::meaning`] describes each operator's state with these names (a [`StateMeaning`], whose `what` describes the
+//! operator itself), so that an edited job can find the state that still fits. The names are only compared, never
+//! parsed. Checkpoints store them, so their wording must not change.
 
 use super::wording::{self, describe_expr, hash_if_too_long};
 use super::{GraphNode, OperatorGraph, OutputPort};
@@ -51,7 +57,8 @@ impl RowLineage {
     }
 
     fn apply_calc(&mut self, calc: &Calc, is_changelog: bool) {
-        // A new module applies to later rows, but its retractions would not match the rows of the old one.
+        // Over insert-only rows, a new version (module) of a user-defined function simply applies to later rows. Over a
+        // changelog, its retractions would not match the old version's rows, so the version is part of the name.
         let with_modules = is_changelog;
 
         for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
@@ -71,10 +78,11 @@ impl RowLineage {
     }
 
     fn apply_array_aggregate(&mut self, aggregate: &ArrayAggregate, node: &GraphNode) {
-        let consumed = self.columns.split_off(aggregate.passed);
+        let forwarded_count = aggregate.passed;
+        let consumed = self.columns.split_off(forwarded_count);
         let description = format!("{} of {consumed:?}", node.kind.about().identity());
 
-        for index in 0..node.schema.len() - aggregate.passed {
+        for index in 0..node.schema.len() - forwarded_count {
             self.columns.push(hash_if_too_long(format!("{index} {description}")));
         }
     }
@@ -91,15 +99,17 @@ impl RowLineage {
         self.columns.extend(table_columns.iter().map(|column| hash_if_too_long(format!("{column} of {lookup}"))));
         self.columns.truncate(output.len());
 
-        let condition = join.filter.as_ref().map(|filter| describe_expr(filter, &self.columns, false));
+        let with_modules = false;
+        let condition = join.filter.as_ref().map(|filter| describe_expr(filter, &self.columns, with_modules));
         self.add_filter(hash_if_too_long(format!("outer {} {lookup} {table_filters:?} {condition:?}", join.outer)));
     }
 
-    /// Such an operator, for example a learner, stores no rows. Its results depend on what it has learned, and not on
-    /// the other columns.
+    /// For an operator that has state but stores no rows, and only appends columns, such as a model learner. The new
+    /// columns are named after its `description` alone.
     fn apply_column_appender(&mut self, node: &GraphNode, description: &str) {
         match node.kind {
             OperatorKind::Track(_) => self.origin = hash_if_too_long(format!("{description} of {}", self.origin)),
+            // The operator for time-series aggregates first appends a flag that marks its input rows.
             OperatorKind::Figures(_) => self.columns.push(wording::IS_INPUT_ROW.into()),
             _ => {}
         }
@@ -131,7 +141,7 @@ impl RowLineage {
         }
     }
 
-    /// For an operator with a single input.
+    /// For a stateful operator with a single input. Its results are new rows, so they get a new origin.
     fn apply_stateful_operator(&mut self, node: &GraphNode, id: OperatorId, meaning: &StateMeaning) {
         if meaning.is_updated {
             self.columns.pop(); // drop the row kind column
@@ -184,6 +194,7 @@ impl<'a> LineageTracer<'a> {
         lineages.sort();
         lineages.dedup();
 
+        // Joins of unions multiply lineages. Beyond the limit, identify the rows by the operator's id alone.
         if lineages.len() > LINEAGES_MAX {
             lineages = vec![RowLineage::with_positional_columns(id.to_string(), node, id)];
         }
@@ -214,7 +225,7 @@ impl<'a> LineageTracer<'a> {
         node.inputs.iter().map(|ports| merge_column_names(&self.list_lineages(ports))).collect()
     }
 
-    /// Whether these are the rows that an operator emits, and not for example their items.
+    /// Whether `rows` still have the origin that `operator` gave them. An UNNEST in between, for example, changes it.
     pub fn is_output_of(&self, operator: OperatorId, rows: &RowLineage) -> bool {
         self.ids
             .iter()
@@ -243,6 +254,7 @@ impl<'a> LineageTracer<'a> {
                 self.map_input_lineages(node, &|rows| rows.apply_array_aggregate(aggregate, node))
             }
 
+            // Merging partial results into fewer ones does not change what they describe.
             OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Merge => {
                 self.list_lineages(&node.inputs[0])
             }
@@ -255,6 +267,7 @@ impl<'a> LineageTracer<'a> {
                     rows.columns.truncate(window.keys.len() + window.aggregates.len());
                     rows.append_result_columns(node, &meaning.expect("it has state").what);
                 }),
+            // A broadcast join.
             OperatorKind::TemporalJoin(join) if join.shared.is_some() => {
                 let table = self.list_lineages(&node.inputs[1]);
                 self.map_input_lineages(node, &|rows| rows.apply_broadcast_join(join, &table, &node.schema))
@@ -285,6 +298,7 @@ impl<'a> LineageTracer<'a> {
     /// Describes a join's output separately for each pair of left and right origin, so that adding a table to one side
     /// does not change the descriptions of the other pairs.
     fn derive_join_lineages(&self, node: &GraphNode, id: OperatorId, meaning: &StateMeaning) -> Vec<RowLineage> {
+        // If the join's condition is not part of its state's description, it counts as a filter on its output.
         let conditions = match &node.kind {
             OperatorKind::Join(join) if wording::is_state_independent_of_condition(join) => {
                 wording::describe_condition(join, &self.name_input_columns(node))
@@ -309,6 +323,7 @@ impl<'a> LineageTracer<'a> {
                 for (column, name) in lineage.columns.iter_mut().zip(stored_names) {
                     *column = name;
                 }
+                // The row kind gets an empty name, because its position changes with the number of columns.
                 if node.changelog
                     && let Some(row_kind) = lineage.columns.last_mut()
                 {
@@ -321,6 +336,7 @@ impl<'a> LineageTracer<'a> {
     }
 }
 
+/// Names each column that a join stores by its side (0 or 1), and by what it is computed from in that side's origin.
 fn name_stored_join_columns(meaning: &StateMeaning, side_origins: [&String; 2]) -> impl Iterator<Item = String> {
     meaning.stored.iter().zip(side_origins).enumerate().flat_map(|(side, (columns, origin))| {
         columns.iter().map(move |column| hash_if_too_long(format!("{side} {:?}", column.of[origin])))

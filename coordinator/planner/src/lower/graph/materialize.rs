@@ -1,4 +1,5 @@
-//! Decides which inputs of an upsert sink need a materializer.
+//! Decides which inputs of an upsert sink need a *materializer*, like Flink's SinkUpsertMaterializer: an operator that
+//! turns changes which may arrive out of order into correct upserts.
 //!
 //! An *upsert key* of a stream is a set of columns that identify one row at any time, and whose changes stay in order.
 //! If the sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an
@@ -12,6 +13,9 @@ use ef_proto::function::marks::VOLATILE;
 use ef_proto::plan::{Calc, ColumnOrigin, EdgeOutput, JoinKind, OperatorKind, OutputChangelogMode};
 use ef_proto::schema::DataType;
 use std::collections::BTreeSet;
+
+/// The lifetime of rows whose state never expires.
+pub const FOREVER_MS: u64 = u64::MAX;
 
 /// The values of `table.exec.sink.upsert-materialize`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +41,12 @@ impl UpsertMaterialize {
 struct StreamChanges {
     /// Whether an operator with state retracts rows. A table's own retractions may lack columns, so they do not count.
     is_updated: bool,
+    /// Whether there are any retractions, including a table's own.
     has_retractions: bool,
     upsert_key: Option<BTreeSet<usize>>,
     /// The columns in which a retraction may differ from the row that it retracts.
     volatile: BTreeSet<usize>,
+    /// For how long a row may still be retracted. 0 unless `is_updated`.
     lifetime_ms: u64,
 }
 
@@ -59,7 +65,8 @@ impl ChangeAnalysis {
         analysis
     }
 
-    /// The inputs of a sink that must be materialized, and the columns that are not compared. None if there are none.
+    /// The inputs of a sink that must be materialized, and their volatile columns, which the materializer must ignore
+    /// when it matches a retraction with its row. None if no input needs it.
     pub fn select_inputs_to_materialize(
         &self,
         graph: &OperatorGraph,
@@ -86,7 +93,7 @@ impl ChangeAnalysis {
         Some((updated_ports, Vec::from_iter(changes.volatile)))
     }
 
-    /// For how long a row of these outputs may still be retracted. `u64::MAX`: forever.
+    /// For how long a row of these outputs may still be retracted. It may be [`FOREVER_MS`].
     pub fn row_lifetime_ms(&self, ports: &[OutputPort]) -> u64 {
         self.merge_changes(ports).lifetime_ms
     }
@@ -99,6 +106,7 @@ impl ChangeAnalysis {
         {
             merged.is_updated |= changes.is_updated;
             merged.has_retractions |= changes.has_retractions;
+            // Two branches may have rows with the same key, so a union has no upsert key.
             merged.upsert_key = if ports.len() == 1 { changes.upsert_key.clone() } else { None };
             merged.volatile.extend(&changes.volatile);
             merged.lifetime_ms = merged.lifetime_ms.max(changes.lifetime_ms);
@@ -126,7 +134,8 @@ pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool
     !ChangeAnalysis::new(graph).merge_changes(ports).volatile.is_empty()
 }
 
-/// The check of the PRIMARY KEY also accepts expressions of a GROUP BY's keys, and trusts that they tell groups apart.
+/// Whether each key of the upstream GROUP BY or Top-N is used to compute a column of the PRIMARY KEY. Like the
+/// validation of sinks, this trusts that such an expression distinguishes the groups.
 fn primary_key_covers_update_keys(graph: &OperatorGraph, ports: &[OutputPort], primary_key: &[usize]) -> bool {
     let [port] = ports else { return false };
     let origins = upsert::find_partitioning_origins(graph, *port).unwrap_or_default();
@@ -136,7 +145,7 @@ fn primary_key_covers_update_keys(graph: &OperatorGraph, ports: &[OutputPort], p
 }
 
 fn emits_retractions(kind: &OperatorKind, inputs: &[StreamChanges]) -> bool {
-    // FROM_CHANGELOG computes the row kind.
+    // A CASE in the row kind column comes from FROM_CHANGELOG, which can turn any row into a retraction.
     if let OperatorKind::Calc(calc) = kind
         && calc.project.last().is_some_and(|row_kind| matches!(row_kind.kind, ExprKind::Case { .. }))
     {
@@ -168,8 +177,8 @@ fn derive_volatile_columns(graph: &OperatorGraph, node: &GraphNode, inputs: &[St
 
 /// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may prolong.
 fn derive_row_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
-    let left_ms = kind.ttl_ms(0).unwrap_or(u64::MAX);
-    let right_ms = kind.ttl_ms(1).unwrap_or(u64::MAX);
+    let left_ms = kind.ttl_ms(0).unwrap_or(FOREVER_MS);
+    let right_ms = kind.ttl_ms(1).unwrap_or(FOREVER_MS);
 
     match kind {
         OperatorKind::Join(join) => match join.kind {
@@ -188,7 +197,9 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
         OperatorKind::GroupAggregate(group) => Some((0..group.keys.len()).collect()),
         OperatorKind::TopN(top) if top.limit == 1 => Some(top.keys.iter().copied().collect()),
         OperatorKind::TopN(top) if top.numbered => {
-            Some(top.keys.iter().copied().chain([node.schema.len() - 2]).collect())
+            // The output ends with the row number and the row kind.
+            let row_number_column = node.schema.len() - 2;
+            Some(top.keys.iter().copied().chain([row_number_column]).collect())
         }
         OperatorKind::Calc(calc) => {
             inputs[0].upsert_key.as_ref()?.iter().map(|key| find_key_column(calc, *key)).collect()

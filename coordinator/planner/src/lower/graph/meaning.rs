@@ -1,9 +1,11 @@
-//! The meaning of each operator's state ([`StateMeaning`]), derived from the graph of the whole job before it is
-//! divided.
+//! Describes what each operator's state contains: its *meaning* ([`StateMeaning`]). When a job's SQL is edited,
+//! operator ids may change, and the old state is matched with the new operators by comparing meanings.
 //!
-//! [`super::lineage`] follows rows from the tables. A column is named by the table columns that it is computed from,
-//! not by its position, and conditions are recorded separately. So a change that does not affect what an operator
-//! counts does not change its meaning.
+//! A meaning has the operation (`what`), its aggregate calls (`parts`), and its inputs by *origin*: the table or
+//! operator that the rows come from. For each origin, the `of` of a call or column records what it is computed from.
+//!
+//! [`super::lineage`] names columns by the table columns behind them, not by position, and records filters separately.
+//! So an edit that does not affect what an operator stores does not change its meaning.
 
 use super::columns::insert_kind_literal;
 use super::lineage::{LineageTracer, RowLineage, format_aggregate_call, merge_column_names};
@@ -63,6 +65,8 @@ impl MeaningBuilder<'_> {
                 meaning.table_sources = self.list_upstream_sources(&node.inputs[1]);
             }
 
+            // These operators can keep their state when their output columns change, so record which columns they have
+            // now.
             let may_change_columns = !meaning.stored.is_empty()
                 || node.kind.shared_input().is_some()
                 || wording::appends_columns(&node.kind);
@@ -85,6 +89,8 @@ impl MeaningBuilder<'_> {
         if matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges()) {
             let mut merged = self.merge_partial_aggregate_meanings(node);
             if is_partial {
+                // The prefix `slices` marks partial results: once for the first phase, and twice for an intermediate
+                // merge.
                 merged.what = format!("slices slices {}", merged.what);
                 merged.is_partial = true;
             }
@@ -93,14 +99,16 @@ impl MeaningBuilder<'_> {
 
         let first_input = node.inputs.first().map(|ports| self.main_output_schema(ports)).unwrap_or_default();
         let input_names = self.tracer.name_input_columns(node);
-        let row_store = wording::describe_row_storing_operator(&node.kind, &input_names);
-        let stores_rows = row_store.is_some();
+        let row_store_description = wording::describe_row_storing_operator(&node.kind, &input_names);
+        let stores_rows = row_store_description.is_some();
 
         let (keys, calls) = node.kind.grouped().unwrap_or_default();
+        // The order of the keys is only recorded if there are several.
         let key_fields = if keys.len() > 1 { &node.schema.fields[..keys.len()] } else { &[] };
+        // The operator that prepares time-series aggregates has state only on behalf of the aggregate after it.
         let is_auxiliary = matches!(node.kind, OperatorKind::Figures(_));
         let mut meaning = StateMeaning {
-            what: row_store.unwrap_or_else(|| describe_operator(&node.kind, &input_names, &first_input)),
+            what: row_store_description.unwrap_or_else(|| describe_operator(&node.kind, &input_names, &first_input)),
             key_columns: key_fields.iter().map(describe_stored_column).collect(),
             is_auxiliary,
             keys: keys.len(),
@@ -117,7 +125,9 @@ impl MeaningBuilder<'_> {
             self.add_input_to_meaning(&mut meaning, node, input_index, stores_rows);
         }
 
-        if !meaning.is_updated || meaning.inputs.len() == node.inputs.len() {
+        // `retracted_by` is only needed if a union mixes several origins into one updating input.
+        let has_one_origin_per_input = meaning.inputs.len() == node.inputs.len();
+        if !meaning.is_updated || has_one_origin_per_input {
             meaning.retracted_by.clear();
         }
         meaning
@@ -137,11 +147,13 @@ impl MeaningBuilder<'_> {
 
         meaning.is_updated |= is_changelog;
         if stores_rows {
+            // The row kind, which is the last column of a changelog, is not stored.
             let fields = &schema.fields[..schema.len() - usize::from(is_changelog)];
             meaning.stored.push(fields.iter().map(describe_stored_column).collect());
         }
 
         for lineage in self.tracer.list_lineages(ports) {
+            // Distinguish the two sides of a self-join.
             let origin = if input_index == 0 {
                 lineage.origin.clone()
             } else {
@@ -149,8 +161,8 @@ impl MeaningBuilder<'_> {
             };
             record_column_origins(meaning, &node.kind, &origin, &lineage);
 
-            let is_insert_only =
-                !is_changelog || lineage.columns.last() == Some(&describe_expr(&insert_kind_literal(), &[], true));
+            // Record who retracts these rows: no operator (None), or the nearest stateful one.
+            let is_insert_only = !is_changelog || has_constant_insert_kind(&lineage);
             if is_insert_only {
                 meaning.retracted_by.entry(origin.clone()).or_default();
             } else if let Some(upstream) = lineage.last_stateful
@@ -247,6 +259,7 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
         OperatorKind::GroupAggregate(group) => {
             format!("groups by {:?}", list_sorted_key_types(&group.keys, first_input))
         }
+        // A broadcast join.
         OperatorKind::TemporalJoin(join) if let Some(key) = &join.shared => {
             format!("table by {key:?} copied {}", join.copied)
         }
@@ -275,6 +288,7 @@ fn describe_read_columns(kind: &OperatorKind, lineage: &RowLineage, input: &Sche
         return format!("{names:?}");
     }
 
+    // The description of such an operator already names the columns that it reads.
     if wording::appends_columns(kind) {
         return String::new();
     }
@@ -291,6 +305,7 @@ fn record_column_origins(meaning: &mut StateMeaning, kind: &OperatorKind, origin
     for (aggregate, call) in meaning.parts.iter_mut().zip(calls) {
         aggregate.of.entry(origin.to_owned()).or_default().insert(format_aggregate_call(call, &lineage.columns));
     }
+    // The last entry of `stored` belongs to the input that is being added.
     for (column, name) in meaning.stored.last_mut().into_iter().flatten().zip(&lineage.columns) {
         column.of.entry(origin.to_owned()).or_default().insert(name.clone());
     }
@@ -303,6 +318,12 @@ fn describe_stored_column(field: &Field) -> StoredColumn {
     StoredColumn { ty: field.ty.clone(), of: BTreeMap::new() }
 }
 
+/// Whether the row kind, which is the last column of a changelog, is the constant INSERT.
+fn has_constant_insert_kind(lineage: &RowLineage) -> bool {
+    let with_modules = true;
+    lineage.columns.last() == Some(&describe_expr(&insert_kind_literal(), &[], with_modules))
+}
+
 /// The types are sorted, because the order of grouping keys has no meaning.
 fn list_sorted_key_types(keys: &[usize], input: &Schema) -> Vec<String> {
     let mut types: Vec<String> = keys.iter().filter_map(|key| Some(input.fields.get(*key)?.ty.to_string())).collect();
@@ -310,7 +331,7 @@ fn list_sorted_key_types(keys: &[usize], input: &Schema) -> Vec<String> {
     types
 }
 
-/// The call's name has the column names of the query.
+/// The result's `name` uses the query's own column names. [`record_column_origins`] fills in its origins later.
 fn describe_aggregate_call(call: &AggregateCall, input: &Schema) -> AggregateMeaning {
     let column_names: Vec<String> = input.fields.iter().map(|field| field.name.clone()).collect();
     AggregateMeaning { call: call.clone(), name: format_aggregate_call(call, &column_names), of: BTreeMap::new() }

@@ -2,6 +2,10 @@
 //!
 //! Equal operators over equal inputs are one node, so a repeated subquery is computed once and has several readers.
 //! Column positions count, column names do not. A node is always added after its inputs.
+//!
+//! A *port* is one output of a node: its results, its late rows or its errors. An input with several ports is a union.
+//! A job can be divided among tiers, from edge sites to the cloud. A broadcast join at a site then reads a local *copy*
+//! of its table, which does not count as a *stream* input, because it is delivered separately.
 
 pub mod columns;
 pub mod description;
@@ -79,6 +83,7 @@ pub struct OperatorGraph {
     /// Raw table options, by node, that workers must parse again after filling in site labels or secrets; see
     /// [`DeferredOptions`].
     pub deferred_options: BTreeMap<NodeId, DeferredOptions>,
+    /// Each node by the text of its operator and inputs, for finding an equal one.
     by_content: HashMap<String, NodeId>,
 }
 
@@ -102,7 +107,27 @@ impl OperatorGraph {
         OutputPort { node, output: EdgeOutput::Main }
     }
 
-    /// These nodes, and all that their streams reach.
+    /// [`Self::get_or_add_node`] for an operator whose output has no row kind column.
+    pub fn get_or_add_insert_only_node(
+        &mut self,
+        kind: OperatorKind,
+        inputs: Vec<Vec<OutputPort>>,
+        schema: Schema,
+    ) -> OutputPort {
+        self.get_or_add_node(kind, inputs, schema, false)
+    }
+
+    /// [`Self::get_or_add_node`] for an operator whose output is a changelog.
+    pub fn get_or_add_changelog_node(
+        &mut self,
+        kind: OperatorKind,
+        inputs: Vec<Vec<OutputPort>>,
+        schema: Schema,
+    ) -> OutputPort {
+        self.get_or_add_node(kind, inputs, schema, true)
+    }
+
+    /// These nodes, and all downstream of them along [`GraphNode::stream_inputs`].
     pub fn list_downstream(&self, first: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let mut reached: BTreeSet<NodeId> = first.into_iter().collect();
         for (index, node) in self.nodes.iter().enumerate() {
@@ -113,7 +138,7 @@ impl OperatorGraph {
         reached
     }
 
-    /// The node, and all whose streams reach it.
+    /// The node, and all upstream of it along [`GraphNode::stream_inputs`].
     pub fn list_upstream(&self, last: NodeId) -> BTreeSet<NodeId> {
         let mut upstream = BTreeSet::from([last]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
@@ -137,7 +162,8 @@ impl OperatorGraph {
         ancestors
     }
 
-    /// Whether a source of images or a `TRACK` is upstream of the node, or an image model if the node still has BYTES.
+    /// Whether the node's rows come from a source of images or from object tracking (`TRACK`). Rows from an image model
+    /// count too while they have a BYTES column, except in jobs that keep an older edition of the planner's rules.
     pub fn is_downstream_of_images_or_tracks(&self, node: NodeId) -> bool {
         let mut follows_image_model = false;
         for ancestor in self.list_ancestors([node]) {
@@ -184,6 +210,7 @@ impl OperatorGraph {
             }
             let GraphNode { schema, changelog, .. } = self.nodes[port.node.0].clone();
             let kind = OperatorKind::Calc(Calc { filter: None, project: select_all_columns(&schema) });
+            // Set the schema afterwards: it already has the row kind column, which `push_node` would add again.
             let id = self.push_node(kind, vec![vec![port]], Schema::default(), changelog);
             self.nodes[id.0].schema = schema;
             distinct_ports.push(OutputPort { node: id, output: EdgeOutput::Main });
@@ -223,7 +250,9 @@ impl OperatorGraph {
         let mut reached = BTreeSet::from([port.node]);
         for (index, node) in self.nodes.iter().enumerate().rev() {
             if reached.contains(&NodeId(index)) {
-                let timed_inputs = node.inputs.iter().take(node.kind.shared_input().unwrap_or(usize::MAX));
+                // A broadcast input, which comes last, does not contribute to the watermark.
+                let broadcast_input = node.kind.shared_input();
+                let timed_inputs = node.inputs.iter().take(broadcast_input.unwrap_or(node.inputs.len()));
                 reached.extend(timed_inputs.flatten().map(|input| input.node));
             }
         }
@@ -262,7 +291,7 @@ impl OperatorGraph {
         let mut project = select_all_columns(schema);
         project.push(row_kind);
         let kind = OperatorKind::Calc(Calc { filter: None, project });
-        vec![self.get_or_add_node(kind, vec![ports], schema.clone(), true)]
+        vec![self.get_or_add_changelog_node(kind, vec![ports], schema.clone())]
     }
 }
 

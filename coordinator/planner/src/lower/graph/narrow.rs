@@ -94,6 +94,7 @@ fn find_read_fields(graph: &OperatorGraph, port: OutputPort) -> Vec<FieldUsage> 
             OperatorKind::Calc(calc) => {
                 calc.filter.iter().chain(&calc.project).for_each(|expr| mark_read_fields(expr, &mut usages))
             }
+            // Only a Calc selects fields. Any other reader needs whole columns.
             _ => usages.fill(FieldUsage::Whole),
         }
     }
@@ -189,6 +190,7 @@ fn rewrite_for_pruned_fields<'a>(expr: &mut Expr, usages: &'a [FieldUsage]) -> O
         ExprKind::Field { input, index } => {
             let Some(FieldUsage::Fields(fields)) = rewrite_for_pruned_fields(input, usages) else { return None };
             let old_index = *index;
+            // The new position is the number of remaining fields before this one.
             *index = fields.range(..old_index).count();
             &fields[&old_index]
         }

@@ -1,4 +1,6 @@
-//! Normalizers: the operators that turn a table's changes by PRIMARY KEY into a changelog that retracts whole rows.
+//! Adds *normalizers*, like Flink's ChangelogNormalize. A CDC event may carry only the key of the row that it updates
+//! or deletes. A normalizer stores the last row of each PRIMARY KEY, so that it can retract that whole row. It runs as
+//! a Top-N operator with a limit of 1.
 
 use super::upsert::keep_last_row_per_key;
 use super::{NodeId, OperatorGraph, OutputPort};
@@ -22,32 +24,36 @@ pub fn add_changelog_normalizer(
     let schema = Schema::new(columns.iter().map(|column| source_schema.fields[*column].clone()).collect());
 
     let mut input = source;
+    // The row kind is the last column. If only some of the others are needed, project them first.
     if columns.len() < row_kind {
         let project = columns.iter().chain([&row_kind]).map(|column| source_schema.column(*column)).collect();
-        input = graph.get_or_add_node(
+        input = graph.get_or_add_changelog_node(
             OperatorKind::Calc(Calc { filter: None, project }),
             vec![vec![source]],
             schema.clone(),
-            true,
         );
     }
 
     let keys: Vec<usize> = primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
+    // Marking the time column as volatile lets a deletion keep its own time, instead of that of the stored row.
     let volatile = version_time.and_then(|name| schema.index_of(name)).into_iter().collect();
     let normalizer =
         TopN { normalizes: true, replaces: has_duplicates, volatile, ..keep_last_row_per_key(&keys, ttl_ms) };
-    graph.get_or_add_node(OperatorKind::TopN(normalizer), vec![vec![input]], schema, true)
+    graph.get_or_add_changelog_node(OperatorKind::TopN(normalizer), vec![vec![input]], schema)
 }
 
 /// Makes each normalizer keep its rows for as long as any operator downstream does, because only it can retract them.
 pub fn extend_normalizer_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
     const FOREVER: u64 = u64::MAX;
 
+    // For each node, the longest time for which an operator downstream keeps its rows. It is filled from the sinks
+    // backwards.
     let mut needed_ms = vec![0; graph.nodes.len()];
     for (index, node) in graph.nodes.iter_mut().enumerate().rev() {
         if let OperatorKind::TopN(top) = &mut node.kind
             && normalizers.contains(&NodeId(index))
         {
+            // A TTL of None means forever.
             top.ttl_ms = top.ttl_ms.map(|ttl_ms| ttl_ms.max(needed_ms[index])).filter(|ttl_ms| *ttl_ms != FOREVER);
         }
 

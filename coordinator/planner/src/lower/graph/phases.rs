@@ -1,5 +1,8 @@
 //! Window aggregates in two phases. The first combines rows before an exchange, or at a site. The second merges its
 //! results into windows, and has the id that the operator has without a first phase.
+//!
+//! The first phase emits one row for each key and *slice*, an interval that no window boundary divides. The row has the
+//! keys, the accumulators of each call, the slice's end, and the number of input rows.
 
 use ef_proto::plan::{AggregateCall, AggregationPhase, OperatorKind, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -11,6 +14,7 @@ pub fn can_run_in_two_phases(aggregate: &WindowAggregate) -> bool {
     aggregate.phase == AggregationPhase::Single
         && !aggregate.late_output
         && aggregate.time != TimeDomain::Processing
+        // Only aligned windows have slices. Sessions do not.
         && aggregate.window.grid().is_some()
         && aggregate.aggregates.iter().all(AggregateCall::mergeable)
 }

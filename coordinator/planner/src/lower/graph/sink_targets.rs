@@ -1,4 +1,8 @@
-//! The targets of rows: the tables that they reach, and the table columns that each of their columns becomes.
+//! Traces backwards from the sinks which tables each operator's rows reach, and which table columns each column
+//! becomes.
+//!
+//! Streams between tiers (*bridges*) and their columns are named after these targets, because targets tend to stay the
+//! same when a job's SQL is edited.
 
 use super::columns::as_column_index;
 use super::{GraphNode, OperatorGraph, OutputPort};
@@ -32,7 +36,8 @@ pub struct ColumnTargets {
     pub fails_on_null: bool,
 }
 
-/// For each output column of each operator, the sink columns that it reaches.
+/// For each output column of each operator, the sink columns that it reaches. `drops_nulls` is whether sinks drop the
+/// rows that violate NOT NULL, instead of failing.
 pub fn trace_columns_to_sinks(
     graph: &OperatorGraph,
     drops_nulls: bool,
@@ -54,6 +59,7 @@ pub fn trace_columns_to_sinks(
                 };
 
                 targets.fails_on_null &= keeps_null;
+                // Tracing ends at state; see `ColumnTargets::columns`.
                 if node.kind.has_state() {
                     targets.columns.clear();
                 }
@@ -71,8 +77,11 @@ pub fn trace_columns_to_sinks(
 
 /// An input column that an operator passes on or aggregates, as one step in tracing the column to the sinks.
 struct ForwardedColumn {
+    /// The column's index in the input.
     from: usize,
+    /// Its index in the output.
     to: usize,
+    /// Whether a NULL in the input can become a NULL in the output. False for COUNT.
     keeps_null: bool,
 }
 
@@ -110,6 +119,7 @@ fn list_forwarded_columns(
     // Skip the global phase of a two-phase aggregate: its arguments are partial results, not the original columns.
     let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges());
     if !is_global && let Some((keys, calls)) = node.kind.grouped() {
+        // The results of the calls follow the keys.
         for (to, call) in (keys.len()..).zip(calls) {
             if let Some(from) = call.arg {
                 forwarded.push(ForwardedColumn { from, to, keeps_null: call.function != AggregateFunction::Count });

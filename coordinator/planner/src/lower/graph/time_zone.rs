@@ -48,6 +48,7 @@ fn apply_zone_to_cast(cast: &mut Expr, zone: &str) -> Result<(), String> {
             *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone)], to);
         }
         (DataType::String, DataType::TimestampLtz(unit)) => {
+            // The string is passed too, because it may have a zone offset of its own.
             let string = take_expr(input);
             let local_time = cast_if_needed(string.clone(), DataType::Timestamp(*unit), *safe);
             *cast = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone), string], to);
@@ -66,6 +67,7 @@ fn apply_zone_to_call(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
     match (builtin, args.first().map(|arg| &arg.ty)) {
         // As in Flink, DATE_FORMAT reads and writes a string in UTC.
         (Builtin::DateFormat, Some(DataType::String)) => {}
+        // The pattern letter `X` prints the zone's offset, so the function itself needs the zone.
         (Builtin::DateFormat, _) if needs_time_zone_handling(as_string_literal(&args[1]), |letter| letter == 'X') => {
             args.push(string_literal(zone))
         }
@@ -95,6 +97,7 @@ fn apply_zone_to_call(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
         }
 
         (Builtin::UnixTimestamp, Some(DataType::String)) => {
+            // The zone is the third argument, so an empty string stands in for a missing pattern.
             if args.len() == 1 {
                 args.push(string_literal(""));
             }

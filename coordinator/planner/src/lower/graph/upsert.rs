@@ -1,10 +1,9 @@
-//! Sinks that update rows by their primary key: whether the key can identify a query's updates, and whether the rows
-//! are partitioned by it already.
+//! Traces the keys by which a query updates its rows, to decide two things about an upsert sink: whether its primary
+//! key identifies the updated rows, and whether they are already partitioned by it.
 //!
-//! A query updates rows by the keys of its GROUP BY. The sink's primary key must distinguish these groups: each key of
-//! the GROUP BY is one of its columns, or is used to compute one. Otherwise the rows of two groups would overwrite and
-//! delete each other in an undefined order. The same holds for a changelog that is read, and the PRIMARY KEY of its
-//! table.
+//! The primary key must *cover* each key of the query's GROUP BY: contain it, or a column computed from it. With
+//! `GROUP BY a, b` and `PRIMARY KEY (a)`, `b` is uncovered, and two groups would overwrite and delete each other in an
+//! undefined order. The same holds for the keys of a Top-N, and for the PRIMARY KEY of a changelog source.
 
 use super::columns::as_column_index;
 use super::{NodeId, OperatorGraph, OutputPort};
@@ -22,6 +21,7 @@ pub struct KeyedOrigin {
     key_names: Vec<String>,
     /// Whether the last of the keys by which rows are updated is the row number of a Top-N.
     has_row_number: bool,
+    /// One entry for each column of the stream.
     columns: Vec<KeyDependency>,
 }
 
@@ -68,6 +68,7 @@ impl KeyedOrigin {
 /// The operators that partition the rows of a node output by key; several after a UNION. None: an operator in between
 /// may move rows to other subtasks.
 pub fn find_partitioning_origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
+    // A source is not known to be partitioned by any key.
     trace_keyed_origins(graph, port, &|_, _| None)
 }
 
@@ -85,6 +86,8 @@ pub fn find_update_keys(
     origins.unwrap_or_default()
 }
 
+/// Walks upstream through Calcs to the nearest keyed operator of each branch. None if a branch has none.
+/// `describe_source` decides whether a source counts as keyed.
 fn trace_keyed_origins(
     graph: &OperatorGraph,
     port: OutputPort,
@@ -102,6 +105,7 @@ fn trace_keyed_origins(
         }
         OperatorKind::TopN(top) if top.numbered || top.limit == 1 => {
             let fields = &graph.nodes[port.node.0].schema.fields;
+            // The output of a numbered Top-N ends with the row number and the row kind.
             let row_number = top.numbered.then(|| fields.len() - 2);
             let keys: Vec<usize> = top.keys.iter().copied().chain(row_number).collect();
             Some(vec![KeyedOrigin {

@@ -1,5 +1,11 @@
-//! The words in which [`super::meaning`] describes tables, expressions and operators. Checkpoints store them, so other
-//! words for the same SQL need a new [`ef_proto::state_transfer::MEANING_VERSION`].
+//! Builds canonical descriptions of tables, expressions and operators. When a job's SQL is edited, old state is matched
+//! with the new operators by these strings (see [`super::meaning`]). So they leave out whatever may change without
+//! invalidating state, such as column positions and TTLs.
+//!
+//! Expressions are formatted with `$0`, `$1`, … for their operands, which are then replaced by names.
+//!
+//! Checkpoints store the strings, so a different string for the same SQL needs a new
+//! [`ef_proto::state_transfer::MEANING_VERSION`].
 
 use super::columns::as_column_index;
 use super::{OperatorGraph, id};
@@ -36,6 +42,8 @@ pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> Str
     {
         return describe_expr(input, columns, with_modules);
     }
+    // Beside a time-series aggregate, the planner adds `is input row AND …` to each FILTER. Describe only the user's
+    // part.
     if let ExprKind::Binary { op: BinaryOp::And, left, right } = &expr.kind
         && as_column_index(left).and_then(|column| columns.get(column)).is_some_and(|name| name == IS_INPUT_ROW)
     {
@@ -56,7 +64,8 @@ pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> Str
         *child = Expr::column(operands.len() - 1, child.ty.clone());
     }
 
-    // Arithmetic and CASE only follow the width of their operands.
+    // The integer width of arithmetic and CASE follows from their operands. Always describe it as BIGINT, so that
+    // widening a column does not change the description.
     if matches!(expr.kind, ExprKind::Binary { .. } | ExprKind::Unary { .. } | ExprKind::Case { .. })
         && matches!(expr.ty, DataType::Int8 | DataType::Int16 | DataType::Int32)
     {
@@ -105,7 +114,8 @@ pub fn split_conjunction(condition: &Expr) -> Vec<&Expr> {
     }
 }
 
-/// Names a source's table. Lists of VALUES, and tables with a hint, are named by their data and not by their position.
+/// Names a source's table. The planner numbers the uses of a table with an OPTIONS hint, and that number changes when
+/// queries are reordered. So they are named by their path or topics instead, and a VALUES list by its row count.
 pub fn name_table(source: &Source) -> String {
     let table = &source.table;
     let unnumbered =
@@ -136,6 +146,7 @@ pub fn describe_source(source: &Source, id: OperatorId) -> StateMeaning {
         _ => format!("source {}", name_table(source)),
     };
 
+    // What the source's read position refers to. Empty if that is unknown.
     let location = match &source.connector {
         SourceConnector::Filesystem(files) if files.monitor_interval_ms.is_none() => {
             format!("the files of `{}`", files.path.trim_start_matches("./").trim_end_matches('/'))
@@ -157,7 +168,8 @@ pub fn name_source_columns(source: &Source, output: &Schema) -> Vec<String> {
         .iter()
         .zip(&output.fields)
         .map(|(expr, field)| match expr.kind {
-            // The name of the site.
+            // A constant string may be the local site's name, which differs between sites. Use the column's name
+            // instead.
             ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
             _ => describe_expr(expr, &physical, source.is_changelog()),
         })
@@ -229,13 +241,15 @@ pub fn describe_row_storing_operator(kind: &OperatorKind, names: &[Vec<String>])
     }
 }
 
-/// Whether the join's state is independent of its condition, apart from the keys. The planner moves a WHERE there.
+/// Whether the join stores the same state whatever its non-equi condition is. That condition, which includes any WHERE
+/// that the optimizer has moved into the join, may then be edited.
 pub fn is_state_independent_of_condition(join: &Join) -> bool {
     join.kind == JoinKind::Inner && join.interval.is_none() && !join.updates()
 }
 
 /// Describes the terms of a join's condition, apart from the keys, by the `names` of its inputs' columns.
 pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String> {
+    // The condition reads the left columns without the row kind, then the right columns.
     let mut joined_names = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
     joined_names.extend(names[1].iter().map(|name| format!("right {name}")));
 
@@ -254,7 +268,7 @@ pub fn appends_columns(kind: &OperatorKind) -> bool {
     )
 }
 
-/// Describes such an operator by the `names` and types of the columns that it reads, instead of their positions.
+/// Describes an operator that [`appends_columns`] by the `names` and types of the columns that it reads.
 pub fn describe_column_appender(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
     let mut kind = kind.clone();
     let columns: Vec<&mut usize> = match &mut kind {
@@ -265,6 +279,7 @@ pub fn describe_column_appender(kind: &OperatorKind, names: &[String], input: &S
         _ => Vec::new(),
     };
 
+    // `take` also resets each position in the cloned operator to 0, which keeps positions out of its `identity`.
     let typed_names: Vec<String> =
         columns.into_iter().map(std::mem::take).map(|column| format_typed_column(column, names, input)).collect();
     format!("{} of {typed_names:?}", kind.about().identity())
@@ -291,7 +306,8 @@ fn format_typed_column(column: usize, names: &[String], input: &Schema) -> Strin
     format!("{}: {}", names[column], input.fields[column].ty)
 }
 
-/// For each node, a hash of the settings that its meaning leaves out, and of those upstream.
+/// For each node, a hash of the settings that its description leaves out, such as TTLs, and of those upstream. It helps
+/// to choose among operators with similar descriptions.
 pub fn hash_settings(graph: &OperatorGraph) -> Vec<u64> {
     let mut hashes: Vec<u64> = Vec::with_capacity(graph.nodes.len());
     for node in &graph.nodes {

@@ -1,8 +1,9 @@
-//! Names of the bridges between tiers, and of the columns that cross them.
+//! Names the *bridges* of a job, and their columns. A bridge is a stream from the edge sites of one tier to a higher
+//! tier, such as the cloud.
 //!
-//! A site may hold rows that it produced under an earlier revision of the job, and the new revision must find them
-//! under the same names. So names derive from the origin and the target of rows, not from the filters and projections
-//! in between. A computed column is identified by the table columns that it becomes
+//! A site may still buffer rows from before the job's SQL was edited, and the new revision must find them under the
+//! same names. So a bridge is named after the origin of its rows and the sink tables that they reach, not after the
+//! filters and projections in between. A computed column is also identified by the sink columns that it becomes
 //! ([`sent_as`](ef_proto::connector::sent_as)).
 
 use crate::lower::graph::columns::as_column_index;
@@ -33,9 +34,10 @@ pub fn identify_bridges(
     namer: &BridgeColumnNamer,
     crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
 ) -> BTreeMap<TierCrossing, BridgeIdentity> {
-    // Released ids derive from that of an UNNEST, which changes with every filter and column before it.
-    let producers_by_node = trace_row_origins(namer, false);
-    let origins_by_node = trace_row_origins(namer, true);
+    // For compatibility with released versions, the id of a bridge after an UNNEST derives from the UNNEST's id, which
+    // changes with every filter and column before it. `origins` looks through the UNNEST, and so stays stable.
+    let producers_by_node = trace_row_origins(namer, UnnestTracing::Stop);
+    let origins_by_node = trace_row_origins(namer, UnnestTracing::LookThrough);
 
     let mut routes = Vec::with_capacity(crossings.len());
     for ((port, tier), tables) in crossings {
@@ -60,15 +62,23 @@ pub fn identify_bridges(
     identities
 }
 
+/// What counts as the origin of the rows that an UNNEST emits.
+enum UnnestTracing {
+    /// The UNNEST itself.
+    Stop,
+    /// The origin of its array.
+    LookThrough,
+}
+
 /// For each operator, the nearest outputs at or before it that create rows instead of forwarding them.
-fn trace_row_origins(namer: &BridgeColumnNamer, looks_through_unnest: bool) -> Vec<BTreeSet<String>> {
+fn trace_row_origins(namer: &BridgeColumnNamer, unnest_tracing: UnnestTracing) -> Vec<BTreeSet<String>> {
     let mut origins_by_node = Vec::new();
 
     for (index, node) in namer.graph.nodes.iter().enumerate() {
         let input_origins =
             node.inputs.iter().flatten().flat_map(|port| list_port_origins(*port, &origins_by_node, namer.ids));
         let origins = match &node.kind {
-            OperatorKind::Unnest(unnest) if looks_through_unnest => {
+            OperatorKind::Unnest(unnest) if matches!(unnest_tracing, UnnestTracing::LookThrough) => {
                 let array = &namer.first_input_schema(node).fields[unnest.column].name;
                 input_origins.map(|origin| format!("items of {array} of {origin}")).collect()
             }
@@ -149,6 +159,8 @@ impl<'a> BridgeColumnNamer<'a> {
     }
 
     fn name_output_columns(&self, node: &GraphNode) -> Schema {
+        // Nodes are named in the graph's order.
+        let node_index = self.schemas.len();
         match &node.kind {
             // A source's columns keep their table's names, which are stable because the operator id already identifies
             // the table.
@@ -188,6 +200,7 @@ impl<'a> BridgeColumnNamer<'a> {
             }
             _ if forwards_rows_without_state(node) => {
                 let input = self.first_input_schema(node);
+                // The operator appends columns. `added` describes how it computes them.
                 let added = node.kind.about().added(&input);
                 rename_fields(&node.schema, &|index, field| match input.fields.get(index) {
                     Some(passed) => passed.name.clone(),
@@ -196,7 +209,7 @@ impl<'a> BridgeColumnNamer<'a> {
             }
             // Name other operators' columns by position, which is stable as long as the operator id is. An operator
             // that inherits state from an earlier revision of the job keeps that revision's column names instead.
-            _ => match self.inherited_names.get(&self.ids[self.schemas.len()]) {
+            _ => match self.inherited_names.get(&self.ids[node_index]) {
                 Some(names) if names.len() == node.schema.len() => {
                     rename_fields(&node.schema, &|index, _| names[index].clone())
                 }

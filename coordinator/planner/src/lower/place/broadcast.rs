@@ -3,6 +3,9 @@
 //!
 //! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel
 //! to the table.
+//!
+//! A job can be divided among *tiers*, from devices up to the cloud; a *site* is one location in a tier. A *level* is
+//! the index of a tier, with 0 for the lowest.
 
 use super::solver::place_operators_unchecked;
 use super::{OperatorPlacement, PlacementRules, find_common_placement, list_feeding_ports, skip_changelog_adapters};
@@ -28,6 +31,7 @@ pub fn mark_joins_that_copy_their_table(
     let placements = place_operators_unchecked(graph, rules, tiers)?;
     // For each operator, the lowest level of the tables that its rows reach.
     let mut lowest_sink_levels = vec![usize::MAX; graph.nodes.len()];
+    // Walk backwards from the sinks. The initial `usize::MAX` remains for operators that reach none.
     for index in (0..graph.nodes.len()).rev() {
         if matches!(graph.nodes[index].kind, OperatorKind::Sink(_)) {
             lowest_sink_levels[index] = placements[index].level;
@@ -47,16 +51,16 @@ pub fn mark_joins_that_copy_their_table(
 
 /// Unmarks the joins that do not run below their table after all. Returns whether there were any.
 pub fn unmark_needless_table_copies(graph: &mut OperatorGraph, placements: &[OperatorPlacement]) -> bool {
-    let mut has_dropped = false;
+    let mut has_unmarked = false;
     for index in 0..graph.nodes.len() {
         let is_below_table = find_broadcast_table_placement(graph, placements, index)
             .is_some_and(|table| placements[index].level < table.level);
         if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind {
-            has_dropped |= join.copied && !is_below_table;
+            has_unmarked |= join.copied && !is_below_table;
             join.copied &= is_below_table;
         }
     }
-    has_dropped
+    has_unmarked
 }
 
 /// Where the table of a broadcast join is. None: the operator is no broadcast join, or its table is in several places.
@@ -77,6 +81,7 @@ pub struct BroadcastTable {
     /// copies.
     pub id: OperatorId,
     pub placement: OperatorPlacement,
+    /// The outputs that deliver the table's rows.
     pub ports: Vec<OutputPort>,
     name: String,
     /// The columns, with the row kind last.
@@ -97,6 +102,7 @@ pub fn list_copied_tables(
         let OperatorKind::TemporalJoin(join @ TemporalJoin { copied: true, .. }) = &node.kind else { continue };
         let Some(placement) = find_broadcast_table_placement(graph, placements, index).cloned() else { continue };
 
+        // If the join compares a column of the table with the site's name, each site needs only its own rows.
         let mut site_column = None;
         for (left, right) in &join.keys {
             if is_site_name_column(graph, catalog, &node.inputs[0], *left)? {
@@ -105,6 +111,7 @@ pub fn list_copied_tables(
         }
 
         let ports = node.inputs[1].clone();
+        // The table's primary key. It is empty if the table has none.
         let key = join.shared.clone().unwrap_or_default();
         let mut schema = graph.schema(ports[0]);
         let row_kind = schema.len() - 1;
@@ -116,6 +123,9 @@ pub fn list_copied_tables(
         let producers = list_upstream_nodes(graph, &ports);
         let source_tables: Vec<&str> =
             producers.iter().filter_map(|producer| source_table_name(&graph.nodes[*producer])).collect();
+        // Decide when the table's first version is complete. One that is computed from the rows of sites is complete at
+        // once, because they may be waiting for it. Otherwise the end of the input, a snapshot's first watermark, or a
+        // pause in the rows signals it.
         let completion = if producers.iter().any(|producer| placements[*producer] != placement) {
             TableCompletion::AtOnce
         } else if graph.has_only_bounded_sources(&ports) {

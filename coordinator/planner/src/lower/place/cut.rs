@@ -1,5 +1,9 @@
-//! Extracts the part of a job that one tier and site runs: its operators, and a bridge for each edge to or from another
-//! part.
+//! Extracts the *part* of a job that one site runs: its operators, and a *bridge* (a stream between tiers) for each
+//! edge to or from another part. A job can be divided among *tiers*, from devices up to the cloud; a *site* is one
+//! location in a tier. A *level* is the index of a tier, with 0 for the lowest.
+//!
+//! The steps are: place each operator, check *residency* (that no restricted column or image leaves its tier), name the
+//! bridges, and copy out the local operators.
 //!
 //! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of
 //! a bridge.
@@ -52,11 +56,13 @@ pub fn extract_job_part(
     };
 
     broadcast::mark_joins_that_copy_their_table(&mut graph, rules, &spec.tiers)?;
+    // A trial placement shows whether operators must be moved or copied to an intermediate tier whose table they write.
     let default_placements = place_operators_unchecked(&graph, rules, &spec.tiers)?;
     let Some(copies) = TieredCopies::new(&graph, &default_placements, rules) else {
         return place_and_extract_part(graph, ids, rules, spec, &[]);
     };
 
+    // Copying has renumbered the nodes, so renumber everything that is indexed by node.
     let rules = PlacementRules {
         tables: &copies.expand_map_to_copies(rules.tables),
         site_keys: &copies.expand_map_to_copies(rules.site_keys),
@@ -85,6 +91,7 @@ fn place_and_extract_part(
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
     let mut placements = place_operators(&graph, rules, &spec.tiers, limits)?;
+    // A join that no longer reads a copy of its table may belong in another tier, so place the operators again.
     if broadcast::unmark_needless_table_copies(&mut graph, &placements) {
         placements = place_operators(&graph, rules, &spec.tiers, limits)?;
     }
@@ -185,6 +192,7 @@ fn derive_worker_constraints(
         }
     }
 
+    // A default tier that sites run does not constrain the workers of the top tier.
     let site_tiers = &spec.tiers[..spec.tiers.len() - 1];
     let job_tier = rules.job_tier.filter(|tier| !site_tiers.contains(tier));
     tiers::derive_placement_constraints(&local.graph, &table_constraints, job_tier)

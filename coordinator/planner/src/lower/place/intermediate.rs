@@ -5,6 +5,9 @@
 //! an intermediate tier, it runs there instead, once per site of that tier, over the rows of that site's descendants.
 //! If tables in several tiers need it, each tier gets a copy. The copies keep the operator's id, since no plan has two
 //! of them.
+//!
+//! A *level* is the index of a tier, with 0 for the lowest. Each copy has a *limit*: the highest level at which it may
+//! run, or None for the usual placement.
 
 use super::{LevelLimit, OperatorPlacement, PlacementRules, list_feeding_ports};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
@@ -79,6 +82,7 @@ fn redirect_ports_to_copies(
         if port.output == EdgeOutput::Main {
             // A broadcast table stays in its tier.
             let input_limit = if reader.stream_inputs().any(|stream| stream == port) { limit } else { None };
+            // An input that already runs low enough has no copy for this limit.
             let copy = copies.get(&input_limit).unwrap_or_else(|| &copies[&None]);
             redirected.push(OutputPort { node: *copy, ..*port });
         } else {
@@ -89,7 +93,7 @@ fn redirect_ports_to_copies(
     redirected
 }
 
-/// How far down an operator's rows start, and how far down it can follow them.
+/// The levels that decide whether an operator can move to a lower tier.
 struct LowestLevels {
     /// The lowest level of the operator's sources.
     source: usize,
@@ -108,7 +112,8 @@ fn find_lowest_levels(
         let is_fixed = match node.kind {
             // A model is trained, and its rollout judged, where its registry is.
             OperatorKind::Source(_) | OperatorKind::Learn(_) | OperatorKind::Guard(_) => true,
-            // A lookup table below its input is reached once that input has moved.
+            // A lookup can move down with its input, unless its table is declared in the cloud, or with sites but no
+            // tier.
             OperatorKind::LookupJoin(_) => table.is_some_and(|table| table.tier.is_none_or(|tier| tier == Tier::Cloud)),
             _ => false,
         };
@@ -138,12 +143,15 @@ fn list_needed_level_limits(
             let level = placements[index].level;
             let is_below_input =
                 list_feeding_ports(graph, node).iter().any(|port| placements[port.node.0].level > level);
+            // A sink moves its input down to its own tier if rows come from still lower, and nothing upstream is fixed
+            // higher.
             let pulls_input_down = is_below_input && lowest[index].source < level && lowest[index].allowed <= level;
             needed[index] = BTreeSet::from([pulls_input_down.then_some(level)]);
         } else if needed[index].is_empty() {
             needed[index].insert(None);
         }
 
+        // The table of a broadcast join keeps its usual placement, and is sent down to the join.
         if node.kind.joins_copy() {
             for table in &node.inputs[1] {
                 needed[table.node.0].insert(None);

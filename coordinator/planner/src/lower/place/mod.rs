@@ -4,6 +4,9 @@
 //! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
 //! (`'site.key'`) or it feeds a table in an intermediate tier. Rows only move to higher tiers, and only insert-only
 //! rows can move. The exception is the table of a broadcast join, which can be copied to lower tiers ([`broadcast`]).
+//!
+//! *Tiers* are the layers of a deployment, from devices (the lowest) to the cloud. A *site* is one location in a tier,
+//! such as one gateway. The *top tier* is the one that the job was submitted to.
 
 pub mod bridge;
 pub mod broadcast;

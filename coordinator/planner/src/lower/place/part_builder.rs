@@ -1,5 +1,9 @@
 //! Copies the operators of one tier and site out of a placed job. Each edge to or from another tier becomes the sink or
 //! the source of a bridge (a stream between tiers).
+//!
+//! A job can be divided among *tiers*, from devices up to the cloud; a *site* is one location in a tier. The *part* is
+//! what one site runs, and *local* means within that part. A broadcast table travels the other way: a sink publishes
+//! it, and a source at each site receives a copy.
 
 use super::bridge::{BridgeColumnNamer, TierCrossing};
 use super::broadcast::{self, BroadcastTable};
@@ -72,6 +76,8 @@ impl<'a> JobPartBuilder<'a> {
 
     pub fn build(mut self) -> LocalOperators {
         for (index, placement) in self.placements.iter().enumerate() {
+            // A changelog adapter is a Calc that only adds the row kind. It runs with its reader, so
+            // `resolve_local_port` copies it on demand.
             if !self.spec.includes_placement(placement) || is_changelog_adapter(self.job_graph, OutputPort::main(index))
             {
                 continue;
@@ -82,6 +88,7 @@ impl<'a> JobPartBuilder<'a> {
             }
         }
 
+        // Publish each broadcast table of this part once, even if several joins read it.
         for table in std::mem::take(&mut self.broadcast_tables).into_values() {
             if self.spec.includes_placement(&table.placement) && !self.local.ids.contains(&table.id) {
                 let inputs = table.ports.iter().map(|port| self.resolve_local_port(*port, &table.placement)).collect();
@@ -91,7 +98,7 @@ impl<'a> JobPartBuilder<'a> {
         self.local
     }
 
-    /// The output in this part that has the rows of `port`, for an operator at `place`.
+    /// The local output that delivers the rows of `port` to an operator at `placement`. It is added if it is missing.
     fn resolve_local_port(&mut self, port: OutputPort, placement: &OperatorPlacement) -> OutputPort {
         match self.local.node_ids.get(&port.node) {
             Some(node) => OutputPort { node: *node, ..port },
@@ -117,6 +124,7 @@ impl<'a> JobPartBuilder<'a> {
         let mut node = self.job_graph.nodes[original.0].clone();
         for (input, ports) in node.inputs.iter_mut().enumerate() {
             *ports = match self.broadcast_tables.get(&original) {
+                // The table is the right input of a broadcast join.
                 Some(table) if input == 1 => vec![self.get_or_add_broadcast_source(&table.clone())],
                 _ => ports.iter().map(|port| self.resolve_local_port(*port, placement)).collect(),
             };
@@ -230,7 +238,8 @@ impl<'a> JobPartBuilder<'a> {
         limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
     }
 
-    /// Computes [`BridgeSourceOptions::time_sources`] for the stream that carries `port`'s rows to tier `to`.
+    /// The sources whose watermarks this bridge carries, if one of them can become idle and also feeds another bridge
+    /// to tier `to`. Such bridges must resume together. Empty otherwise.
     fn list_shared_time_sources(&self, port: OutputPort, to: Tier) -> Vec<OperatorId> {
         let sources = self.job_graph.list_watermark_sources(port);
 
@@ -248,7 +257,8 @@ impl<'a> JobPartBuilder<'a> {
         sources.iter().map(|node| self.ids[node.0]).collect()
     }
 
-    /// Computes [`BridgeSourceOptions::follows_clock`].
+    /// Whether the watermarks are readings of the site's clock: all sources take their time from it, and no operator
+    /// assigns a new event time.
     fn event_time_follows_clock(&self, port: OutputPort) -> bool {
         self.job_graph.list_upstream(port.node).iter().all(|node| match &self.job_graph.nodes[node.0].kind {
             OperatorKind::Source(source) => source.follows_clock(),
@@ -261,9 +271,11 @@ impl<'a> JobPartBuilder<'a> {
         source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
     }
 
-    /// Describes the operators that `port`'s rows reach through tier `to`.
+    /// What the sending site must know about the operators downstream of the bridge: whether they keep state, which
+    /// matters if the site can become idle while it holds rows, and whether they fill gaps in time series.
     fn describe_bridge_readers(&self, port: OutputPort, to: Tier) -> BridgeReaders {
         let senders = self.job_graph.list_upstream(port.node);
+        // Whether an operator before the bridge may delay rows in its state.
         let holds_rows = self
             .any_operator_matches(&senders, |kind| kind.has_state() && !kind.is_partial_window() && !kind.joins_copy());
         let sets_time = self.any_operator_matches(&senders, |kind| matches!(kind, OperatorKind::SetEventTime(_)));
@@ -322,7 +334,8 @@ impl<'a> JobPartBuilder<'a> {
 
 impl JobPartSpec {
     fn includes_placement(&self, placement: &OperatorPlacement) -> bool {
-        if placement.level + 1 == self.tiers.len() {
+        let is_in_top_tier = placement.level + 1 == self.tiers.len();
+        if is_in_top_tier {
             self.is_top_tier()
         } else {
             self.tiers[placement.level] == self.here && placement.sites.matches(&self.site, &self.labels)

@@ -1,5 +1,8 @@
-//! A job's operators with their ids and placements, and the extra operators that reduce what sites send: the first
-//! phases of window aggregates, and projections that empty the images which are only counted.
+//! Adds the operators that reduce what edge sites send to higher tiers, once each operator has its *placement*: a tier
+//! (`level`, 0 for the lowest) and a selection of its sites.
+//!
+//! A window aggregate in the cloud gets a first phase at the sites, which sends partial results for each window slice
+//! instead of rows. For `COUNT(image)`, a projection at the sites replaces each image by an empty value.
 
 use super::OperatorPlacement;
 use super::images::check::CountedImages;
@@ -37,6 +40,7 @@ impl PlacedGraph {
         let mut placed = PlacedGraph::default();
 
         for ((mut node, id), placement) in graph.nodes.into_iter().zip(ids).zip(placements) {
+            // The added operators shift the ids of all later nodes.
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.new_node_ids[port.node.0]);
 
             let original = NodeId(placed.new_node_ids.len());
@@ -96,7 +100,8 @@ impl PlacedGraph {
             let node = GraphNode { kind: phases.partial.clone(), inputs: vec![ports], schema, changelog: false };
             let id = id::derive_id(aggregate_id, &format!("slices {number}"));
 
-            // The copies of a window in several tiers share their first phase.
+            // An aggregate that was copied to several tiers has the same id in each, and the copies share their first
+            // phase.
             let partial = self.find_node(id, &placement).unwrap_or_else(|| self.push_node(node, id, placement));
             outputs.push(OutputPort::main(partial.0));
         }
@@ -132,7 +137,7 @@ impl PlacedGraph {
     /// Adds a projection beside `port` that keeps of these STRING or BYTES columns only whether they are NULL.
     fn add_calc_that_empties_columns(&mut self, port: OutputPort, columns: &[usize], id: OperatorId) -> OutputPort {
         let placement = self.placements[port.node.0].clone();
-        // The copies of an aggregate in several tiers share it.
+        // If the aggregate was copied to several tiers, an earlier copy may have added this projection already.
         if let Some(NodeId(shared)) = self.find_node(id, &placement) {
             return OutputPort::main(shared);
         }

@@ -4,6 +4,10 @@
 //! as leaving, although the filtered rows reveal something about it. Counts may leave, and so may aggregates over
 //! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
 //! value. The same holds for the sums of a federated learner.
+//!
+//! A job can be divided among *tiers*, from devices up to the cloud; a *site* is one location in a tier.
+//! [`RestrictionTracer`] tracks the values. This file checks each edge that leads to a higher tier, and builds the
+//! error.
 
 use super::restrictions::{RestrictedValue, RestrictionTracer};
 use super::{OperatorPlacement, PlacementRules, list_feeding_ports};
@@ -189,6 +193,7 @@ impl ResidencyChecker<'_> {
                 Ok(TreeNodeRecursion::Continue)
             });
         }
+        // `false` sorts first, so references outside filters take precedence.
         references.first().map(|(_, span)| *span)
     }
 }

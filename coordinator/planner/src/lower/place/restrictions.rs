@@ -1,5 +1,9 @@
 //! Finds the output columns of each operator that reveal a *restricted* value: one that `'residency.columns'` forbids
 //! to leave its tier. [`super::residency`] states the rules, and rejects the jobs that break them.
+//!
+//! If `v` is restricted, so are `v + 1` and `AVG(v)`, but not `COUNT(v)`. `HAVING COUNT(v) >= n` lifts the restriction
+//! of `AVG(v)` if `n` is at least `'residency.min-rows'`. To recognize that filter, each restricted aggregate tracks
+//! the columns that hold its count.
 
 use super::PlacementRules;
 use crate::lower::graph::columns::as_column_index;
@@ -231,6 +235,7 @@ impl<'a> RestrictionTracer<'a> {
 
         let mut inputs: Vec<RestrictedColumns> =
             (0..node.inputs.len()).map(|input| self.list_input_restrictions(node, input)).collect();
+        // The operator may move or drop the count columns.
         for (input, restrictions) in inputs.iter_mut().enumerate() {
             for value in restrictions.iter_mut().flatten() {
                 value.count_columns = find_output_positions(&columns, input, &value.count_columns);
@@ -239,7 +244,8 @@ impl<'a> RestrictionTracer<'a> {
 
         // The two columns of an equi-join key have the same value, so if one must not leave its tier, neither may the
         // other.
-        for (left, right) in node.kind.pairs() {
+        let join_keys = node.kind.pairs();
+        for (left, right) in join_keys {
             let merged = self.merge_restrictions(inputs[0][*left].clone(), inputs[1][*right].clone());
             inputs[0][*left] = merged.clone();
             inputs[1][*right] = merged;
@@ -257,6 +263,7 @@ impl<'a> RestrictionTracer<'a> {
     fn trace_column(&self, origin: &ColumnOrigin, inputs: &[RestrictedColumns]) -> Option<RestrictedValue> {
         match origin {
             ColumnOrigin::Input(input, column) | ColumnOrigin::Outer(input, column) => inputs[*input][*column].clone(),
+            // A computed column. `template` is its SQL for error messages, such as `UNNEST({})`.
             ColumnOrigin::Made(operands, template) => {
                 let operand = operands
                     .iter()
@@ -311,7 +318,8 @@ impl<'a> RestrictionTracer<'a> {
             let mut result =
                 RestrictedValue { expression, count_call: None, count_columns: BTreeSet::new(), ..argument };
 
-            // Other functions reveal a single value, however many rows they read.
+            // Only a function that blends its inputs, such as AVG, can hide them. Others, such as MAX, reveal a single
+            // value however many rows they read.
             if call.function.is(BLENDED) {
                 result.count_call = Some(format!("COUNT({distinct}{})", argument.expression));
                 result.count_columns = (0..calls.len())
@@ -373,6 +381,7 @@ fn filter_guarantees_minimum(filter: &Expr, column: usize, minimum: u64) -> bool
         BinaryOp::GtEq | BinaryOp::Eq if is_column_left => {
             as_unsigned_literal(right).is_some_and(|value| value >= minimum)
         }
+        // For integers, `count > 9` means `count >= 10`.
         BinaryOp::Gt if is_column_left => as_unsigned_literal(right).is_some_and(|value| value >= minimum - 1),
         BinaryOp::LtEq if is_column_right => as_unsigned_literal(left).is_some_and(|value| value >= minimum),
         BinaryOp::Lt if is_column_right => as_unsigned_literal(left).is_some_and(|value| value >= minimum - 1),

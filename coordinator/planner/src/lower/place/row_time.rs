@@ -1,5 +1,8 @@
-//! Finds the column that relates the rows of a bridge to their site's watermark. With it, the parent recognises the
-//! rows that a restored site sends again.
+//! Finds a time column in the rows that an edge site sends to its parent tier. A site that restarts from a checkpoint
+//! sends some rows again, and the parent recognises them by comparing that time with the site's earlier watermark.
+//!
+//! A [`BridgeRowTime`] is a column plus an offset. For example, the window [10:00, 10:01) fires at the watermark
+//! 10:00:59.999, which is `window_end` − 1 ms, `window_time`, or `window_start` + 59,999 ms.
 
 use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{OperatorGraph, OutputPort};
@@ -38,6 +41,7 @@ pub fn list_row_time_columns(graph: &OperatorGraph, port: OutputPort) -> Vec<Bri
     }
 }
 
+/// The output column `ts` of a source whose watermark is `ts` or `ts - INTERVAL …`.
 fn find_source_time_column(source: &Source) -> Option<BridgeRowTime> {
     let watermark = &source.watermark.as_ref()?.expr;
     let time = match &watermark.kind {
@@ -50,10 +54,12 @@ fn find_source_time_column(source: &Source) -> Option<BridgeRowTime> {
 
 /// The last output columns are `window_start`, `window_end` and `window_time`, or the end of a slice and its row count.
 fn list_window_time_columns(aggregate: &WindowAggregate, column_count: usize) -> Vec<BridgeRowTime> {
+    // The step and size of aligned windows. None for sessions.
     let grid = aggregate.window.grid();
     let end = BridgeRowTime { column: column_count - 2, offset_ms: -1, zone: aggregate.zone.clone(), slice_ms: None };
 
     match aggregate.phase {
+        // A local phase runs in the same tier as its global phase.
         AggregationPhase::Local => Vec::new(),
         AggregationPhase::Slices | AggregationPhase::Merge => {
             vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..end }]

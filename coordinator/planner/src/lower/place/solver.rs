@@ -1,5 +1,10 @@
-//! Chooses the tier and the sites of each operator, by the rules in [`super`], and rejects a job whose rows cannot
-//! reach their tables. Operators are visited in the graph's order, so their inputs are already placed.
+//! Chooses the tier and the sites of each operator, and rejects a job whose rows cannot reach their tables. A job can
+//! be divided among *tiers*, from devices up to the cloud; a *site* is one location in a tier. A *level* is the index
+//! of a tier, with 0 for the lowest.
+//!
+//! Tables declare their placement, and rows only move to higher tiers. An operator that handles single rows runs where
+//! its input is. One that combines rows runs in the top tier, unless one of its keys is a *site key*: a column whose
+//! values each occur at only one site. Operators are visited in the graph's order, so their inputs are already placed.
 
 use super::{LevelLimit, OperatorPlacement, PlacementRules, find_common_placement, is_changelog, list_feeding_ports};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
@@ -8,8 +13,8 @@ use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::{ColumnOrigin, EdgeOutput, InputDistribution, InputRequirement, OperatorKind, TimeDomain};
 use std::collections::BTreeSet;
 
-/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier. `limits` has
-/// an entry for each operator, or is empty.
+/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier. `limits` has the
+/// highest allowed level of each operator, or is empty.
 pub fn place_operators(
     graph: &OperatorGraph,
     rules: &PlacementRules,
@@ -53,14 +58,16 @@ impl<'a> PlacementSolver<'a> {
         limits: Option<&[LevelLimit]>,
     ) -> Result<PlacementSolver<'a>, PlannerError> {
         let mut solver = PlacementSolver { graph, rules, tiers, placements: Vec::new(), site_columns: Vec::new() };
+        let accepts_unreachable_tables = limits.is_none();
 
         for (index, node) in graph.nodes.iter().enumerate() {
             let mut placement = match solver.place_operator(index, node) {
                 Ok(placement) => placement,
-                Err(_) if limits.is_none() => solver.place_unreachable_table(index, node),
+                Err(_) if accepts_unreachable_tables => solver.place_unreachable_table(index, node),
                 Err(error) => return Err(error),
             };
 
+            // Move the operator down to its limit, provided that no input is higher than that.
             if let Some(Some(level)) = limits.and_then(|limits| limits.get(index).copied())
                 && placement.level > level
                 && solver.input_placements(node).all(|(_, input)| input.level <= level)
@@ -109,6 +116,7 @@ impl<'a> PlacementSolver<'a> {
 
     fn runs_where_its_input_is(&self, index: usize, node: &GraphNode) -> bool {
         match &node.kind {
+            // Only a Top-N that never retracts (`inserts`), such as a first-row deduplication, can run at the sites.
             OperatorKind::TopN(top) => {
                 top.inserts
                     && self.is_deduplication_needed_at_sites(index, node)
@@ -117,18 +125,19 @@ impl<'a> PlacementSolver<'a> {
             OperatorKind::GroupAggregate(group) => {
                 self.feeds_lowest_tier(index, node) && self.keys_determine_site(node, &group.keys)
             }
+            // The sites' half of a federated learner, and a join with a site's own copy of a broadcast table.
             OperatorKind::Learn(learn) if learn.at_sites().is_some() => true,
             kind if kind.joins_copy() => true,
             OperatorKind::Join(_) if self.sends_updates_to_higher_tier(index, node) => false,
 
             kind => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => self.keys_determine_site(node, keys),
+                // A join can run at the sites if it compares the site keys of both inputs.
                 [_, _] => {
                     let left_columns = self.input_site_key_columns(node, 0);
                     let right_columns = self.input_site_key_columns(node, 1);
-                    kind.pairs()
-                        .iter()
-                        .any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
+                    let join_keys = kind.pairs();
+                    join_keys.iter().any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
                 }
                 _ => true,
             },
@@ -270,6 +279,7 @@ impl<'a> PlacementSolver<'a> {
             OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), key_hint),
             OperatorKind::TopN(_) => ("a ROW_NUMBER over all sites runs".into(), ""),
             kind if kind.has_state() => {
+                // Drop the article from a name such as "a join".
                 let name = kind.about().facts().sql.split_once(' ').map_or("query", |(_, name)| name);
                 (format!("the {name} over all sites runs"), key_hint)
             }

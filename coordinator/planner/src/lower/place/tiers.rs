@@ -1,8 +1,9 @@
-//! Computes the tier and site constraints of operators: tables declare theirs, and other operators follow their inputs.
+//! Computes which workers of one cluster may run each operator. A constraint names a *tier* (ordered from device up to
+//! cloud) and selects *sites* within it. Tables declare theirs, and other operators follow their inputs.
 //!
-//! An operator runs where its input is, in the lowest possible tier. If its inputs differ, it runs in the highest of
-//! their tiers, at any site: rows never move to a lower tier. Only a sink may be in a lower tier than its input, if its
-//! table declares that. Both phases of an aggregate have the same constraint, so this is computed per graph node.
+//! If an operator's inputs differ, it runs in the highest of their tiers, at any site: rows never move to a lower tier.
+//! Only a sink may be in a lower tier than its input, if its table declares that. Both phases of an aggregate have the
+//! same constraint, so this is computed per graph node.
 
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
@@ -24,6 +25,7 @@ pub fn derive_placement_constraints(
             (OperatorKind::Source(_), None) => allow_any_site(job_tier),
             (OperatorKind::Sink(_), None) => {
                 let input = common_input_constraint(node, &constraints, job_tier);
+                // None, for any tier, compares as less than every tier.
                 if job_tier > input.tier { allow_any_site(job_tier) } else { input }
             }
             (_, None) => common_input_constraint(node, &constraints, job_tier),

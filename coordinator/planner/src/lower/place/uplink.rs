@@ -1,4 +1,5 @@
-//! Derives the uplink options of each bridge between tiers from the source and sink tables of its rows.
+//! Derives the *uplink options* of each stream from an edge site to a higher tier: its buffer size, rate limit and
+//! urgency. The options of all its source tables are combined. A sink table can only make the stream urgent.
 
 use super::bridge::TierCrossing;
 use crate::logical::catalog::SqlCatalog;

@@ -1,5 +1,10 @@
 //! Lowers GROUP BY and SELECT DISTINCT. Grouping by both window bounds gives an append-only window aggregate; anything
 //! else gives a changelog.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator. A window TVF may be pending too. Where possible it is
+//! *fused*: the aggregate assigns rows to windows itself, and the TVF gets no operator. A job with state from an older
+//! planner *edition* keeps that edition's translation.
 
 use super::aggregate_call::{LoweredAggregateCall, build_plan_calls, lower_aggregate_call, push_call_inputs};
 use super::rel::{PendingRelation, PendingWindowAssign};
@@ -25,6 +30,8 @@ use std::collections::BTreeSet;
 impl RelationLowering<'_> {
     pub fn lower_aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
         let has_time_series = aggregate.aggr_expr.iter().any(|call| as_time_series_call(call).is_some());
+        // A window TVF over a changelog is only allowed directly under an ordinary GROUP BY. `Accepted` permits one
+        // while the input is lowered, and the TVF sets `Found` if it used that permission.
         self.updating_window = if has_time_series { UpdatingWindow::Refused } else { UpdatingWindow::Accepted };
         let mut relation = self.lower_plan(&aggregate.input)?;
         let has_updating_window = std::mem::take(&mut self.updating_window) == UpdatingWindow::Found;
@@ -81,11 +88,11 @@ impl RelationLowering<'_> {
                 }
             }
         }
-        if !use_counts
+        let reuses_costly_column = use_counts
             .iter()
             .zip(&relation.columns)
-            .any(|(count, column)| *count > 1 && !expr::is_cheap_to_evaluate(column))
-        {
+            .any(|(count, column)| *count > 1 && !expr::is_cheap_to_evaluate(column));
+        if !reuses_costly_column {
             return Ok(());
         }
 
@@ -96,6 +103,7 @@ impl RelationLowering<'_> {
             .map(|index| relation.column_time_role(index))
             .collect();
         let groups_by_window = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
+        // Compute the columns before the window if possible, so that it can still be fused.
         if groups_by_window && relation.can_compute_before_windowing() && is_edition_at_least(PlannerEdition::Fourth) {
             relation.move_costly_columns_to_pending_calc();
             return Ok(());
@@ -139,7 +147,8 @@ impl RelationLowering<'_> {
 
         let start = relation.find_column_with_role(ColumnTimeRole::Start).expect("a key has this role");
         let end = relation.find_column_with_role(ColumnTimeRole::End).expect("a key has this role");
-        let ltz = windowing.zone.is_some() || matches!(relation.base.fields[start].ty, DataType::TimestampLtz(_));
+        let is_timestamp_ltz =
+            windowing.zone.is_some() || matches!(relation.base.fields[start].ty, DataType::TimestampLtz(_));
 
         let fused_window = find_window_to_fuse(&relation, &grouping.keys, &calls);
         if fused_window.is_none() && relation.pending_window.is_some() {
@@ -156,34 +165,36 @@ impl RelationLowering<'_> {
         // aggregate calls.
         let mut input_exprs = grouping.keys.clone();
         input_exprs.extend(list_window_input_columns(&relation, fused_window.as_ref()));
-        let first_call = input_exprs.len();
+        let first_call_input = input_exprs.len();
         push_call_inputs(&mut input_exprs, &calls);
         let late_output = relation.late_row_columns.is_some();
         let input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
 
         let mut schema = build_aggregate_schema(&grouping.keys, &calls);
         let first_window_column = schema.len();
-        let window_types = bound_types(ltz, windowing.zone.is_some());
+        let window_types = bound_types(is_timestamp_ltz, windowing.zone.is_some());
         schema.fields.extend(WINDOW_COLUMNS.iter().zip(window_types).map(|(name, ty)| Field::new(*name, ty, false)));
 
-        let (window, time) = resolve_window_and_time(fused_window, &windowing, &input.positions[key_count..first_call]);
+        let (window, time) =
+            resolve_window_and_time(fused_window, &windowing, &input.positions[key_count..first_call_input]);
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window,
             time,
-            ltz,
+            ltz: is_timestamp_ltz,
             zone: windowing.zone.clone(),
             keys: input.positions[..key_count].to_vec(),
-            aggregates: build_plan_calls(&calls, &input.positions[first_call..]),
+            aggregates: build_plan_calls(&calls, &input.positions[first_call_input..]),
             phase: AggregationPhase::Single,
             late_output,
         });
-        let port = self.graph.get_or_add_node(kind, vec![input.ports], schema.clone(), false);
+        let port = self.graph.get_or_add_insert_only_node(kind, vec![input.ports], schema.clone());
         if let Some(late_columns) = input.late_row_columns {
             self.side_outputs.register_late_output(port.node, late_columns, input.schema);
         }
 
+        // The operator emits the plain keys, the results, then the window columns. Restore the order of the query.
         let key_columns = locate_keys_in_output(&key_roles, &grouping.positions, first_window_column);
-        let mut output = PendingRelation::new(vec![port], schema, false);
+        let mut output = PendingRelation::new_insert_only(vec![port], schema);
         output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
         output.windowing = Some(windowing);
         output.select_base_columns(key_columns.into_iter().chain(key_count..first_window_column));
@@ -205,7 +216,7 @@ impl RelationLowering<'_> {
 
         // Only window aggregates have late rows, so drop the source columns that were carried along for the
         // `'late.table'` output.
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
 
         let retracting = relation.is_changelog;
         let ttl_ms = self.state_ttl_ms(&relation);
@@ -220,9 +231,9 @@ impl RelationLowering<'_> {
             retracting,
             ttl_ms,
         });
-        let port = self.graph.get_or_add_node(kind, vec![input.ports], schema.clone(), true);
+        let port = self.graph.get_or_add_changelog_node(kind, vec![input.ports], schema.clone());
 
-        let mut output = PendingRelation::new(vec![port], schema, true);
+        let mut output = PendingRelation::new_changelog(vec![port], schema);
         output.select_base_columns(grouping.positions.into_iter().chain(key_count..key_count + calls.len()));
         output.names = list_output_fields(keys, calls);
         Ok(output)
@@ -373,7 +384,8 @@ pub fn keys_match_session_partitioning(assign: &PendingWindowAssign, keys: &[(Ex
     key_columns == Some(assign.partition_by.iter().copied().collect())
 }
 
-/// Checks that a GROUP BY gives the same result for the rows that remain in a window as for their changelog.
+/// A window over a changelog passes on only the rows that are not retracted when it closes, in any order. Rejects the
+/// aggregates whose result that would change.
 fn check_window_aggregate_over_changelog(
     is_by_window: bool,
     calls: &[LoweredAggregateCall],

@@ -1,5 +1,8 @@
 //! Lowers one call of an aggregate function, such as `SUM(x) FILTER (WHERE …)`, for GROUP BY, OVER windows,
 //! MATCH_RECOGNIZE and subqueries over arrays.
+//!
+//! An operator reads a call's argument and filter from columns. So a call is first lowered to expressions
+//! ([`LoweredAggregateCall`]), and becomes the plan's [`AggregateCall`] once these have column positions.
 
 use super::expr::{self, cast_to, is_non_null_literal};
 use super::rel::{PendingRelation, ProjectionBuilder};
@@ -47,6 +50,7 @@ impl LoweredAggregateCall {
     }
 }
 
+/// Appends the argument and then the filter of each call, where it has them.
 pub fn push_call_inputs(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     for call in calls {
         if let Some(arg) = &call.arg {
@@ -109,7 +113,8 @@ pub fn lower_aggregate_call(
     let filter_sql = if filter.is_some() { " FILTER" } else { "" };
     let name = format!("{}({distinct_sql}{arg_sql}){filter_sql}", function.sql());
 
-    let distinct = params.distinct && !function.is(ONCE);
+    let ignores_duplicates = function.is(ONCE);
+    let distinct = params.distinct && !ignores_duplicates;
     Ok(LoweredAggregateCall {
         function,
         user_function: None,
@@ -182,6 +187,7 @@ fn cast_aggregate_argument(function: AggregateFunction, arg: Expr, output_type: 
     }
 
     match function.result(&arg.ty) {
+        // The function returns its argument's type, so the argument must already have the type that the query expects.
         Ok(result_type) if result_type == arg.ty => cast_to(arg, output_type),
         Ok(DataType::Float64) if arg.ty.is_numeric() => cast_to(arg, &DataType::Float64),
         _ => arg,

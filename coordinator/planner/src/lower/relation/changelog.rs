@@ -16,7 +16,7 @@ impl RelationLowering<'_> {
             ChangelogDirection::To => self.lower_plan(&node.input)?,
             ChangelogDirection::From => self.lower_preferring_insert_only(&node.input)?,
         };
-        input.late_row_columns = None;
+        input.stop_forwarding_late_row_columns();
         input.materialize(&mut self.graph)?;
 
         let (calc, emits_changelog) = match node.direction {
@@ -51,6 +51,7 @@ fn build_to_changelog_calc(input: &PendingRelation, kind_names: &[(RowKind, Stri
     } else if let Some((_, name)) = kind_names.iter().find(|(kind, _)| *kind == RowKind::Insert) {
         string_literal(name)
     } else {
+        // All rows are insertions, and these have no name, so every row is dropped.
         filter = Some(Expr::literal(LiteralValue::Boolean(false), DataType::Boolean));
         string_literal("")
     };

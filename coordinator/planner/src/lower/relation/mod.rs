@@ -1,5 +1,9 @@
-//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`]
-//! describes the rows between them.
+//! Translates nodes of the logical plan to operators, with one file per kind of node.
+//!
+//! The translation recurses from the sink to the sources. Each node returns a [`rel::PendingRelation`]: an operator's
+//! output, plus filters and projections that get their operator only when they are *materialized*. Some nodes depend on
+//! what consumes them, so the flags of [`RelationLowering`] pass that down the recursion. For example, a ROW_NUMBER()
+//! under a filter may become a Top-N, and a table under a temporal join is read as *versions*: changes by key.
 
 pub mod aggregate;
 mod aggregate_call;
@@ -70,13 +74,15 @@ pub struct RelationLowering<'a> {
     pub feeds_versions: bool,
     /// Whether that temporal join is a broadcast join.
     pub is_broadcast: bool,
-    /// Whether an expression reads a STRING or BYTES column between the current node and that join.
+    /// Whether an expression reads a STRING or BYTES column between the current node and that join. Debezium may omit
+    /// such a value, which must then be restored first.
     pub computes_versions: bool,
-    /// Whether the current node feeds a model guard or a learner. They may see a row only once its label is final, so
-    /// an interval join holds the row until its horizon has passed.
+    /// Whether the current node feeds an operator that trains or judges a model. That may see a row only once its label
+    /// (the true outcome) is final, so an interval join holds the row until its time bound has passed.
     pub needs_labels: bool,
     /// Whether the current statement calls a function such as ST_CONTAINS.
     pub uses_geometries: bool,
+    /// Whether a window TVF may read a changelog here, which requires a GROUP BY directly after it.
     pub updating_window: UpdatingWindow,
 }
 
@@ -104,7 +110,8 @@ impl<'a> RelationLowering<'a> {
         relation.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
     }
 
-    /// Lowers a plan node and its inputs. The flags that describe the node's consumers are narrowed meanwhile.
+    /// Lowers a plan node and its inputs. A flag about the consumer stays set only through nodes such as filters and
+    /// projections, and is cleared while any other node is lowered.
     pub fn lower_plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
 
@@ -206,6 +213,7 @@ impl<'a> RelationLowering<'a> {
         }
 
         relation.apply_filter(expr::cast_to(predicate, &DataType::Boolean), &mut self.graph)?;
+        // After the outermost filter, no further condition can tighten the limit of a pending ROW_NUMBER().
         if !has_outer_filter
             && relation.pending_row_number.as_ref().is_some_and(PendingRowNumber::is_operator_determined)
         {

@@ -1,5 +1,6 @@
-//! Validates a table with the connector `'model-guard'`. Each column after the first two is a *guard*: a count of the
-//! mistakes of a model version, which decides whether its rollout continues.
+//! Validates a table with the connector `'model-guard'`, through which a query reports how well each version of a model
+//! performs. Its columns are the version, the number of judged rows, and then the *guards*: counts of mistakes, such as
+//! false alerts, which decide whether the rollout of a new version continues.
 
 use crate::logical::catalog::CatalogTable;
 use crate::text::error::PlannerError;
@@ -7,8 +8,8 @@ use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::plan::{Guard, Score};
 use ef_proto::schema::DataType;
 
-/// The operator that counts the rows written to a 'model-guard' table, whose counts decide on a model rollout. The
-/// table's sink itself gets no rows.
+/// Builds the operator that counts the rows written to the table. The table's sink itself gets no rows. `late_labels`
+/// is whether an interval join upstream holds each row until its true outcome is known.
 pub fn build_model_guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
@@ -30,6 +31,7 @@ pub fn build_model_guard(table: &CatalogTable, changelog: bool, late_labels: boo
 
     let model = table.options.get("model").cloned().unwrap_or_default();
     check_name("model", &model).map_err(|reason| invalid_table_error(table, &reason))?;
+    // Refer to the current version by its alias (0 means no fixed version). The model need not have a version yet.
     let reference = ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true };
     Ok(Guard { reference, guards, changelog, late_labels })
 }

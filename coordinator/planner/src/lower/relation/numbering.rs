@@ -49,6 +49,7 @@ impl PendingRowNumber {
     /// Whether the operator for this ROW_NUMBER() is already determined, so that later conditions on the row number
     /// cannot change it.
     pub fn is_operator_determined(&self) -> bool {
+        // Either a window Top-N, or an OVER window that numbers all rows in time order.
         if self.limit.is_some() { self.window.is_some() } else { self.ascending_time.is_some() }
     }
 
@@ -101,7 +102,8 @@ fn find_row_limit(predicate: &Expr, row_number_column: usize) -> Option<RowLimit
         _ => return None,
     };
 
-    // Row numbers start at 1, so for a limit below 1 the condition is kept and rejects every row.
+    // `rn = 3` needs the top 3, but must still filter out the first two. Row numbers start at 1, so for a limit below 1
+    // the condition is kept too, and rejects every row.
     let replaces_predicate = limit >= 1 && (op != BinaryOp::Eq || limit == 1);
     Some(RowLimit { limit: limit.max(1) as u64, replaces_predicate })
 }

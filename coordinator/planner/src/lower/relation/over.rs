@@ -1,4 +1,10 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
+//!
+//! An OVER window that is ordered by another column runs as a Top-N without a limit. A query's `ORDER BY ts` runs as an
+//! OVER operator without functions.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator.
 
 use super::aggregate_call::lower_aggregate_call;
 use super::rel::{PendingRelation, ProjectionBuilder};
@@ -19,6 +25,12 @@ use ef_proto::schema::{DataType, Field};
 /// The name of a helper column that holds the computed argument of an OVER aggregate.
 const ARGUMENT: &str = "argument";
 
+/// The limit of a Top-N operator that keeps all rows.
+pub const NO_ROW_LIMIT: u64 = u64::MAX;
+
+/// The offset of LAG must be less than this.
+const LAG_OFFSET_LIMIT: i64 = 1 << 20;
+
 /// What the rows of an OVER window are ordered by.
 enum OverOrder {
     /// A time attribute: each row's results are final.
@@ -31,6 +43,7 @@ impl RelationLowering<'_> {
     pub fn lower_over_window(&mut self, window: &Window) -> Result<PendingRelation, PlannerError> {
         let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(as_window_function).collect();
         let span = window.window_expr.first().map_or(SqlSpan::UNKNOWN, first_column_span);
+        // A lone ROW_NUMBER() may be a Top-N, if a filter on its result follows.
         let is_filtered = std::mem::take(&mut self.feeds_filter);
         if let [call] = calls.as_slice()
             && call.fun.name() == "row_number"
@@ -47,7 +60,7 @@ impl RelationLowering<'_> {
         } else {
             self.lower_requiring_insert_only(&window.input, "an OVER window", span)?
         };
-        input.late_row_columns = None;
+        input.stop_forwarding_late_row_columns();
         input.materialize(&mut self.graph)?;
 
         let schema = window.input.schema();
@@ -78,6 +91,7 @@ impl RelationLowering<'_> {
         }
 
         let mut output = self.add_over_operator(&input, keys, order, over_calls, result_fields);
+        // Hide the helper columns for keys and arguments, which lie between the input's columns and the results.
         let result_columns = input.base.len()..output.base.len();
         output.select_base_columns((0..visible_count).chain(result_columns));
         output.names = convert_fields(&window.schema);
@@ -98,14 +112,13 @@ impl RelationLowering<'_> {
         match order {
             OverOrder::Time(time) => {
                 let over = Over { keys, time, calls, ttl_ms: self.settings.state_ttl_ms, ties: vec![], sorts: false };
-                let port = self.graph.get_or_add_node(
+                let port = self.graph.get_or_add_insert_only_node(
                     OperatorKind::Over(over),
                     vec![input.ports.clone()],
                     schema.clone(),
-                    false,
                 );
 
-                let mut output = PendingRelation::new(vec![port], schema, false);
+                let mut output = PendingRelation::new_insert_only(vec![port], schema);
                 output.inherit_time_attributes(input);
                 output
             }
@@ -113,15 +126,15 @@ impl RelationLowering<'_> {
                 let kind = OperatorKind::TopN(TopN {
                     keys,
                     order: vec![sort],
-                    limit: u64::MAX,
+                    limit: NO_ROW_LIMIT,
                     retracting: input.is_changelog,
                     ttl_ms: self.state_ttl_ms(input),
                     calls,
                     ..TopN::default()
                 });
 
-                let port = self.graph.get_or_add_node(kind, vec![input.ports.clone()], schema.clone(), true);
-                PendingRelation::new(vec![port], schema, true)
+                let port = self.graph.get_or_add_changelog_node(kind, vec![input.ports.clone()], schema.clone());
+                PendingRelation::new_changelog(vec![port], schema)
             }
         }
     }
@@ -148,7 +161,7 @@ impl RelationLowering<'_> {
                 ));
             }
         };
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
 
         let visible_count = relation.columns.len();
         let names = relation.names.clone();
@@ -174,11 +187,10 @@ impl RelationLowering<'_> {
     pub fn add_time_sort(&mut self, relation: &mut PendingRelation, column: usize, ties: Vec<SortColumn>) {
         let time = TimeDomain::Event { column };
         let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
-        relation.ports = vec![self.graph.get_or_add_node(
+        relation.ports = vec![self.graph.get_or_add_insert_only_node(
             OperatorKind::Over(over),
             vec![relation.ports.clone()],
             relation.base.clone(),
-            false,
         )];
     }
 }
@@ -294,6 +306,7 @@ fn lower_over_call(
     let aggregate_expr = match &call.fun {
         WindowFunctionDefinition::AggregateUDF(udf) => {
             let mut params = call.params.clone();
+            // COUNT(*) has no argument.
             #[expect(deprecated)]
             params.args.retain(|arg| !matches!(arg, DfExpr::Wildcard { .. }));
             DfExpr::AggregateFunction(AggregateFunction::new_udf(
@@ -314,6 +327,7 @@ fn lower_over_call(
 
     let lowered = lower_aggregate_call(&aggregate_expr, output_field, input, schema)
         .map_err(|error| error.with_fallback_span(span))?;
+    // User-defined aggregates are not supported here.
     if lowered.function == plan::AggregateFunction::Own {
         let message = format!("{} over an OVER window is not supported", lowered.function.sql());
         return Err(PlannerError::new(message, span).hint(
@@ -337,7 +351,7 @@ fn lower_lag_call(
     let Some(value) = args.next().transpose()? else { return Err(usage_error) };
     let offset = match args.next().transpose()?.map(|offset| offset.kind) {
         None => 1,
-        Some(ExprKind::Literal(LiteralValue::Int(offset))) if (0..1 << 20).contains(&offset) => offset as u64,
+        Some(ExprKind::Literal(LiteralValue::Int(offset))) if (0..LAG_OFFSET_LIMIT).contains(&offset) => offset as u64,
         Some(_) => return Err(usage_error),
     };
     let default = args

@@ -1,5 +1,10 @@
-//! Resolves the pending window TVF (TUMBLE, HOP, …) of a relation: it either gets its own operator, or is discarded
-//! because an aggregate assigns the windows. Until then, its three columns are the last ones of the relation's `base`.
+//! Resolves a window TVF (TUMBLE, HOP, …) that is *pending*: it has no operator yet. It either gets one, or is
+//! discarded because an aggregate assigns the windows itself.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator. While a window is pending, `base` has the real upstream
+//! columns, followed by `window_start`, `window_end` and `window_time`, which nothing computes yet. `roles` marks the
+//! time and window columns of `base`.
 
 use super::expr::is_cheap_to_evaluate;
 use super::rel::{PendingRelation, PendingWindowAssign, ProjectionBuilder, projection_schema};
@@ -33,9 +38,11 @@ impl PendingRelation {
             }
         }
 
+        // The Calc forwards the upstream columns and appends the costly ones. It takes over the filter, unless that
+        // reads a window column. Its input ports are set when it is created.
         let window_fields = self.base.fields.split_off(upstream_count);
         let window_roles = self.roles.split_off(upstream_count);
-        let mut calc = PendingRelation::new(vec![], self.base.clone(), false);
+        let mut calc = PendingRelation::new_insert_only(vec![], self.base.clone());
         calc.roles.clone_from(&self.roles);
         calc.filter = self.filter.take_if(|filter| reads_only_columns_before(filter, upstream_count));
         calc.columns.extend_from_slice(&costly.exprs);
@@ -50,6 +57,7 @@ impl PendingRelation {
             assign.pending_calcs.push(calc);
         }
 
+        // Replace each costly expression by its new column, and shift the references to the window columns.
         for expr in self.columns.iter_mut().chain(&mut self.filter) {
             *expr = match costly.exprs.iter().position(|column| column == expr) {
                 Some(position) => Expr::column(upstream_count + position, expr.ty.clone()),
@@ -70,7 +78,9 @@ impl PendingRelation {
         let window_fields = self.base.fields.split_off(self.base.len() - WINDOW_ROLES.len());
         let window_roles = self.roles.split_off(self.base.len());
 
-        let mut windowed = PendingRelation::new(std::mem::take(&mut self.ports), calcs[0].base.clone(), false);
+        // Start again from the columns before the first Calc, and replay each Calc with the window columns appended.
+        // The first `materialize` also creates the window's operator.
+        let mut windowed = PendingRelation::new_insert_only(std::mem::take(&mut self.ports), calcs[0].base.clone());
         windowed.roles = calcs[0].roles.iter().copied().chain(window_roles).collect();
         windowed.base.fields.extend_from_slice(&window_fields);
         windowed.pending_window = Some(assign);
@@ -94,7 +104,7 @@ impl PendingRelation {
         let Some(assign) = self.pending_window.take() else { return Ok(()) };
         let is_session = matches!(assign.window, WindowKind::Session { .. });
         if is_session {
-            self.late_row_columns = None;
+            self.stop_forwarding_late_row_columns();
         }
         if !assign.pending_calcs.is_empty() {
             return self.materialize_window_and_calcs(assign, graph);
@@ -120,6 +130,7 @@ impl PendingRelation {
 
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         needed.retain(|column| *column < upstream_count);
+        // Keep one column, so that rows can be counted.
         if needed.is_empty() {
             needed.insert(0);
         }
@@ -134,7 +145,7 @@ impl PendingRelation {
     ) -> Result<(), PlannerError> {
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         let upstream_schema = Schema::new(self.base.fields[..upstream_count].to_vec());
-        let mut input = PendingRelation::new(self.ports.clone(), upstream_schema, false);
+        let mut input = PendingRelation::new_insert_only(self.ports.clone(), upstream_schema);
         input.select_base_columns(needed_columns.iter().copied());
         input.names = needed_columns.iter().map(|index| self.base.fields[*index].clone()).collect();
         input.materialize(graph)?;
@@ -162,7 +173,7 @@ impl PendingRelation {
 
         let kind =
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
-        self.ports = vec![graph.get_or_add_node(kind, vec![input.ports], self.base.clone(), false)];
+        self.ports = vec![graph.get_or_add_insert_only_node(kind, vec![input.ports], self.base.clone())];
         Ok(())
     }
 

@@ -1,4 +1,7 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
+//!
+//! An *item* is a value that DEFINE or MEASURES reads from the matched rows, such as `LAST(A.price)`. Their expressions
+//! refer to items instead of input columns. *Materializing* the input creates the operator that computes its columns.
 
 use super::aggregate_call::lower_aggregate_call;
 use super::rel::{PendingRelation, ProjectionBuilder};
@@ -20,7 +23,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 impl RelationLowering<'_> {
     pub fn lower_match_recognize(&mut self, node: &MatchNode) -> Result<PendingRelation, PlannerError> {
         let mut input = self.lower_requiring_insert_only(&node.input, "MATCH_RECOGNIZE", node.span)?;
-        input.late_row_columns = None;
+        input.stop_forwarding_late_row_columns();
         input.materialize(&mut self.graph)?;
 
         let time = resolve_time_domain(node, &input)?;
@@ -34,6 +37,7 @@ impl RelationLowering<'_> {
             items.push(lower_pattern_item(node, item, field, &input, &mut projection)?);
         }
 
+        // The further ORDER BY columns order rows with equal times.
         let mut ties = Vec::with_capacity(node.ties.len());
         for TieBreakColumn { column, descending, nulls_first } in &node.ties {
             ties.push(SortColumn {
@@ -46,8 +50,11 @@ impl RelationLowering<'_> {
         input.materialize_projection(projection, &mut self.graph)?;
         let mut ports = input.ports;
         if time != TimeDomain::Processing {
+            // An OVER operator without functions emits each key's rows in time order. `sorts` is only for a query's
+            // ORDER BY.
             let sort = Over { keys: keys.clone(), time, calls: vec![], ttl_ms: None, ties: vec![], sorts: false };
-            ports = vec![self.graph.get_or_add_node(OperatorKind::Over(sort), vec![ports], input.base.clone(), false)];
+            ports =
+                vec![self.graph.get_or_add_insert_only_node(OperatorKind::Over(sort), vec![ports], input.base.clone())];
         }
 
         let variables = lower_pattern_variables(node)?;
@@ -57,6 +64,7 @@ impl RelationLowering<'_> {
             measures.push(lower_pattern_expr(node, measure, &field.ty)?);
         }
 
+        // The output has the partition keys, then the measures.
         let types =
             keys.iter().map(|key| &input.base.fields[*key].ty).chain(measures.iter().map(|measure| &measure.ty));
         let schema = Schema::new(
@@ -76,8 +84,8 @@ impl RelationLowering<'_> {
             ties,
         });
 
-        let port = self.graph.get_or_add_node(kind, vec![ports], schema.clone(), false);
-        let mut output = PendingRelation::new(vec![port], schema, false);
+        let port = self.graph.get_or_add_insert_only_node(kind, vec![ports], schema.clone());
+        let mut output = PendingRelation::new_insert_only(vec![port], schema);
         for measure in 0..node.pattern.measures.len() {
             if time != TimeDomain::Processing && node.is_time_attribute_measure(measure) {
                 output.roles[key_count + measure] = ColumnTimeRole::Rowtime;

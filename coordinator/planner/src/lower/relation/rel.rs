@@ -4,6 +4,10 @@
 //! Projections and filters are merged into the pending Calc by substitution. It is materialized as one operator when a
 //! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
 //! the pending Calc is materialized first. The same happens if a merged expression would be too deep for a worker.
+//!
+//! For `SELECT a + 1 FROM t WHERE b > 0`, `base` (the *input columns*) is `[a, b]`, `filter` is `b > 0`, and `columns`
+//! (the *output columns*) is `[a + 1]`. After materializing, `base` is the Calc's output, and `columns` just selects
+//! it.
 
 use super::expr::is_cheap_to_evaluate;
 use super::numbering::PendingRowNumber;
@@ -139,6 +143,14 @@ impl PendingRelation {
         }
     }
 
+    pub fn new_insert_only(ports: Vec<OutputPort>, base: Schema) -> PendingRelation {
+        PendingRelation::new(ports, base, false)
+    }
+
+    pub fn new_changelog(ports: Vec<OutputPort>, base: Schema) -> PendingRelation {
+        PendingRelation::new(ports, base, true)
+    }
+
     /// The number of input columns that upstream operators really output: all except the window columns of a window TVF
     /// that has no operator yet.
     pub fn upstream_column_count(&self) -> usize {
@@ -173,6 +185,11 @@ impl PendingRelation {
     pub fn inherit_time_attributes(&mut self, input: &PendingRelation) {
         self.roles[..input.roles.len()].copy_from_slice(&input.roles);
         self.windowing.clone_from(&input.windowing);
+    }
+
+    /// Stops carrying the [`LateRowColumns`] along, before an operator through which they cannot pass.
+    pub fn stop_forwarding_late_row_columns(&mut self) {
+        self.late_row_columns = None;
     }
 
     pub fn named_columns(&self) -> Vec<(Expr, Field)> {
@@ -246,6 +263,7 @@ impl PendingRelation {
     pub fn apply_filter(&mut self, predicate: Expr, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let mut use_counts = vec![0; self.columns.len()];
         predicate.visit_columns(&mut |column| use_counts[column] += 1);
+        // Even one use in the filter repeats a column, because the projection computes it too.
         let repeats_costly_column =
             use_counts.iter().zip(&self.columns).any(|(count, column)| *count > 0 && !is_cheap_to_evaluate(column));
         if repeats_costly_column && !self.should_wait_for_row_limit(&use_counts) {
@@ -268,7 +286,8 @@ impl PendingRelation {
     pub fn materialize(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.materialize_pending_window(graph)?;
         self.materialize_row_number(graph)?;
-        self.materialize_calc(graph, false)
+        let drops_row_kind = false;
+        self.materialize_calc(graph, drops_row_kind)
     }
 
     pub fn materialize_projection(
@@ -283,7 +302,8 @@ impl PendingRelation {
     /// Turns a changelog without retractions into plain rows, for operators that take no updates.
     pub fn drop_needless_row_kind(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.materialize_row_number(graph)?;
-        if self.is_changelog && self.is_insert_only_changelog { self.materialize_calc(graph, true) } else { Ok(()) }
+        let drops_row_kind = self.is_changelog && self.is_insert_only_changelog;
+        if drops_row_kind { self.materialize_calc(graph, drops_row_kind) } else { Ok(()) }
     }
 
     /// Creates the Calc operator for the pending filter and projection, unless they change nothing.
@@ -291,6 +311,7 @@ impl PendingRelation {
         let visible_count = self.columns.len();
         let mut projection =
             ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
+        // Forward the source's columns for late rows too, after the visible ones.
         if let Some(late_columns) = &mut self.late_row_columns {
             for column in &mut late_columns.columns {
                 *column = projection.get_or_add_field(self.base.column(*column), self.base.fields[*column].clone());
@@ -306,6 +327,7 @@ impl PendingRelation {
             self.is_changelog &= !drops_row_kind;
             let mut project = columns;
             if self.is_changelog {
+                // Forward the row kind, which follows the columns of `base`.
                 project.push(Expr::column(self.base.len(), DataType::Int8));
             }
             let calc = Calc { filter: self.filter.take(), project };

@@ -41,13 +41,15 @@ pub struct RelationWindowing {
     pub zone: Option<String>,
 }
 
-/// Whether the plan node that is being lowered may be a window TVF over a changelog.
+/// A window TVF may read a changelog only directly under a GROUP BY. The GROUP BY grants that permission while it
+/// lowers its input, and the TVF reports whether it has used it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum UpdatingWindow {
+    /// A window TVF over a changelog is an error here.
     #[default]
     Refused,
     /// The node feeds a GROUP BY, through projections and filters only.
     Accepted,
-    /// It was such a TVF.
+    /// The GROUP BY's input has turned out to be a window TVF over a changelog.
     Found,
 }

@@ -1,4 +1,7 @@
 //! Lowers a scalar subquery, which must have at most one row per key; a second row is an error.
+//!
+//! An earlier rewrite has turned the subquery into an aggregate, grouped by the columns that correlate it with the
+//! outer query. It runs as a `strict` Top-N with a limit of 1, which fails on a second row instead of dropping it.
 
 use super::expr::{self, cast_to};
 use super::rel::PendingRelation;
@@ -22,8 +25,9 @@ impl RelationLowering<'_> {
             exprs.push(cast_to(expr::lower_expr(expr, aggregate.input.schema())?, &name.ty));
         }
 
+        // All columns but the last, the value, are keys.
         let keys: Vec<usize> = (0..exprs.len() - 1).collect();
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         relation.apply_projection(exprs, names, &mut self.graph)?;
         relation.materialize(&mut self.graph)?;
 
@@ -42,8 +46,8 @@ impl RelationLowering<'_> {
             ..TopN::default()
         });
 
-        let port = self.graph.get_or_add_node(kind, vec![relation.ports], relation.base.clone(), true);
-        let mut output = PendingRelation::new(vec![port], relation.base, true);
+        let port = self.graph.get_or_add_changelog_node(kind, vec![relation.ports], relation.base.clone());
+        let mut output = PendingRelation::new_changelog(vec![port], relation.base);
         output.is_insert_only_changelog = !retracting;
         output.names = relation.names;
         Ok(output)

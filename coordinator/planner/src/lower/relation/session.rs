@@ -1,5 +1,11 @@
 //! Lowers session windows that are not followed by a matching GROUP BY: an aggregate collects the rows of each session,
 //! and emits them with the session's bounds when it closes.
+//!
+//! In effect, this is `ARRAY_AGG(ROW(…))` for each session, followed by an UNNEST of that array.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator. A job with state from an older planner *edition* keeps that
+//! edition's translation.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, WINDOW_ROLES};
@@ -21,6 +27,7 @@ impl PendingRelation {
         needed_columns: &[usize],
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
+        // While the window is pending, its three columns are the last ones of `base`.
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         let window_fields = self.base.fields.split_off(upstream_count);
         let key_count = assign.partition_by.len();
@@ -58,7 +65,7 @@ impl PendingRelation {
         session_fields.push(rows_field);
         session_fields.extend(window_fields);
         let session_schema = Schema::new(session_fields);
-        let sessions = graph.get_or_add_node(kind, vec![input.ports], session_schema.clone(), false);
+        let sessions = graph.get_or_add_insert_only_node(kind, vec![input.ports], session_schema.clone());
         let rows = unnest_session_rows(sessions, &session_schema, key_count, graph);
 
         // Rows are emitted only when their session closes, so their own event times are behind the watermark. Only
@@ -67,6 +74,7 @@ impl PendingRelation {
         self.roles[..WINDOW_ROLES.len()].copy_from_slice(&WINDOW_ROLES);
         self.ports = rows.ports;
         self.base = rows.base;
+        // The window columns, which are not among `needed_columns`, have moved from the end to the front.
         self.remap_column_indices(&|index| match needed_columns.binary_search(&index) {
             Ok(position) => WINDOW_ROLES.len() + position,
             Err(_) => index - upstream_count,
@@ -97,12 +105,13 @@ impl PendingRelation {
             columns.push(column);
         }
 
-        let mut input = PendingRelation::new(self.ports.clone(), self.base.clone(), false);
+        let mut input = PendingRelation::new_insert_only(self.ports.clone(), self.base.clone());
         input.names = columns.iter().map(|index| self.base.fields[*index].clone()).collect();
         input.names.push(Field::new("row", row.ty.clone(), true));
         input.select_base_columns(columns);
         input.columns.push(row);
 
+        // A filter that precedes the TVF must run before the aggregate, so that rejected rows do not extend a session.
         if let Some(input_filter) = &assign.input_filter
             && is_edition_at_least(PlannerEdition::Fourth)
         {
@@ -126,13 +135,14 @@ fn unnest_session_rows(
     let reordered = (array_column + 1..schema.len()).chain([array_column]);
     let calc = Calc { filter: None, project: reordered.clone().map(|index| schema.column(index)).collect() };
     let calc_schema = Schema::new(reordered.map(|index| schema.fields[index].clone()).collect());
-    let calc_port = graph.get_or_add_node(OperatorKind::Calc(calc), vec![vec![sessions]], calc_schema, false);
+    let calc_port = graph.get_or_add_insert_only_node(OperatorKind::Calc(calc), vec![vec![sessions]], calc_schema);
 
     let mut output_schema = Schema::new(schema.fields[array_column + 1..].to_vec());
     output_schema.fields.extend(Unnest::items(&schema.fields[array_column].ty).unwrap_or_default());
     let unnest = Unnest { column: WINDOW_ROLES.len(), outer: false, numbered: false, changelog: false };
-    let port = graph.get_or_add_node(OperatorKind::Unnest(unnest), vec![vec![calc_port]], output_schema.clone(), false);
-    PendingRelation::new(vec![port], output_schema, false)
+    let port =
+        graph.get_or_add_insert_only_node(OperatorKind::Unnest(unnest), vec![vec![calc_port]], output_schema.clone());
+    PendingRelation::new_insert_only(vec![port], output_schema)
 }
 
 /// Replaces a generated name such as `max(my_view.v)`. It is part of the state's type, which must not depend on a

@@ -66,6 +66,7 @@ impl SideOutputs {
             )?;
             sinks.add_side_output(target, ports, source.table.span);
 
+            // The table may also divert the rows for which an expression downstream fails.
             if !source.diverts_failed_rows {
                 continue;
             }
@@ -108,7 +109,7 @@ impl SideOutputs {
             let names = graph.nodes[source.port.node.0].schema.fields.iter().map(|field| field.name.clone());
             let columns: Vec<(String, usize)> = names.zip(late.source_columns.columns.iter().copied()).collect();
 
-            let late_rows = PendingRelation::new(vec![late.port], late.schema.clone(), false);
+            let late_rows = PendingRelation::new_insert_only(vec![late.port], late.schema.clone());
             let ports =
                 side_table::project_onto_table_by_name(late_rows, &columns, source.table, target, "late rows", graph)?;
             sinks.add_side_output(target, ports, source.table.span);
@@ -124,6 +125,7 @@ fn list_row_wise_operators_after(graph: &OperatorGraph, source: OutputPort) -> V
     for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.changelog) {
         let handles_rows = match &node.kind {
             OperatorKind::Calc(_) => true,
+            // Only a broadcast join has a `shared` table.
             OperatorKind::TemporalJoin(join) => join.shared.is_some(),
             _ => false,
         };
@@ -131,5 +133,6 @@ fn list_row_wise_operators_after(graph: &OperatorGraph, source: OutputPort) -> V
             reached.push(OutputPort::main(index));
         }
     }
+    // Skip the source itself.
     reached[1..].iter().map(|port| port.node).collect()
 }

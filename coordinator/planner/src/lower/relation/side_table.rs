@@ -1,4 +1,5 @@
-//! Fits the rows of a side output to the table that receives them, by column name.
+//! Projects the rows of a side output (late rows, or rows with errors) onto the table that receives them, by column
+//! name.
 
 use super::expr::cast_to;
 use super::rel::PendingRelation;
@@ -19,11 +20,12 @@ pub fn project_errors_onto_table(
     let schema = error_schema();
     let columns: Vec<(String, usize)> =
         schema.fields.iter().enumerate().map(|(index, field)| (field.name.clone(), index)).collect();
-    let relation = PendingRelation::new(vec![OutputPort { node, output: EdgeOutput::Errors }], schema, false);
+    let relation = PendingRelation::new_insert_only(vec![OutputPort { node, output: EdgeOutput::Errors }], schema);
     project_onto_table_by_name(relation, &columns, table, target, rows_label, graph)
 }
 
-/// Projects `columns` onto the target's columns of the same name; the target's other columns are NULL.
+/// Adds a projection onto the target's columns, and returns its output. `columns` has the name and position of each
+/// available column; the target's other columns are NULL. `source` and `rows_label` only serve the error message.
 pub fn project_onto_table_by_name(
     mut relation: PendingRelation,
     columns: &[(String, usize)],

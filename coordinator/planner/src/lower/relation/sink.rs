@@ -59,7 +59,7 @@ impl SinkLowering {
         mut relation: PendingRelation,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         relation.materialize(graph)?;
         if let Some(field) = relation.base.fields.iter().find(|field| field.ty == DataType::Interval) {
             let message = format!("column `{}` is an INTERVAL, which cannot be written to a table", field.name);
@@ -100,14 +100,19 @@ impl SinkLowering {
         settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<Vec<(NodeId, CommonTableOptions)>, PlannerError> {
-        let mut links = self.register_error_tables(catalog)?;
+        let mut unconnected_error_tables = self.register_error_tables(catalog)?;
         let mut sinks = Vec::with_capacity(self.targets.len());
-        // The sink of an error table is made after the sinks that feed it.
-        while let Some(index) =
-            self.targets.iter().position(|sink| !links.iter().any(|(_, error_table)| sink.writes_table(error_table)))
+        // Create each sink only once no other sink still has to connect its rejected rows to it.
+        while let Some(index) = self
+            .targets
+            .iter()
+            .position(|sink| !unconnected_error_tables.iter().any(|(_, error_table)| sink.writes_table(error_table)))
         {
             let sink = self.targets.remove(index);
-            let link = links.iter().position(|(table, _)| sink.writes_table(table)).map(|index| links.remove(index));
+            let link = unconnected_error_tables
+                .iter()
+                .position(|(table, _)| sink.writes_table(table))
+                .map(|index| unconnected_error_tables.remove(index));
             let (node, common) = sink.add_to_graph(catalog, settings, graph)?;
             if let Some((table, error_table)) = link {
                 self.add_side_output(
@@ -119,7 +124,8 @@ impl SinkLowering {
             sinks.push((node, common));
         }
 
-        let Some((table, error_table)) = links.first() else { return Ok(sinks) };
+        // Any pairs that remain are waiting for each other.
+        let Some((table, error_table)) = unconnected_error_tables.first() else { return Ok(sinks) };
         let message =
             format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", table.name, error_table.name);
         Err(PlannerError::new(message, table.option_span(ERROR_TABLE))
@@ -132,11 +138,12 @@ impl SinkLowering {
         catalog: &'a SqlCatalog,
     ) -> Result<Vec<(&'a CatalogTable, &'a CatalogTable)>, PlannerError> {
         let mut links = Vec::new();
+        // The list grows during the loop, because an error table may have an error table of its own.
         let mut next = 0;
         while let Some(sink) = self.targets.get(next) {
             next += 1;
             let InsertTarget::Table(name) = &sink.target else { continue };
-            // With other connectors, the option applies only to reading the table.
+            // If the connector never rejects rows, 'error.table' applies only to reading the table.
             let Some(table) = catalog.tables.get(name).filter(|declared| can_reject_rows(declared)) else { continue };
             let Some(name) = table.options.get(ERROR_TABLE) else { continue };
 
@@ -161,7 +168,7 @@ fn can_reject_rows(table: &CatalogTable) -> bool {
 /// Drops `_op` from a changelog that has no retractions. `schema` excludes `_op`.
 fn drop_row_kind(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
     let kind = OperatorKind::Calc(Calc { filter: None, project: select_all_columns(schema) });
-    vec![graph.get_or_add_node(kind, vec![ports], schema.clone(), false)]
+    vec![graph.get_or_add_insert_only_node(kind, vec![ports], schema.clone())]
 }
 
 /// Reduces a changelog to the last row of each primary key.
@@ -171,7 +178,8 @@ fn deduplicate_by_primary_key(
     settings: &PlannerSettings,
     graph: &mut OperatorGraph,
 ) -> Vec<OutputPort> {
-    // A deduplication retracts rows by all their columns. These rows get a materializer instead.
+    // A deduplication matches retractions by all columns, which fails with a volatile one such as CURRENT_TIMESTAMP.
+    // Such rows get an upsert materializer later instead, unless the job keeps an older edition of the planner's rules.
     let may_materialize = settings.upsert_materialize != UpsertMaterialize::None;
     if may_materialize && has_volatile_columns(graph, &input.ports) && is_edition_at_least(PlannerEdition::Fourth) {
         return input.ports;
@@ -179,7 +187,7 @@ fn deduplicate_by_primary_key(
 
     let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
     let deduplication = OperatorKind::TopN(upsert::keep_last_row_per_key(primary_key, ttl_ms));
-    vec![graph.get_or_add_node(deduplication, vec![input.ports], input.schema, true)]
+    vec![graph.get_or_add_changelog_node(deduplication, vec![input.ports], input.schema)]
 }
 
 /// The table's options, and those that its `PARTITIONED BY` and the session's time zone imply.
@@ -240,6 +248,7 @@ impl PendingSink {
                 input.ports
             });
         }
+        // The rows for a 'model-guard' table are consumed by an operator that counts a model's mistakes.
         if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector_name() == Guard::CONNECTOR)
         {
             let awaits_labels = labels::mark_nodes_after_horizon_joins(graph);
@@ -299,7 +308,8 @@ impl PendingSink {
         let mut deferred = collect_sink_options(name, table, catalog);
         deferred.changelog = changelog;
 
-        // A format that cannot take a changelog is reported at the query, not at the table.
+        // Only workers know site labels and secrets, so `sample` validates the options with stand-ins for them. A
+        // format that cannot take a changelog is reported at the query, not at the table.
         let ((connector, format), mut options) = deferred.sample(ef_connectors::parse_sink).map_err(|error| {
             if changelog && error.key == "format" {
                 PlannerError::new(error.message, self.span)

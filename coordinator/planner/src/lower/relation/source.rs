@@ -1,4 +1,8 @@
 //! Lowers sources. Each table has one source operator for the whole job, with the columns that any query reads.
+//!
+//! [`SourceLowering::new`] first collects those columns from all queries. The operator is created when the table's
+//! first scan is lowered. The getters then report the tables' options by source node, for placing the job on edge
+//! sites.
 
 mod operator;
 mod scan;
@@ -46,10 +50,11 @@ pub enum ScanUsage {
     Rows,
     /// Changes by key, which a temporal join applies itself. It reads a changelog even if other queries do not.
     Versions,
-    /// The same for a broadcast join with a filter, which would hide the change that replaces a row.
+    /// Like `Versions`, for a broadcast join with a filter on the table. If an update fails the filter, the join would
+    /// keep the old row, so that must be retracted explicitly.
     FilteredCopy,
-    /// The same, where an expression reads a STRING or BYTES column before the join. Debezium may leave out such a
-    /// value, which must be restored first.
+    /// Like `Versions`, where an expression reads a STRING or BYTES column before the join. Debezium may leave out such
+    /// a value, which must be restored first.
     ComputedVersions,
 }
 
@@ -59,6 +64,7 @@ pub struct SourceSideTables<'a> {
     pub port: OutputPort,
     pub late_table: Option<&'a str>,
     pub error_table: Option<&'a str>,
+    /// Whether the error table also receives the rows for which an expression fails.
     pub diverts_failed_rows: bool,
 }
 
@@ -80,6 +86,7 @@ impl SourceLowering {
         sources.record_table_scans(inserts)?;
 
         for usage in sources.tables.values_mut() {
+            // Changes are applied by primary key, so it is read even if no query selects it.
             if usage.is_upsert() || sources.events_duplicate || usage.is_keyed_cdc() {
                 usage.select_primary_key_columns();
             }

@@ -1,4 +1,8 @@
 //! Lowers the table functions that become one operator which appends columns to its input, such as `ML_PREDICT`.
+//!
+//! A *learner* (`ML_LEARN`) trains a model on rows and their *labels*, the true outcomes. A [`PendingRelation`] is an
+//! upstream output (its `base`) plus a filter and projection (`columns`) that have no operator yet; *materializing* it
+//! creates that operator. A job with state from an older planner *edition* keeps that edition's translation.
 
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
@@ -19,7 +23,7 @@ impl RelationLowering<'_> {
         if time_arg.is_some() {
             // This table function assigns a new event time. Rows that are late by the new time do not belong in the
             // source's `'late.table'`, so stop forwarding the source columns for that output.
-            input.late_row_columns = None;
+            input.stop_forwarding_late_row_columns();
             if !self.graph.has_event_time(&input.ports) {
                 let message =
                     format!("{}: an input table is unbounded and has no watermark", node.operator.function_name());
@@ -34,6 +38,7 @@ impl RelationLowering<'_> {
         let output_fields = convert_fields(&node.schema);
         let mut schema = input.base.clone();
         schema.fields.extend(output_fields.iter().skip(visible_count).cloned());
+        // The new event time replaces all earlier time attributes and windows.
         if let Some(time_arg) = time_arg {
             for (field, output_field) in schema.fields.iter_mut().zip(&output_fields) {
                 field.nullable |= output_field.nullable;
@@ -43,7 +48,8 @@ impl RelationLowering<'_> {
             input.windowing = None;
         }
 
-        // A federated learner becomes a branch of its own, and the query's rows are scored with its newest version.
+        // A federated learner, which trains at the edge sites, becomes a branch of its own. The query's rows are only
+        // scored with the model's newest version.
         let federated_scoring = node.operator.build_federated_scoring_operator(&arg_columns);
         let kind = match (federated_scoring, node.operator.build_operator(arg_columns, self.state_ttl_ms(&input))) {
             (Some(score), OperatorKind::Learn(learn)) => {
@@ -53,7 +59,8 @@ impl RelationLowering<'_> {
             (_, kind) => kind,
         };
 
-        // The versions of periods and training windows must not depend on the order of arrival.
+        // A learner that publishes or trains by event time gets sorted rows, so that its models do not depend on the
+        // order of arrival.
         if let OperatorKind::Learn(learn) = &kind
             && let Some(column) = learn.time
             && is_edition_at_least(PlannerEdition::Fourth)
@@ -61,9 +68,9 @@ impl RelationLowering<'_> {
             self.add_time_sort(&mut input, column, Vec::new());
         }
 
-        let port = self.graph.get_or_add_node(kind, vec![input.ports.clone()], schema.clone(), false);
+        let port = self.graph.get_or_add_insert_only_node(kind, vec![input.ports.clone()], schema.clone());
         let result_columns = input.base.len()..schema.len();
-        let mut output = PendingRelation::new(vec![port], schema, false);
+        let mut output = PendingRelation::new_insert_only(vec![port], schema);
         output.inherit_time_attributes(&input);
         output.select_base_columns((0..visible_count).chain(result_columns));
         output.names = output_fields;
@@ -71,12 +78,14 @@ impl RelationLowering<'_> {
         Ok(output)
     }
 
+    /// Lowers the input, with `needs_labels` set if interval joins in it must hold each row until its label is final.
     fn lower_table_function_input(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
         let outer_needs_labels = self.needs_labels;
         self.needs_labels = match node.operator_for_comparison() {
-            // A reward arrives with its row, and the action must not wait.
+            // A learner with a policy chooses actions, which must not be delayed. Its label, the reward, arrives with
+            // the row.
             OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
-            // The other readers of a shared call must not wait.
+            // If several queries share this call, one of them must not delay the rows of the others.
             _ => outer_needs_labels && node.shared.is_none(),
         };
 

@@ -1,5 +1,12 @@
-//! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
-//! aggregate downstream sums these, and a projection computes each result from its sums.
+//! Lowers a GROUP BY with time-series aggregates, which depend on consecutive rows of a key, in three steps. The
+//! operator [`Figures`] computes *partial values* from consecutive rows, a regular aggregate sums these, and a
+//! projection computes each result from its sums.
+//!
+//! For a time-weighted average, the partial values are `value × duration` and `duration`, and the result is the
+//! quotient of their sums. A call's `measure` is its function, and the measure's `parts` are its partial values.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator.
 
 mod call;
 mod grouping;
@@ -52,6 +59,7 @@ impl RelationLowering<'_> {
 
         group_by.check_windows_are_supported(&relation)?;
         group_by.check_time_arguments(&relation)?;
+        // Jobs with state from an older edition of the planner's rules are exempt from this check.
         if is_edition_at_least(PlannerEdition::Third) {
             let series_keys = group_by.list_non_window_keys(&relation);
             for call in &group_by.series_calls {
@@ -95,11 +103,13 @@ impl RelationLowering<'_> {
         input_exprs.extend(group_by.list_call_inputs());
         let input = relation.clone().materialize_columns(&input_exprs, &mut self.graph)?;
 
+        // `input.positions` follows `input_exprs`: the keys, the time, then the value of each time-series call.
         let mut key_columns = input.positions[..key_count].to_vec();
         key_columns.sort_unstable();
         key_columns.dedup();
         let time = input.positions[key_count];
         let value_columns = &input.positions[key_count + 1..];
+        // Aligned windows, unlike sessions, are divided into slices.
         let has_slices = relation.pending_window.as_ref().is_some_and(|assign| assign.window.grid().is_some());
         let operator = Figures {
             keys: key_columns.clone(),
@@ -112,6 +122,7 @@ impl RelationLowering<'_> {
                 .zip(value_columns)
                 .map(|(call, value)| TimeSeriesCall { value: *value, ..call.spec.clone() })
                 .collect(),
+            // Whether the operator emits its input rows besides the rows with partial values.
             passes: !has_slices || !group_by.regular_calls.is_empty() || input.late_row_columns.is_some(),
             ttl_ms: self.state_ttl_ms(&relation),
         };
@@ -122,6 +133,7 @@ impl RelationLowering<'_> {
         let is_input_row = Expr::column(schema.len(), DataType::Boolean);
         schema.fields.push(Field::new("is_row", DataType::Boolean, true));
 
+        // Regular calls, such as COUNT(*), must not see the extra rows that only carry partial values.
         for call in &mut group_by.regular_calls {
             call.arg = call.arg.as_ref().map(|arg| find_materialized_column(arg, &input_exprs, &input));
             call.filter = Some(match &call.filter {
@@ -131,6 +143,8 @@ impl RelationLowering<'_> {
         }
         group_by.append_partial_value_sums(&mut schema, has_slices);
 
+        // Point the keys at the operator's output. The window columns, which are still pending, follow all of its
+        // columns.
         let first_window_column = schema.len();
         for (key, _) in &mut group_by.keys {
             *key = if reads_only_columns_before(key, upstream_count) {
@@ -141,9 +155,9 @@ impl RelationLowering<'_> {
         }
 
         let port =
-            self.graph.get_or_add_node(OperatorKind::Figures(operator), vec![input.ports], schema.clone(), false);
+            self.graph.get_or_add_insert_only_node(OperatorKind::Figures(operator), vec![input.ports], schema.clone());
         schema.fields.extend_from_slice(&relation.base.fields[upstream_count..]);
-        let mut output = PendingRelation::new(vec![port], schema, false);
+        let mut output = PendingRelation::new_insert_only(vec![port], schema);
         output.late_row_columns = input.late_row_columns;
         output.ttl_ms = relation.ttl_ms;
 
@@ -280,8 +294,8 @@ impl TimeSeriesGroupBy {
     }
 }
 
-/// The result of a time-series aggregate from the sums of its partial values, given in the order of
-/// [`TimeSeriesFunction::parts`].
+/// The result of a time-series aggregate from the sums of its partial values. A single sum is the result itself.
+/// Otherwise it is `amount / time`, or if no time has passed, the raw value or NULL.
 fn build_result_from_sums(sums: &[Expr]) -> Expr {
     let [amount, time, value @ ..] = sums else { return sums[0].clone() };
     let zero = Expr::literal(LiteralValue::Float(0.0), DataType::Float64);

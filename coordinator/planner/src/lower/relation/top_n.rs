@@ -1,5 +1,10 @@
 //! Lowers Top-N and deduplication: `ROW_NUMBER() OVER (PARTITION BY … ORDER BY …)` with a condition that bounds the row
 //! number.
+//!
+//! The condition, such as `rn <= 3`, is lowered after the ROW_NUMBER(). So the call is first recorded as a
+//! [`PendingRowNumber`], with its result as the last column of the relation's `base` (its upstream columns).
+//! *Materializing* the relation then creates the operator, with the limit that is known by then. LIMIT takes the same
+//! path. A column's *role* marks it as a time attribute or a window bound.
 
 use super::numbering::PendingRowNumber;
 use super::over::{self, build_row_number_call};
@@ -134,7 +139,7 @@ impl RelationLowering<'_> {
             order.push(SortColumn { column, descending: false, nulls_first: true });
         }
 
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         relation.materialize_projection(projection, &mut self.graph)?;
 
         let numbering = PendingRowNumber {
@@ -161,6 +166,7 @@ impl RelationLowering<'_> {
         }
 
         relation.pending_row_number = Some(numbering);
+        // Assume updates until the operator is chosen.
         relation.mark_as_updating();
         relation.base.fields.push(Field::new("number", DataType::Int64, false));
         relation.roles.push(ColumnTimeRole::Plain);
@@ -238,11 +244,10 @@ impl PendingRelation {
 
         if let Some(time) = numbering.ascending_time {
             let over = Over { keys, time, calls: vec![build_row_number_call()], ttl_ms, ties: vec![], sorts: false };
-            self.ports = vec![graph.get_or_add_node(
+            self.ports = vec![graph.get_or_add_insert_only_node(
                 OperatorKind::Over(over),
                 vec![self.ports.clone()],
                 self.base.clone(),
-                false,
             )];
             self.is_changelog = false;
             self.retain_time_attributes(|_, column| time == TimeDomain::Event { column });
@@ -263,14 +268,17 @@ impl PendingRelation {
         let ranking = TopN {
             keys,
             order,
-            limit: u64::MAX,
+            limit: over::NO_ROW_LIMIT,
             retracting,
             ttl_ms,
             calls: vec![build_row_number_call()],
             ..TopN::default()
         };
-        self.ports =
-            vec![graph.get_or_add_node(OperatorKind::TopN(ranking), vec![self.ports.clone()], self.base.clone(), true)];
+        self.ports = vec![graph.get_or_add_changelog_node(
+            OperatorKind::TopN(ranking),
+            vec![self.ports.clone()],
+            self.base.clone(),
+        )];
         self.mark_as_updating();
         self.retain_time_attributes(|_, _| false);
         Ok(())
@@ -330,7 +338,8 @@ impl PendingRelation {
         );
         self.ports = vec![port];
 
-        // Such a deduplication runs at the sites, and only rows without a row kind can be sent from there.
+        // A deduplication of images or tracked objects runs at the edge sites, which can only send rows without a row
+        // kind.
         if self.is_insert_only_changelog && graph.is_downstream_of_images_or_tracks(port.node) {
             self.drop_needless_row_kind(graph)?;
         }

@@ -1,4 +1,5 @@
-//! Lowers UNION ALL.
+//! Lowers UNION ALL. Each branch is *materialized*: its pending filter and projection get an operator, so that all
+//! branches emit the same columns. Their outputs (`ports`) then feed the next operator together.
 
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
@@ -10,7 +11,8 @@ use ef_proto::schema::Field;
 impl RelationLowering<'_> {
     /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
     pub fn lower_union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
-        // The union's schema is older than the outer joins that replace subqueries, which make columns nullable.
+        // The union's schema was computed before subqueries were rewritten to outer joins, which can make columns
+        // nullable.
         let mut output_fields = convert_fields(&union.schema);
         for input in &union.inputs {
             for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
@@ -23,6 +25,7 @@ impl RelationLowering<'_> {
             branches.push(self.lower_union_branch(input, &output_fields)?);
         }
 
+        // If one branch has a row kind column, all need one.
         let is_changelog = branches.iter().any(|branch| branch.is_changelog);
         let is_insert_only = branches.iter().all(|branch| branch.is_insert_only_changelog || !branch.is_changelog);
         for branch in &mut branches {

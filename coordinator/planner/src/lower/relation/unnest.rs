@@ -1,4 +1,7 @@
 //! Lowers UNNEST to an operator whose input has the forwarded columns, followed by the array.
+//!
+//! A subquery that aggregates the items of each row's array, such as `(SELECT SUM(x) FROM UNNEST(a) AS t(x))`, becomes
+//! an [`ArrayAggregate`] instead. It emits one row for each input row.
 
 use super::aggregate_call::{build_plan_calls, lower_aggregate_call, lower_filter_clause, push_call_inputs};
 use super::rel::PendingRelation;
@@ -13,7 +16,7 @@ impl RelationLowering<'_> {
         let mut relation = self.lower_plan(&node.input)?;
         // Stop carrying the source columns for the `'late.table'` output, or a late row would be written once per array
         // element.
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         relation.materialize(&mut self.graph)?;
 
         let forwarded_count = node.forwarded_column_count();
@@ -31,6 +34,7 @@ impl RelationLowering<'_> {
         };
         let port = self.graph.get_or_add_node(kind, vec![relation.ports], schema.clone(), changelog);
         let mut output = PendingRelation::new(vec![port], schema, changelog);
+        // The forwarded columns remain time attributes and window bounds.
         output.roles[..forwarded_count].copy_from_slice(&relation.roles[..forwarded_count]);
         output.windowing = relation.windowing;
         output.is_insert_only_changelog = relation.is_insert_only_changelog;
@@ -46,7 +50,8 @@ fn lower_array_aggregation(
     changelog: bool,
 ) -> Result<ArrayAggregate, PlannerError> {
     let ItemAggregation { schema: item_schema, filter, calls, outer_columns: _ } = aggregation;
-    let items = PendingRelation::new(Vec::new(), Schema::new(convert_fields(item_schema)), false);
+    // A relation without an operator, which only provides the items' columns for lowering the calls.
+    let items = PendingRelation::new_insert_only(Vec::new(), Schema::new(convert_fields(item_schema)));
     let filter = filter.as_ref().map(|filter| lower_filter_clause(filter, &items, item_schema)).transpose()?;
 
     let mut lowered = Vec::new();

@@ -16,7 +16,7 @@ use ef_proto::schema::{DataType, Field, RowKind, Schema};
 impl RelationLowering<'_> {
     /// Replaces the row kind by a column of +1 and -1, after the visible ones.
     pub fn replace_row_kind_with_sign(&mut self, relation: &mut PendingRelation) -> Result<(), PlannerError> {
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         relation.materialize(&mut self.graph)?;
 
         let row_kind = Expr::column(relation.base.len(), DataType::Int8);
@@ -30,11 +30,10 @@ impl RelationLowering<'_> {
         relation.base.fields.push(Field::new("sign", DataType::Int64, false));
         relation.roles.push(ColumnTimeRole::Plain);
         relation.is_changelog = false;
-        relation.ports = vec![self.graph.get_or_add_node(
+        relation.ports = vec![self.graph.get_or_add_insert_only_node(
             OperatorKind::Calc(Calc { filter: None, project }),
             vec![relation.ports.clone()],
             relation.base.clone(),
-            false,
         )];
         Ok(())
     }
@@ -45,25 +44,28 @@ impl RelationLowering<'_> {
         &mut self,
         relation: PendingRelation,
     ) -> Result<PendingRelation, PlannerError> {
-        let sum = LoweredAggregateCall {
+        let sum_of_signs = LoweredAggregateCall {
             function: AggregateFunction::Sum,
             user_function: None,
+            // The sign is the last column before the window columns.
             arg: Some(relation.base.column(relation.upstream_column_count() - 1)),
             filter: None,
             distinct: false,
             output_field: Field::new("copies", DataType::Int64, true),
         };
         let keys = relation.named_columns();
-        let mut counted = self.add_aggregate(relation, keys, vec![sum])?;
+        let mut counted = self.add_aggregate(relation, keys, vec![sum_of_signs])?;
         counted.materialize(&mut self.graph)?;
 
-        let column = counted.base.len() - 1;
-        let schema = Schema::new(counted.base.fields[..column].to_vec());
-        let repeat = OperatorKind::Unnest(Unnest { column, outer: false, numbered: false, changelog: false });
-        let port = self.graph.get_or_add_node(repeat, vec![counted.ports], schema.clone(), false);
+        let count_column = counted.base.len() - 1;
+        let schema = Schema::new(counted.base.fields[..count_column].to_vec());
+        // UNNEST of a number repeats the row that many times.
+        let repeat =
+            OperatorKind::Unnest(Unnest { column: count_column, outer: false, numbered: false, changelog: false });
+        let port = self.graph.get_or_add_insert_only_node(repeat, vec![counted.ports], schema.clone());
 
-        let mut remaining = PendingRelation::new(vec![port], schema, false);
-        remaining.roles.copy_from_slice(&counted.roles[..column]);
+        let mut remaining = PendingRelation::new_insert_only(vec![port], schema);
+        remaining.roles.copy_from_slice(&counted.roles[..count_column]);
         remaining.windowing = counted.windowing;
         Ok(remaining)
     }

@@ -14,12 +14,12 @@ use ef_proto::function::Builtin;
 use ef_proto::plan::{OperatorKind, Source};
 use ef_proto::schema::{DataType, Field, Schema};
 
-const INT: DataType = DataType::Int64;
+const ROW_NUMBER_TYPE: DataType = DataType::Int64;
 
 impl RelationLowering<'_> {
     /// A source that generates `row_count` rows, numbered from 0. The query cannot see the number column.
     pub fn add_sequence_source(&mut self, row_count: u64) -> PendingRelation {
-        let schema = Schema::new(vec![Field::new("number", INT, false)]);
+        let schema = Schema::new(vec![Field::new("number", ROW_NUMBER_TYPE, false)]);
         let source = Source {
             table: VALUES_TABLE.into(),
             connector: SourceConnector::Datagen(DatagenOptions {
@@ -31,12 +31,12 @@ impl RelationLowering<'_> {
             format: None,
             physical: schema.clone(),
             metadata: vec![],
-            project: vec![Expr::column(0, INT)],
+            project: vec![Expr::column(0, ROW_NUMBER_TYPE)],
             watermark: None,
         };
 
-        let port = self.graph.get_or_add_node(OperatorKind::Source(source), vec![], schema.clone(), false);
-        let mut relation = PendingRelation::new(vec![port], schema, false);
+        let port = self.graph.get_or_add_insert_only_node(OperatorKind::Source(source), vec![], schema.clone());
+        let mut relation = PendingRelation::new_insert_only(vec![port], schema);
         relation.columns.clear();
         relation.names.clear();
         relation
@@ -64,11 +64,12 @@ fn select_value_by_row_number(mut values: Vec<Expr>, ty: &DataType) -> Expr {
         return values.remove(0);
     }
 
-    let row_number = Expr::column(0, INT);
+    let row_number = Expr::column(0, ROW_NUMBER_TYPE);
     if ty.is_nested() || *ty == DataType::Null {
         let mut branches = Vec::with_capacity(values.len());
         for (row, value) in values.into_iter().enumerate() {
-            let is_row = build_equality(row_number.clone(), Expr::literal(LiteralValue::Int(row as i64), INT));
+            let is_row =
+                build_equality(row_number.clone(), Expr::literal(LiteralValue::Int(row as i64), ROW_NUMBER_TYPE));
             branches.push((is_row, value));
         }
         return Expr::case(branches, None, ty.clone());
@@ -76,6 +77,7 @@ fn select_value_by_row_number(mut values: Vec<Expr>, ty: &DataType) -> Expr {
 
     // SQL arrays start at 1.
     let array = Expr::call(Builtin::MakeArray.name(), values, DataType::Array(Box::new(ty.clone())));
-    let index = Expr::binary(BinaryOp::Add, row_number, Expr::literal(LiteralValue::Int(1), INT), INT);
+    let index =
+        Expr::binary(BinaryOp::Add, row_number, Expr::literal(LiteralValue::Int(1), ROW_NUMBER_TYPE), ROW_NUMBER_TYPE);
     Expr::call(Builtin::ElementAt.name(), vec![array, index], ty.clone())
 }

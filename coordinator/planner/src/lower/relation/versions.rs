@@ -1,4 +1,8 @@
-//! Classifies the nodes between a versioned table and its temporal join.
+//! Classifies the plan nodes between a versioned table and its temporal join.
+//!
+//! If there are only filters and projections, the join can apply the table's changes by key itself, and the changelog
+//! need not be normalized. Expressions over STRING or BYTES are an exception: Debezium may omit such values, and only
+//! normalizing restores them.
 
 use datafusion_expr::{Filter, LogicalPlan, Projection};
 use ef_proto::schema::DataType;

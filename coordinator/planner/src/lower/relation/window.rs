@@ -1,4 +1,8 @@
 //! Lowers window TVFs. No operator is created yet, because a following GROUP BY may assign rows to windows itself.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator. The window is recorded there as pending too. A column's
+//! *role* marks it as a time attribute or a window bound.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow, WINDOW_ROLES};
@@ -13,6 +17,7 @@ use ef_proto::plan::{TimeDomain, WindowKind};
 impl RelationLowering<'_> {
     pub fn lower_window_tvf(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
+        // Only a GROUP BY directly after this TVF permits a changelog as its input.
         let accepts_updates = std::mem::take(&mut self.updating_window) == UpdatingWindow::Accepted;
         let mut relation = self.lower_preferring_insert_only(&tvf.input)?;
         let time_column = tvf.time_index().map_err(to_planner_error)?;
@@ -26,7 +31,8 @@ impl RelationLowering<'_> {
 
         let is_updating = relation.is_changelog;
         if is_updating {
-            // Only by event time does a retraction reach the window of its row. It cannot split a session again.
+            // A retraction finds the window of its row only by event time, and cannot split a session that the row has
+            // merged.
             let is_session = matches!(tvf.window, WindowKind::Session { .. });
             if !accepts_updates || uses_processing_time || !role.is_time_attribute() || is_session {
                 return Err(updating_input_error(name, tvf.span));
@@ -59,6 +65,7 @@ impl RelationLowering<'_> {
         attach_pending_window(&mut relation, tvf, time, partition_by);
 
         if is_updating {
+            // Report the changelog to the GROUP BY, which checks that its calls support one.
             self.updating_window = UpdatingWindow::Found;
             return self.drop_retracted_rows_per_window(relation);
         }

@@ -6,7 +6,7 @@
 //! never distributed round robin, so that the updates of a key keep their order.
 
 use super::config::PlannerSettings;
-use super::graph::materialize::ChangeAnalysis;
+use super::graph::materialize::{ChangeAnalysis, FOREVER_MS};
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, VALUES_TABLE, id, phases, upsert};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::error::{PlannerError, SqlSpan};
@@ -66,7 +66,8 @@ struct ParallelPlanBuilder<'a> {
 /// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
 /// order, so that the last row of a key wins.
 fn mark_broadcast_only_nodes(graph: &OperatorGraph) -> Vec<bool> {
-    // None until a reader of the node has been visited.
+    // For each node, whether all its readers visited so far lead only to broadcast inputs. None before the first
+    // reader.
     let mut marks = vec![None; graph.nodes.len()];
 
     for (index, node) in graph.nodes.iter().enumerate().rev() {
@@ -127,8 +128,9 @@ impl ParallelPlanBuilder<'_> {
         Ok(())
     }
 
-    /// Puts a materializer before an upsert sink that needs one, and returns the inputs that pass through it. It is
-    /// added only now, so that it changes neither operator ids nor the division among tiers.
+    /// Puts a materializer (like Flink's SinkUpsertMaterializer) before an upsert sink that needs one, and returns the
+    /// inputs that pass through it. It is added only now, so that it changes neither operator ids nor the division
+    /// among tiers.
     fn add_upsert_materializer(&mut self, index: usize, parallelism: u32) -> Vec<OutputPort> {
         let node = &self.graph.nodes[index];
         let OperatorKind::Sink(sink) = &node.kind else { return Vec::new() };
@@ -138,14 +140,17 @@ impl ParallelPlanBuilder<'_> {
         else {
             return Vec::new();
         };
+        // Sinks that send to another tier get none, and neither do jobs that keep an older edition of the planner's
+        // rules.
         if node.kind.is_bridge() || !is_edition_at_least(PlannerEdition::Fourth) {
             return Vec::new();
         }
 
-        // Without the old row, a retraction that follows an equal new row would delete the key.
+        // Keep rows for as long as they can be retracted. If the old row had expired, a retraction that follows an
+        // equal new row would delete the key.
         let lifetime_ms = self.changes.row_lifetime_ms(&ports);
         let ttl_ms =
-            self.settings.state_ttl_ms.map(|ttl_ms| ttl_ms.max(lifetime_ms)).filter(|ttl_ms| *ttl_ms != u64::MAX);
+            self.settings.state_ttl_ms.map(|ttl_ms| ttl_ms.max(lifetime_ms)).filter(|ttl_ms| *ttl_ms != FOREVER_MS);
 
         let id = id::derive_id(self.ids[index], &format!("materializer by {:?}", sink.keys));
         let kind = OperatorKind::TopN(TopN {
@@ -153,7 +158,7 @@ impl ParallelPlanBuilder<'_> {
             volatile,
             ..upsert::keep_last_row_per_key(&sink.keys, ttl_ms)
         });
-        // The sink enforces NOT NULL itself.
+        // The sink enforces NOT NULL itself, so all columns but the last, the row kind, are nullable here.
         let mut schema = node.schema.clone();
         schema.fields.iter_mut().rev().skip(1).for_each(|field| field.nullable = true);
         let constraint = self.constraints[index].clone();
@@ -213,6 +218,7 @@ impl ParallelPlanBuilder<'_> {
     ) -> Result<(), PlannerError> {
         let node = &self.graph.nodes[index];
         let max = u32::from(self.settings.max_parallelism);
+        // A sink with a primary key is exempt, because its input is partitioned by that key.
         let would_reorder_updates = requested != input_parallelism
             && inherits_input_parallelism(&node.kind)
             && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
@@ -313,7 +319,8 @@ impl ParallelPlanBuilder<'_> {
         });
 
         let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
-        let exchange = choose_exchange_strategy(input_parallelism, parallelism, &keys, false);
+        let is_changelog = false;
+        let exchange = choose_exchange_strategy(input_parallelism, parallelism, &keys, is_changelog);
         self.edges.push(PlanEdge {
             from: local_id,
             output: EdgeOutput::Main,

@@ -1,5 +1,9 @@
-//! Adapts a job to images that must stay in their tier: an image model (a patch memory) learns at the sites, a
-//! broadcast join runs where the images are, and workers withhold the samples and error messages that could show one.
+//! Adapts a job so that its images can stay in the tier that reads them, such as the gateways beside the cameras. An
+//! image model is trained at that tier's sites, a broadcast join runs where the images are, and workers withhold the
+//! row samples and error messages that could show an image.
+//!
+//! A tier is run either by *sites*, which have their own coordinators, or by *remote workers*, which report to a
+//! coordinator in a higher tier. A job with state from an older planner *edition* keeps that edition's translation.
 
 use super::operators::{list_key_columns, list_stored_columns};
 use super::tables::{JobImages, table_name};
@@ -43,6 +47,8 @@ pub fn move_image_operators_to_sites(
             {
                 learners.push((index, learn.clone()));
             }
+            // Pin a broadcast join to the workers of its stream input. It would otherwise follow its table to a higher
+            // tier.
             kind if kind.shared_input().is_some() && options.has_remote_workers(tier) => {
                 let stream = tiers::derive_placement_constraints(graph, constraints, job_tier)
                     .swap_remove(node.inputs[0][0].node.0);
@@ -59,7 +65,8 @@ pub fn move_image_operators_to_sites(
     Ok(())
 }
 
-/// Replaces a learner by the scoring with its newest version, and adds a branch in which the sites send it vectors.
+/// Replaces a learner by an operator that only scores rows with the model's newest version. Training moves to a new
+/// branch, in which the sites send feature vectors instead of images.
 fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catalog: &SqlCatalog, site: &str) {
     let Some(scoring) = catalog.models.get(&learn.model.name).and_then(|model| model.scoring.as_ref()) else { return };
     let mut score = Score {
@@ -80,11 +87,13 @@ fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catal
 pub struct WithheldReports {
     operator: OperatorId,
     has_private_errors: bool,
+    /// The columns to leave out of the row samples that users can view.
     sampled_columns: Vec<usize>,
 }
 
 impl WithheldReports {
     pub fn add_to_plan(&self, plan: &mut Plan) {
+        // The operator may run in another tier's part of the job.
         if plan.operator(self.operator).is_none() {
             return;
         }
@@ -130,11 +139,13 @@ pub fn list_withheld_reports(
 fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Dependency> {
     let node = &images.lineage.graph.nodes[index];
     let inputs = images.lineage.input_lineages(node);
+    // The empty path stands for the table's whole record.
     let record = ValueLineage::from_table_path(table_name(&node.kind).unwrap_or_default(), Vec::new());
 
     let quoted: Vec<&ValueLineage> = match &node.kind {
         OperatorKind::Source(source) if node.kind.reads_images() => {
             let exprs = source.project.iter().chain(source.watermark.iter().map(|watermark| &watermark.expr));
+            // The METADATA columns come last, and contain no image.
             let image_columns = source.physical.len() - source.metadata.len();
             if list_operand_columns(exprs).any(|column| column < image_columns) { vec![&record] } else { Vec::new() }
         }

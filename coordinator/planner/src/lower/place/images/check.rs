@@ -1,4 +1,12 @@
-//! Refuses a job whose images could leave their tier or enter its state, and a `'residency.images'` without effect.
+//! Enforces `'residency.images'`, which keeps a table's images in the tier that reads them, such as the gateways. A job
+//! is rejected if an image could reach a higher tier or be stored in state, or if the option has no effect.
+//!
+//! Each column has [`Dependency`]s on parts of tables. A derivation less than `Influence` means that the column may
+//! contain that part; `Influence` means that it only depends on it, as a number or a condition does.
+//!
+//! A tier is run either by *sites*, which have their own coordinators and send rows over *bridges*, or by *remote
+//! workers* of a higher tier's coordinator. Jobs with state from before the planner's fourth *edition* are exempt from
+//! the checks that it added.
 
 use super::operators::{RowLineage, list_key_columns, list_stored_columns};
 use super::tables::{ImageTable, JobImages, OPTION, table_name};
@@ -70,11 +78,14 @@ impl ImageChecker<'_> {
             && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::can_run_in_two_phases(window))
     }
 
+    /// The image columns that an aggregate in a higher tier only counts, as in `COUNT(image)`. Sites can send an empty
+    /// value instead.
     fn list_only_counted_image_columns(&self, index: usize, node: &GraphNode) -> Vec<usize> {
         let Some((keys, calls)) = node.kind.grouped() else { return Vec::new() };
         let has_late_rows = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.late_output);
         let ports = &node.inputs[0];
         let crosses_tiers = ports.iter().any(|port| self.find_tier_crossing(*port, index).is_some());
+        // Late rows are written with all their columns, and sites that pre-aggregate send no input rows at all.
         if !crosses_tiers
             || has_late_rows
             || self.is_pre_aggregated_at_sites(node)
@@ -98,6 +109,7 @@ impl ImageChecker<'_> {
         counted
     }
 
+    /// The lineage of what is really sent from `port` to `reader`. A column that is only counted reveals no image.
     fn trace_sent_rows(&self, port: OutputPort, reader: usize, emptied_columns: &[usize]) -> RowLineage {
         let node = &self.graph.nodes[reader];
         let mut rows = self.images.lineage.port_lineage(port);
@@ -118,6 +130,8 @@ impl ImageChecker<'_> {
         rows
     }
 
+    /// Fails if a restricted image leaves its tier on this edge: between the parts of a divided job, to a worker or
+    /// table in a higher tier, or through a sink with the `bridge` connector.
     fn check_edge_leaks_no_image(
         &self,
         port: OutputPort,
@@ -130,6 +144,7 @@ impl ImageChecker<'_> {
 
         for dependency in rows.list_column_dependencies().chain(&rows.conditions) {
             let Some(table) = self.images.find_restricted_image_table(dependency) else { continue };
+            // A sink sends all columns to its table, but a lookup only its keys.
             let reaches_table = match kind {
                 OperatorKind::LookupJoin(join) => {
                     list_key_columns(join).any(|key| rows.columns[key].dependencies.contains(dependency))
@@ -147,7 +162,8 @@ impl ImageChecker<'_> {
             let crossing = self.find_tier_crossing(port, reader);
             let target =
                 table_name(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
-            let route = match crossing.or(table.tier.zip(reader_tier).filter(|(from, to)| to > from)) {
+            let move_to_higher_tier = table.tier.zip(reader_tier).filter(|(from, to)| to > from);
+            let route = match crossing.or(move_to_higher_tier) {
                 Some((from, to)) => format!("tier {from} for {target} at tier {to}"),
                 None if is_bridge_sink(kind) && (table.has_explicit_residency_rule() || table.tier.is_some()) => {
                     format!("their site through the bridge of {target}")
@@ -228,6 +244,8 @@ impl ImageChecker<'_> {
             let Some(table) = self.images.find_image_table(dependency) else { continue };
             let name = &table.declared.name;
 
+            // Images from a camera or the format `image` are never stored. Other restricted values are refused only on
+            // remote workers, which do not keep their own checkpoints.
             let hint = if table.reads_images && dependency.derivation < Derivation::Influence {
                 match node.kind {
                     OperatorKind::TopN(_) => {
@@ -255,6 +273,7 @@ impl ImageChecker<'_> {
         Ok(())
     }
 
+    /// The input values that the operator keeps in its state.
     fn list_stored_values(&self, node: &GraphNode) -> Vec<ValueLineage> {
         let mut inputs = self.images.lineage.input_lineages(node);
         let columns = match &node.kind {
@@ -266,6 +285,7 @@ impl ImageChecker<'_> {
                 first.keys.clone()
             }
             kind if let Some((keys, calls)) = kind.grouped() => list_stored_columns(keys, calls),
+            // A broadcast join stores only its table.
             kind if let Some(table) = kind.shared_input() => return inputs.swap_remove(table).columns,
             kind if kind.has_state() => return inputs.into_iter().flat_map(|input| input.columns).collect(),
             _ => Vec::new(),

@@ -1,5 +1,12 @@
-//! Follows values through expressions. A function that is not listed here, such as a user's own, may reveal any piece
-//! of its arguments.
+//! Computes what the result of an expression reveals of a table's data, so that images can be kept from leaving their
+//! tier.
+//!
+//! Each dependency has a [`Derivation`], in the order `Exact`, `Whole`, `Cropped`, `Piece`, `Influence`.
+//! `derive_dependencies(d)` raises an operand's dependencies to at least `d`: `TO_BASE64(image)` is the `Whole` image.
+//! `dependencies_beyond(d)` drops those up to `d` as harmless: `MD5(image)` reveals nothing, but the digest of a
+//! `Piece`, such as one byte, does.
+//!
+//! A function that is not listed here, such as a user-defined one, may reveal any piece of its arguments.
 
 use super::value::Derivation::{Cropped, Exact, Influence, Piece, Whole};
 use super::value::{Blurring, Dependency, Derivation, RecordPart, ValueId, ValueLineage};
@@ -58,6 +65,7 @@ impl ExpressionTracer {
         result.limit_to_what_type_can_hold(&expr.ty)
     }
 
+    /// Equal operations on equal operands get equal ids. A call that may be nondeterministic gets a unique one.
     fn derive_result_id(&mut self, expr: &Expr, operands: &[ValueLineage]) -> ValueId {
         let operation = match &expr.kind {
             ExprKind::Call { function, args } => {
@@ -92,6 +100,8 @@ impl ExpressionTracer {
             _ => image.derive_dependencies(Whole),
         };
         if function == Builtin::ImageBlur {
+            // Blurring only counts if a model has detected the blurred objects (the second argument) in this very
+            // image.
             let is_proven = [Some(image.id), Some(image.original)].contains(&args[1].detected_in);
             let blurring = if is_proven { Blurring::Proven } else { Blurring::Unproven };
             for dependency in dependencies.iter_mut().filter(|dependency| dependency.derivation < Influence) {
@@ -101,9 +111,11 @@ impl ExpressionTracer {
         dependencies.extend(derive_all_dependencies(&args[1..], Influence));
 
         let mut result = ValueLineage::new(id, dependencies);
+        // These keep the geometry, so objects that were detected in the original are still in the same positions.
         if matches!(function, Builtin::ImageJpeg | Builtin::ImageRange | Builtin::ImageDraw | Builtin::ImageBlur) {
             result.original = image.original;
         }
+        // Encoding an image without further arguments yields the same image.
         if function == Builtin::ImageJpeg && args.len() == 1 {
             result.id = image.id;
         }
@@ -133,6 +145,7 @@ fn trace_operation(expr: &Expr, operands: &[ValueLineage]) -> Vec<Dependency> {
         ExprKind::Case { .. } => derive_all_dependencies(operands, Exact),
         ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].dependencies_beyond(Cropped),
         ExprKind::Binary { op: BinaryOp::Concat, .. } => derive_all_dependencies(operands, Whole),
+        // Comparing a whole value with a constant, or with a constant prefix, counts as harmless.
         ExprKind::Binary { op: BinaryOp::Eq | BinaryOp::NotEq, right, .. }
             if matches!(right.kind, ExprKind::Literal(_)) =>
         {
@@ -212,6 +225,7 @@ fn parse_json_path(path: &str) -> Option<Vec<String>> {
         let (key, indexes) = step.split_once('[').unwrap_or((step, ""));
         let is_plain = key.chars().all(|character| character.is_alphanumeric() || "_-".contains(character))
             && indexes.chars().all(|character| character.is_ascii_digit() || "[]".contains(character));
+        // Only the first step, between `$` and the first dot, has no key.
         if !is_plain || key.is_empty() != (position == 0) {
             return None;
         }

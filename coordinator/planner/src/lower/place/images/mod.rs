@@ -1,7 +1,8 @@
-//! Keeps images at the tier that reads them (`'residency.images'`).
+//! Keeps images in the tier that reads them, such as the gateways beside the cameras (`'residency.images'`).
 //!
-//! [`operators`] and [`expressions`] find what each value depends on, and [`tables`] which of that is an image.
-//! [`adapt`] changes the job where that keeps its images in place, and [`check`] refuses it if one could still leave.
+//! This is a taint analysis. [`operators`] and [`expressions`] find the table columns that each value depends on, and
+//! [`tables`] decides which of these are images. [`adapt`] moves operators to the images where it can, and [`check`]
+//! rejects the job if an image could still reach a higher tier.
 
 pub mod adapt;
 pub mod check;

@@ -1,4 +1,9 @@
-//! Follows values through a job's operators, and into their side outputs.
+//! Computes what each operator's output reveals of the job's tables, so that images can be kept from leaving their
+//! tier. Data can leak through a column's value, or through the *conditions* that decide whether a row exists.
+//!
+//! Each dependency on a table has a derivation, in the order `Exact`, `Whole`, `Cropped`, `Piece`, `Influence`.
+//! `derive_dependencies(d)` raises a value's dependencies to at least `d`. `dependencies_beyond(d)` drops those up to
+//! `d` as harmless: counting whole or cropped images reveals nothing about them.
 
 use super::expressions::ExpressionTracer;
 use super::value::Derivation::{Cropped, Exact, Influence, Piece, Whole};
@@ -97,6 +102,8 @@ impl<'a> JobLineage<'a> {
 
     fn trace_node(&mut self, node: &GraphNode) -> Result<RowLineage, PlannerError> {
         let mut inputs = self.input_lineages(node);
+        // Equal ids mean equal values. In a self-join, the same column differs between the sides, so the right gets new
+        // ids.
         if let Some(right) = inputs.get_mut(1) {
             let row = self.tracer.create_id();
             right.columns.iter_mut().for_each(|column| column.rederive_ids_for_row(row));
@@ -119,7 +126,7 @@ impl<'a> JobLineage<'a> {
             },
         };
 
-        // An item's number and the row kind remain.
+        // The remaining columns, UNNEST's ordinality and the row kind, depend on no table.
         while output.columns.len() < node.schema.len() {
             output.columns.push(ValueLineage::new(self.tracer.create_id(), []));
         }
@@ -142,6 +149,7 @@ impl<'a> JobLineage<'a> {
     }
 
     fn trace_lookup(&mut self, join: &LookupJoin, input: &[ValueLineage]) -> RowLineage {
+        // Leave out the row kind, which is the last column of a changelog.
         let mut columns = input[..input.len() - usize::from(join.takes_changelog())].to_vec();
         let row = self.tracer.create_id();
         for mut table_column in trace_table_columns(&join.table, &join.right) {
@@ -182,6 +190,7 @@ impl<'a> JobLineage<'a> {
         aggregate: &ArrayAggregate,
         input: &[ValueLineage],
     ) -> RowLineage {
+        // The input has `passed` forwarded columns, then the other columns that the calls read, then the array.
         let array = aggregate.array_column(input.len());
         let items = self.trace_array_items(node, &input[array], array);
         let arguments = self.trace_calc(&aggregate.items, &[&input[aggregate.passed..array], &items].concat());
@@ -197,9 +206,10 @@ impl<'a> JobLineage<'a> {
     }
 
     fn trace_aggregate(&mut self, call: &AggregateCall, input: &[ValueLineage]) -> ValueLineage {
+        let is_user_defined = call.own.is_some();
         let mut dependencies = match call.arg {
             Some(arg) if call.function == AggregateFunction::Count => input[arg].dependencies_beyond(Cropped),
-            Some(arg) => input[arg].derive_dependencies(if call.own.is_some() { Piece } else { Whole }),
+            Some(arg) => input[arg].derive_dependencies(if is_user_defined { Piece } else { Whole }),
             None => Vec::new(),
         };
         dependencies.extend(call.filter.iter().flat_map(|filter| input[*filter].derive_dependencies(Influence)));
@@ -220,6 +230,7 @@ impl<'a> JobLineage<'a> {
                 (ColumnOrigin::Input(input, index) | ColumnOrigin::Outer(input, index), _) => {
                     inputs[input].columns[index].clone()
                 }
+                // The outputs of an image model may leave the tier, so they get no dependencies.
                 (ColumnOrigin::Made(..), Some(image)) => {
                     ValueLineage { detected_in: Some(image.id), ..ValueLineage::new(id, []) }
                 }
@@ -250,13 +261,14 @@ impl<'a> JobLineage<'a> {
         Ok(columns)
     }
 
+    /// What decides which rows the operator emits: its keys, the columns that it compares, and its expressions.
     fn trace_conditions(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> BTreeSet<Dependency> {
         let mut conditions = BTreeSet::new();
         if find_image_argument(&node.kind).is_some() {
             return conditions;
         }
 
-        // Any number may be a time, a rank or a filter for the operator.
+        // Assume that the operator uses every number that depends on a table, as a time, a rank or a filter.
         for (input, requirement) in inputs.iter().zip(node.kind.about().facts().inputs) {
             conditions.extend(input.columns.iter().flat_map(|column| column.dependencies_beyond(Piece)));
             if let InputDistribution::ByKey(keys) = requirement.rows {
@@ -264,6 +276,7 @@ impl<'a> JobLineage<'a> {
             }
         }
 
+        // The (input, column) of each sort column, pattern column or equi-join key.
         let compared: Vec<(usize, usize)> = match &node.kind {
             OperatorKind::TopN(top) if top.time.is_none() => top.order.iter().map(|order| (0, order.column)).collect(),
             OperatorKind::Match(pattern) => pattern.columns().map(|column| (0, column)).collect(),
@@ -273,6 +286,7 @@ impl<'a> JobLineage<'a> {
             compared.iter().flat_map(|(input, column)| inputs[*input].columns[*column].derive_dependencies(Influence)),
         );
 
+        // The operator's expressions read the joined row in a join, and the pattern's items in MATCH_RECOGNIZE.
         let mut operands = inputs[0].columns.clone();
         if let Some(right) = inputs.get(1) {
             let has_row_kind = self.graph.nodes[node.inputs[0][0].node.0].changelog;
@@ -304,7 +318,7 @@ pub fn list_key_columns(join: &LookupJoin) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The input columns of an aggregate that it does more with than count.
+/// The input columns whose values an aggregate stores: its keys, and all arguments except those of a plain COUNT.
 pub fn list_stored_columns(keys: &[usize], calls: &[AggregateCall]) -> Vec<usize> {
     let stored = calls.iter().filter(|call| call.function != AggregateFunction::Count || call.distinct);
     keys.iter().copied().chain(stored.filter_map(|call| call.arg)).collect()

@@ -1,5 +1,9 @@
 //! Finds the images in a job's tables: those of a camera or of the format `image`, whatever reaches an image function
 //! or model, and all BYTES of a table that sets `'residency.images'`.
+//!
+//! That option decides whether a table's images may leave the tier that reads them, such as the gateways: never, only
+//! blurred, or always. An image is a [`RecordPart`]: a column, or a field within one. A [`Dependency`] records that a
+//! value is computed from such a part.
 
 use super::expressions::calls_image_function;
 use super::operators::{JobLineage, trace_table_columns};
@@ -80,14 +84,14 @@ impl<'a> JobImages<'a> {
         Ok(Some(JobImages { lineage, tables }))
     }
 
-    /// The table of a dependency, if that is on an image.
+    /// The dependency's table, if the part that it refers to contains an image or lies within one.
     pub fn find_image_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
         let part = &dependency.part;
         let table = self.tables.get(part.table.as_str())?;
         table.images.iter().any(|image| image.contains(part) || part.contains(image)).then_some(table)
     }
 
-    /// The table of a dependency, if that is on an image that must not leave its tier in this form.
+    /// Like [`Self::find_image_table`], but only if the table's rule forbids this form of the image to leave its tier.
     pub fn find_restricted_image_table(&self, dependency: &Dependency) -> Option<&ImageTable<'a>> {
         self.find_image_table(dependency).filter(|table| match table.rule {
             ImageResidency::Stay => true,
@@ -133,7 +137,8 @@ fn list_images(table: &ImageTable, lineage: &mut JobLineage) -> Result<Vec<Recor
     if table.reads_images || table.has_explicit_residency_rule() {
         for field in table.declared.physical_schema().fields {
             for path in list_bytes_paths(&field.ty, vec![field.name]) {
-                // A raw message with an image under one key may have the camera's name under another.
+                // If an image was found within this column, as under one key of a raw JSON message, restrict only that.
+                // Another key may hold something harmless, such as the camera's name.
                 let part = RecordPart { table: name.clone(), path };
                 if table.reads_images || !images.iter().any(|image| part.contains(image)) {
                     images.push(part);
@@ -160,6 +165,7 @@ fn mark_computed_bytes_as_images(table: &CatalogTable, lineage: &mut JobLineage)
     Ok(())
 }
 
+/// The paths of all BYTES within a value of type `ty` at `path`. ROW fields are named by position.
 fn list_bytes_paths(ty: &DataType, path: Vec<String>) -> Vec<Vec<String>> {
     match ty {
         DataType::Bytes => vec![path],

@@ -1,4 +1,11 @@
-//! What a value reveals of the columns of a job's tables.
+//! Describes what a value reveals of a job's tables, for the analysis that keeps images from leaving their tier.
+//!
+//! A value has a [`Dependency`] on each part of a record that it is computed from, and a [`Derivation`] states how:
+//! `image` is `Exact`, `TO_BASE64(image)` is `Whole`, a substring of that is a `Piece`, and a number parsed from the
+//! substring is an `Influence`. Further operations only move a dependency later in this order, or drop it.
+//!
+//! [`ValueId`]s serve to prove that `IMAGE_BLUR(image, objects)` blurs the objects that were detected in that very
+//! image.
 
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::DataType;
@@ -98,7 +105,8 @@ impl ValueLineage {
         }
     }
 
-    /// Gives the value new ids, because it is now beside the values of another row.
+    /// Gives the value new ids when it is combined with another row, as in a join. The same column of that row has a
+    /// different value.
     pub fn rederive_ids_for_row(&mut self, row: ValueId) {
         for id in [&mut self.id, &mut self.original].into_iter().chain(&mut self.detected_in) {
             *id = ValueId::new((row, *id));
@@ -112,7 +120,8 @@ impl ValueLineage {
         dependencies.map(|old| Dependency { derivation: old.derivation.max(derivation), ..old }).collect()
     }
 
-    /// The dependencies of a measure, such as a length, that reveals nothing up to the derivation `harmless`.
+    /// The dependencies of a measure of this value, such as its length or digest. Those up to `harmless` are dropped,
+    /// and the others become an `Influence`.
     pub fn dependencies_beyond(&self, harmless: Derivation) -> Vec<Dependency> {
         let revealed = self.dependencies.iter().filter(|dependency| dependency.derivation > harmless).cloned();
         revealed.map(|old| Dependency { derivation: Derivation::Influence, ..old }).collect()
@@ -137,7 +146,7 @@ impl ValueLineage {
         held.map(|dependency| dependency.part.clone())
     }
 
-    /// Records that a value of a type such as INT holds no part.
+    /// A type such as INT cannot contain an image, so the dependencies of such a value become an `Influence`.
     pub fn limit_to_what_type_can_hold(self, ty: &DataType) -> ValueLineage {
         if may_hold_image(ty) {
             self

@@ -117,6 +117,8 @@ impl ExprLowering<'_> {
 
     fn lower_explicit_cast(&self, input: &DfExpr, to: &DataType, safe: bool, span: SqlSpan) -> LoweredExprResult {
         let cast = self.lower_cast(input, to.clone(), safe, span).map_err(|error| error.with_fallback_span(span))?;
+        // The input may have a precision that its type cannot express, such as TIMESTAMP(0). A string then shows only
+        // those digits, and a cast to plain TIME drops the fraction.
         let Some(digits) = self.fraction_digits(input) else { return Ok(cast) };
 
         Ok(match (self.infer_type(input)?, to) {

@@ -38,6 +38,7 @@ const INTERVAL_FIELDS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "M
 pub fn check_constant_args(builtin: Builtin, args: &[Expr], span: SqlSpan) -> Result<(), PlannerError> {
     for (position, arg) in args.iter().enumerate() {
         let Some(pattern) = as_string_literal(arg) else { continue };
+        // Bit flags that describe what the function expects at this position.
         let kind = builtin.kind(position);
         if kind & kinds::REGEX != 0 {
             check_regex(pattern, span)?;
@@ -99,13 +100,14 @@ fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Resul
 pub fn check_regex(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
     let hint = "accepted: a regular expression, as in '([a-z]+)-[0-9]{2}'";
 
-    // The regex crate accepts all patterns that the worker does, except look-around and backreferences.
+    // Translate from Java's syntax. `END` is the look-ahead that stands for Java's `$`.
     let translated = translated(pattern).map_err(|message| PlannerError::new(message, span).hint(hint))?;
     let Err(error) = regex::Regex::new(&translated.replace(END, "$")) else { return Ok(()) };
 
     // Keep only the last line of the regex syntax error, which names the mistake; the lines before show its position.
     let report = error.to_string();
     let mistake = report.lines().last().unwrap_or_default().trim_start_matches("error: ");
+    // The worker supports these features, although the regex crate does not.
     if ["look-around", "backreference", "unrecognized flag"].iter().any(|feature| mistake.contains(feature)) {
         return Ok(());
     }

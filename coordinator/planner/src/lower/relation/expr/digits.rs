@@ -15,7 +15,10 @@ use ef_proto::schema::{DataType, TimestampUnit};
 /// Truncates a formatted timestamp to `digits` fractional digits. With 0, `2026-03-14 06:59:00.000` becomes `2026-03-14
 /// 06:59:00`.
 pub fn truncate_formatted_timestamp(formatted: Expr, digits: u8) -> Expr {
-    let char_count = if digits == 0 { 19 } else { 20 + i64::from(digits) };
+    // The length of `2026-03-14 06:59:00`. A fraction adds a dot and its digits.
+    const WHOLE_SECONDS_CHARS: i64 = 19;
+
+    let char_count = if digits == 0 { WHOLE_SECONDS_CHARS } else { WHOLE_SECONDS_CHARS + 1 + i64::from(digits) };
     let start = Expr::literal(LiteralValue::Int(1), DataType::Int32);
     let length = Expr::literal(LiteralValue::Int(char_count), DataType::Int32);
     Expr::call(Builtin::Substring.name(), vec![formatted, start, length], DataType::String)
@@ -37,6 +40,8 @@ impl ExprLowering<'_> {
     pub fn fraction_digits(&self, expr: &DfExpr) -> Option<u8> {
         let declared = self.declared_fraction_digits(expr);
         let inferred = self.infer_fraction_digits(expr);
+        // Jobs with state from the planner's first edition ignore inferred precisions. Checking the edition marks the
+        // plan as dependent on it, so that is done only if the results differ.
         if declared == inferred || is_edition_at_least(PlannerEdition::Second) { inferred } else { declared }
     }
 
@@ -96,6 +101,7 @@ impl ExprLowering<'_> {
         span: SqlSpan,
     ) -> LoweredExprResult {
         let mut timestamp = self.lower_expr(input)?;
+        // Parse a string as a timestamp on an arbitrary day, which keeps its fraction.
         if timestamp.ty == DataType::String {
             timestamp = Expr::binary(BinaryOp::Concat, string_literal("1970-01-01 "), timestamp, DataType::String);
             let ty = DataType::Timestamp(TimestampUnit::Milli);

@@ -79,6 +79,7 @@ impl ExprLowering<'_> {
             DfExpr::BinaryExpr(binary) => self.lower_binary(expr, binary),
             DfExpr::Not(input) => {
                 let mut input = cast_to(self.lower_expr(input)?, &DataType::Boolean);
+                // Fold `NOT (a LIKE b)` into `a NOT LIKE b`.
                 if let ExprKind::Like { negated: negated @ false, .. } = &mut input.kind {
                     *negated = true;
                     return Ok(input);
@@ -129,6 +130,7 @@ impl ExprLowering<'_> {
         Ok(Expr::unary(op, input, DataType::Boolean))
     }
 
+    /// Lowers a cast that DataFusion has added. A `safe` cast returns NULL instead of failing, like TRY_CAST.
     fn lower_implicit_cast(&self, input: &DfExpr, arrow: &Arrow, safe: bool) -> LoweredExprResult {
         let ty = convert_arrow_type(arrow, &input.to_string(), first_column_span(input))?;
         self.lower_cast(input, ty, safe, first_column_span(input))

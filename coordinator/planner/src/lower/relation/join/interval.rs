@@ -1,4 +1,6 @@
 //! Derives the time bounds of an interval join from its condition.
+//!
+//! For `l.ts BETWEEN r.ts - INTERVAL '5' SECOND AND r.ts`, the difference `l.ts - r.ts` is from −5000 to 0 ms.
 
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::JoinInterval;
@@ -23,6 +25,7 @@ pub fn derive_join_interval(conditions: &[Expr], time_columns: &[usize], left_wi
         collect_time_bounds(condition, time_columns, left_width, &mut all_bounds);
     }
 
+    // Use the first pair of time columns that has both a lower and an upper bound.
     let (bounds, min_ns, max_ns) =
         all_bounds.iter().find_map(|bounds| Some((bounds, bounds.min_ns?, bounds.max_ns?)))?;
     if min_ns > max_ns {
@@ -57,6 +60,7 @@ fn collect_time_bounds(
     let Some(new) = parse_time_comparison(condition, time_columns, left_width) else { return };
     match all_bounds.iter_mut().find(|old| old.left_column == new.left_column && old.right_column == new.right_column) {
         Some(old) => {
+            // None means unbounded, and is less than any `Some`. That suits `max`, but `min` must skip it.
             old.min_ns = old.min_ns.max(new.min_ns);
             old.max_ns = old.max_ns.into_iter().chain(new.max_ns).min();
         }

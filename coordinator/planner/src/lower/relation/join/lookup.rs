@@ -1,7 +1,11 @@
-//! Lowers lookup joins: each row of the left side fetches its partners from an external table, by key.
+//! Lowers lookup joins: each row of the left side fetches its matching rows from an external table, by key.
 //!
-//! Expressions of both sides use one combined row: the left side's output columns, then the table's physical columns.
-//! Which of the latter are used is known only at the end.
+//! The *residual* condition is what remains of ON besides the key. It first refers to a combined row: the left side's
+//! `left_width` columns, then all physical columns of the table. The operator fetches only the columns that are used,
+//! so they are renumbered at the end.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator.
 
 use super::lookup_condition::{KeyComparison, LookupCondition, split_lookup_condition};
 use super::lookup_side::LookupSide;
@@ -57,6 +61,7 @@ impl RelationLowering<'_> {
     }
 
     fn parse_lookup_options(&self, table: &CatalogTable) -> Result<LookupTableOptions, OptionError> {
+        // Only workers know site labels and secrets, so `sample` validates the options with stand-ins for them.
         let mut deferred = DeferredOptions::new(&table.name, &table.options, &table.physical_schema(), &[]);
         let ((connector, format, lookup), mut remaining) = deferred.sample(|deferred, options| {
             let (connector, format) = ef_connectors::parse_lookup(deferred, options)?;
@@ -111,6 +116,8 @@ impl RelationLowering<'_> {
             keys,
             right: fetched_schema,
             filter,
+            // Over a changelog, the operator stores what it has joined to each row, so that it can retract exactly
+            // that.
             row_key: if left.is_changelog { (0..input_width).collect() } else { Vec::new() },
             ttl_ms: if left.is_changelog { self.state_ttl_ms(&left) } else { None },
         });

@@ -1,5 +1,8 @@
 //! Decides which comparisons of a lookup join form the lookup key, and which remain as a filter. The filter reads a
 //! combined row: the left side's output columns, then the table's physical columns.
+//!
+//! For a table `d` with the key `id`, `ON o.device = d.id AND d.price > 5` gives the key `id`, and the *residual*
+//! filter `d.price > 5`.
 
 use super::lookup_side::LookupSide;
 use crate::logical::catalog::CatalogTable;
@@ -126,6 +129,7 @@ impl LookupCondition {
         for name in self.choose_key_column_names(connector, table)? {
             let column = physical.index_of(&name).expect("a connector takes only the table's columns");
             let ty = &physical.fields[column].ty;
+            // A key is sent as text, for example in a URL.
             if !ty.has_text() {
                 let message = format!("`{name}` is {ty}, which cannot be a key of a lookup");
                 return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
@@ -149,6 +153,7 @@ impl LookupCondition {
         connector: &LookupConnector,
         table: &CatalogTable,
     ) -> Result<Vec<String>, PlannerError> {
+        // The table's columns that have an equality, and those among them whose value is not a constant.
         let mut compared = Vec::new();
         let mut compared_with_left = Vec::new();
         for (column, field) in table.physical_schema().fields.into_iter().enumerate() {

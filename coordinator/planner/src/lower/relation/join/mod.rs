@@ -1,6 +1,10 @@
 //! Lowers joins, with one file per kind: window joins ([`windowed`]), regular and interval joins ([`regular`]),
 //! event-time temporal joins ([`temporal`]), processing-time temporal joins ([`shared`]), joins with a file of
 //! areas ([`spatial`]), and lookup joins ([`lookup`]).
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator. Keys start as expressions, and become column positions when
+//! both inputs are materialized.
 
 pub mod interval;
 pub mod lookup;
@@ -132,6 +136,7 @@ impl JoinInputs<'_> {
 
     /// For a NOT IN, removes the pair of compared values from the join keys and returns it.
     fn take_not_in_operands(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
+        // DataFusion plans NOT IN as a null-aware anti join.
         if !self.join.null_aware {
             return Ok(None);
         }
@@ -205,6 +210,7 @@ fn lower_join_filter(
             match plans.map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
                 [Some(left_index), _] => materialized.visible[left_index],
                 [None, Some(right_index)] => materialized.visible[materialized.left_visible_count + right_index],
+                // This cannot happen: each column of the merged schema comes from one of the sides.
                 [None, None] => 0,
             },
         )

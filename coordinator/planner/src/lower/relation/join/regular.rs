@@ -1,5 +1,8 @@
 //! Lowers regular joins, which match rows regardless of arrival time, and interval joins, whose time bounds limit the
 //! state.
+//!
+//! *Materializing* the inputs creates the operators that compute their columns and keys. The *visible* columns are
+//! those that the query can select, as opposed to helper columns for computed keys.
 
 use super::interval::derive_join_interval;
 use super::side::{MaterializedJoinInputs, condition_span};
@@ -15,6 +18,9 @@ use datafusion_common::NullEquality;
 use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{Join, JoinInterval, JoinKind, OperatorKind};
 use ef_proto::schema::DataType;
+
+/// An unlimited [`Join::right_ttl_ms`]. None would mean the same TTL as the left input's.
+const NEVER_EXPIRES: u64 = 0;
 
 impl RelationLowering<'_> {
     pub fn lower_regular_join(&mut self, mut inputs: JoinInputs) -> Result<PendingRelation, PlannerError> {
@@ -40,6 +46,7 @@ impl RelationLowering<'_> {
         let equalities = std::mem::take(&mut inputs.equalities);
         let PreparedJoin { materialized, keys, filter, .. } = inputs.materialize(keys, not_in_operands, &[], self)?;
 
+        // An interval join needs insert-only inputs, and supports neither NULL-safe equality nor NOT IN (`null_aware`).
         let interval = if left_retracting || right_retracting || matches_nulls || join.null_aware {
             None
         } else {
@@ -57,13 +64,15 @@ impl RelationLowering<'_> {
             right_ttl_ms: None,
             interval,
         };
+        // An interval join needs no TTL, because watermarks expire its state.
         if interval.is_none() {
             operator.ttl_ms = left_ttl_ms;
             if right_ttl_ms != left_ttl_ms {
-                operator.right_ttl_ms = Some(right_ttl_ms.unwrap_or(0));
+                operator.right_ttl_ms = Some(right_ttl_ms.unwrap_or(NEVER_EXPIRES));
             }
         }
 
+        // The output can have a row kind column and yet never retract, as with an inner join of two such inputs.
         let is_insert_only =
             materialized.left.is_insert_only && materialized.right.is_insert_only && operator.appends();
         let is_changelog = operator.updates();
@@ -115,6 +124,8 @@ impl RelationLowering<'_> {
             .map(|(position, _)| *position)
             .collect();
         let bounds = derive_join_interval(&conditions, &time_columns, materialized.left_width())?;
+        // If the join attaches labels for training or judging a model, it holds each row until its time bound (horizon)
+        // has passed. Jobs that keep an older edition of the planner's rules emit rows at once.
         Some(JoinInterval { awaits_horizon: self.needs_labels && is_edition_at_least(PlannerEdition::Third), ..bounds })
     }
 }

@@ -1,4 +1,5 @@
-//! Lowers `FOR SYSTEM_TIME AS OF o.proc_time` on a source table, whose newest rows are broadcast to all subtasks.
+//! Lowers a *broadcast join*: `FOR SYSTEM_TIME AS OF o.proc_time` on a table that is read as a stream. Each subtask
+//! keeps the table's newest row for each primary key, and joins left rows with these on arrival.
 
 use super::side::{JoinInputColumns, MaterializedJoinInputs, add_key_pair};
 use super::temporal::{lower_temporal_filter, lower_temporal_keys};
@@ -36,6 +37,8 @@ impl RelationLowering<'_> {
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
 
+        // Collect the columns that each side (0: left, 1: right) must provide. `materialize` then creates the operators
+        // that compute them.
         let key_exprs = lower_temporal_keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
         let mut sides = [JoinInputColumns::from_relation(left), JoinInputColumns::from_relation(right)];
@@ -47,11 +50,15 @@ impl RelationLowering<'_> {
             primary_key_positions.push(sides[1].get_or_add_expr(right_columns[index].clone()));
         }
 
+        // A single updating row, such as a global aggregate, gets a constant key, so that each version replaces the
+        // last.
         if is_single_row {
             primary_key_positions.push(sides[1].get_or_add_expr(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
         }
 
         let materialized = MaterializedJoinInputs::materialize(sides, self)?;
+        // `shared` holds the primary key, and makes this a broadcast join, which ignores the time columns. Placement
+        // decides later whether the table is `copied` to edge sites.
         let join = TemporalJoin {
             outer: node.outer,
             keys: key_positions.into_iter().map(|pair| materialized.resolve_column_pair(pair)).collect(),

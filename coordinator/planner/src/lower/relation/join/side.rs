@@ -1,4 +1,8 @@
-//! The two inputs of a join, and the combined output row.
+//! Prepares the two inputs of a join, and describes the joined row.
+//!
+//! A join operator compares columns, not expressions. For `ON l.a + 1 = r.b`, [`JoinInputColumns`] adds `a + 1` as a
+//! helper column after the *visible* ones, which the query can select. *Materializing* the inputs creates the operators
+//! that compute all these columns. That may reorder them, so `positions` maps each requested column to its real index.
 
 use crate::lower::graph::OperatorGraph;
 use crate::lower::graph::columns::as_column_index;
@@ -21,7 +25,7 @@ pub struct JoinInputColumns {
 
 impl JoinInputColumns {
     pub fn from_relation(mut relation: PendingRelation) -> JoinInputColumns {
-        relation.late_row_columns = None;
+        relation.stop_forwarding_late_row_columns();
         JoinInputColumns { columns: relation.named_columns(), relation }
     }
 
@@ -116,6 +120,7 @@ impl MaterializedJoinInputs {
         let left_width = self.left_width();
         let emits_only_left = matches!(kind, JoinKind::Semi | JoinKind::Anti);
         let mut schema = if emits_only_left { self.left.schema.clone() } else { self.schema.clone() };
+        // An outer join pads the unmatched side with NULLs.
         for (index, field) in schema.fields.iter_mut().enumerate() {
             field.nullable |= match kind {
                 JoinKind::Left => index >= left_width,

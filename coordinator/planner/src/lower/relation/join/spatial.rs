@@ -1,5 +1,7 @@
-//! Lowers a plain join of positions with a file of areas as a broadcast join, which keeps the positions' event time and
-//! indexes the areas. Other jobs keep their regular join, because their state depends on it.
+//! Lowers a join of a stream of positions with a bounded table of areas, such as `ON ST_CONTAINS(area, position)`, as a
+//! broadcast join. Unlike a regular join, that keeps the positions' event time and indexes the areas.
+//!
+//! Joins without geometries remain regular joins, because the state of existing jobs depends on that.
 
 use super::{JoinInputs, PreparedJoin};
 use crate::lower::relation::RelationLowering;
@@ -10,6 +12,9 @@ use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
 use ef_proto::function::{Builtin, Family};
 use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
+
+const LEFT_INPUT: usize = 0;
+const RIGHT_INPUT: usize = 1;
 
 fn calls_geo_function(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_geo_function(call.name())))).unwrap_or(false)
@@ -29,9 +34,10 @@ pub fn uses_geometries(plan: &LogicalPlan) -> bool {
 }
 
 impl RelationLowering<'_> {
-    /// The input of a join that is a table of areas: 0 (left) or 1 (right).
+    /// The input that is the table of areas. None if the join is not to be lowered as a spatial join.
     pub fn find_spatial_areas_input(&self, inputs: &JoinInputs) -> Option<usize> {
         let JoinInputs { join, kind, left, right, .. } = inputs;
+        // A join without an equality also counts if the statement uses geometries elsewhere.
         let is_spatial =
             join.filter.as_ref().is_some_and(calls_geo_function) || (self.uses_geometries && join.on.is_empty());
         if !is_spatial || left.is_changelog || right.is_changelog {
@@ -54,9 +60,9 @@ impl RelationLowering<'_> {
 
         match kind {
             JoinKind::Inner if is_left_static && (!is_right_static || has_st_contains_with_left_area(inputs)) => {
-                Some(0)
+                Some(LEFT_INPUT)
             }
-            JoinKind::Inner | JoinKind::Left if is_right_static => Some(1),
+            JoinKind::Inner | JoinKind::Left if is_right_static => Some(RIGHT_INPUT),
             _ => None,
         }
     }
@@ -72,7 +78,7 @@ impl RelationLowering<'_> {
         mut inputs: JoinInputs,
         areas_input: usize,
     ) -> Result<PendingRelation, PlannerError> {
-        if areas_input == 0 {
+        if areas_input == LEFT_INPUT {
             std::mem::swap(&mut inputs.left, &mut inputs.right);
             inputs.plans.reverse();
             inputs.equalities.iter_mut().for_each(|(left, right)| std::mem::swap(left, right));
@@ -83,6 +89,7 @@ impl RelationLowering<'_> {
         let windowing = inputs.left.windowing.clone();
         let PreparedJoin { mut materialized, keys, filter, .. } = inputs.materialize(keys, None, &[], self)?;
 
+        // `shared` makes this a broadcast join, which ignores the time columns. The empty key keeps all areas.
         let join = TemporalJoin {
             outer: kind == JoinKind::Left,
             keys,
@@ -94,9 +101,13 @@ impl RelationLowering<'_> {
             copied: false,
         };
 
+        // The operator reads its table as a changelog.
         materialized.right.ports =
             self.graph.add_insert_row_kind(std::mem::take(&mut materialized.right.ports), &materialized.right.schema);
-        let mut output = materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        let is_changelog = false;
+        let mut output =
+            materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), is_changelog, &mut self.graph);
+        // The positions keep their time attributes and windows.
         for (position, role) in
             materialized.visible.iter().zip(&materialized.roles).take(materialized.left_visible_count)
         {
@@ -104,7 +115,8 @@ impl RelationLowering<'_> {
         }
 
         output.windowing = windowing;
-        if areas_input == 0 {
+        // The inputs were swapped, so restore the query's column order.
+        if areas_input == LEFT_INPUT {
             output.columns.rotate_left(materialized.left_visible_count);
             output.names.rotate_left(materialized.left_visible_count);
         }

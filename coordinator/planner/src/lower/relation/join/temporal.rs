@@ -1,4 +1,9 @@
-//! Lowers event-time temporal joins.
+//! Lowers event-time temporal joins (`FOR SYSTEM_TIME AS OF l.ts`), which join each left row with the version of the
+//! right row that was valid at its time. The right side is a table with a primary key, or a view that keeps the last
+//! row of each key. Processing-time (broadcast) joins share the helpers here.
+//!
+//! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
+//! operator yet; *materializing* it creates that operator.
 
 use super::side::{JoinInputColumns, MaterializedJoinInputs, add_key_pair};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -20,6 +25,8 @@ use ef_proto::schema::DataType;
 
 impl RelationLowering<'_> {
     pub fn lower_temporal_join(&mut self, node: &TemporalNode) -> Result<PendingRelation, PlannerError> {
+        // The scan of the right table must know that it feeds this join. Joins can nest, so restore the fields
+        // afterwards.
         let outer_versioned_side = self.versioned_side.replace(node.right.clone());
         let outer_is_broadcast = self.is_broadcast;
         self.is_broadcast = matches!(node.versions, TemporalVersion::Newest(_));
@@ -48,7 +55,8 @@ impl RelationLowering<'_> {
         let key_exprs = lower_temporal_keys(node, &left, &right)?;
         let version_time_column = match right.pending_row_number.take() {
             Some(row_number) => {
-                // The right side keeps only the latest row per key, so its ROW_NUMBER column is always 1. Drop it.
+                // The join keeps the versions itself, so the view's deduplication gets no operator. Drop its ROW_NUMBER
+                // column, which is always 1.
                 right.base.fields.pop();
                 right.roles.pop();
                 right.is_changelog = false;
@@ -97,7 +105,8 @@ impl RelationLowering<'_> {
             return Ok(());
         }
 
-        // Earlier editions left the operator out, which failed if its columns were read.
+        // Jobs that keep an older edition of the planner's rules have no such operator, unless the window columns are
+        // read.
         let reads_windows = !left
             .columns
             .iter()
@@ -119,6 +128,7 @@ impl RelationLowering<'_> {
         windowing: Option<RelationWindowing>,
         join: TemporalJoin,
     ) -> PendingRelation {
+        // The operator always reads its right input as a changelog.
         let ports = std::mem::take(&mut materialized.right.ports);
         materialized.right.ports = if is_right_changelog {
             self.graph.ensure_changelog(ports, &materialized.right.schema)
@@ -127,7 +137,10 @@ impl RelationLowering<'_> {
         };
 
         let kind = if node.outer { JoinKind::Left } else { JoinKind::Inner };
-        let mut output = materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), false, &mut self.graph);
+        let is_changelog = false;
+        let mut output =
+            materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), is_changelog, &mut self.graph);
+        // Only the left side's columns remain time attributes.
         for (position, role) in
             materialized.visible.iter().zip(materialized.roles).take(materialized.left_visible_count)
         {

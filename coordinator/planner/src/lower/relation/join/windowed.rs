@@ -1,4 +1,7 @@
 //! Lowers window joins: the rows of equal windows of two inputs are joined when the window closes.
+//!
+//! A column's *role* marks it as event time, `window_start`, `window_end` or `window_time`. *Materializing* the inputs
+//! creates the operators that compute their keys. The *visible* columns are those that the query can select.
 
 use super::side::condition_span;
 use super::{JoinInputs, PreparedJoin};
@@ -60,6 +63,7 @@ impl RelationLowering<'_> {
     ) -> Result<PendingRelation, PlannerError> {
         let kind = inputs.kind;
         let mut keys = inputs.key_pairs_over_base();
+        // The operator matches windows itself, so their bounds are passed separately from the keys.
         keys.retain(|pair| !inputs.common_time_role(pair).is_some_and(ColumnTimeRole::is_window_column));
 
         let not_in_operands = inputs.take_not_in_operands(&mut keys)?;
@@ -84,7 +88,8 @@ impl RelationLowering<'_> {
             zone: windowing.zone.clone(),
         });
 
-        let mut output = materialized.add_join_operator(kind, operator, false, &mut self.graph);
+        let is_changelog = false;
+        let mut output = materialized.add_join_operator(kind, operator, is_changelog, &mut self.graph);
         // A window join's output takes its window columns from the side that is never padded with NULLs.
         let columns = match kind {
             JoinKind::Full => return Ok(output),
@@ -93,6 +98,7 @@ impl RelationLowering<'_> {
         };
         for column in columns {
             let role = materialized.roles[column];
+            // Rows are emitted when their window closes, so their own event time is behind the watermark.
             output.roles[materialized.visible[column]] =
                 if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
         }

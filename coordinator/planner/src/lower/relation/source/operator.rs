@@ -1,5 +1,12 @@
 //! Builds the source operator of a table: its connector, computed columns and watermark. The source decodes only the
 //! columns that the job needs.
+//!
+//! A source decodes its `physical` columns, and computes its output from them with `project`. A changelog format adds
+//! the row kind as the last column. Kafka tombstones instead add a *deletion marker*: a last column that is set for
+//! deleted keys.
+//!
+//! Options may refer to secrets and site labels, which only workers know. They are validated here with stand-ins
+//! (`sample`), and kept as [`DeferredOptions`] for the workers to parse again.
 
 use super::usage::SourceTableUsage;
 use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind};
@@ -35,6 +42,8 @@ impl SourceTableUsage {
         let is_changelog = connector.reads_changelog(format.as_ref());
         let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
         let needs_deletions = !is_changelog && (self.is_versioned || self.is_upsert());
+        // `deletes` returns whether tombstones become deletions. If not, it also configures the connector to skip their
+        // keys.
         self.has_deletion_marker = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
         deferred.changelog = needs_deletions;
 
@@ -52,6 +61,7 @@ impl SourceTableUsage {
             watermark,
         };
 
+        // Prune the columns that nothing reads.
         let read_columns = list_columns_to_read(&source, &physical);
         deferred.keep = read_columns.iter().copied().filter(|column| *column < physical.len()).collect();
         source.connector.prune(&deferred.keep);
@@ -107,6 +117,7 @@ impl SourceTableUsage {
     ) -> Result<Option<WatermarkSpec>, PlannerError> {
         let Some(watermark) = &self.table.watermark else { return Ok(None) };
 
+        // Only a bounded input can be read ahead, or to its end, before the watermark advances.
         let progress = match self.progress {
             // Videos are read in the order of their times.
             WatermarkProgress::LookAhead if connector.name() == CAMERA => WatermarkProgress::ByRow,
@@ -186,6 +197,7 @@ fn check_kafka_topic_pattern(table: &CatalogTable, connector: &SourceConnector) 
 fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
     let watermark = source.watermark.as_ref().map(|watermark| &watermark.expr);
     let mut columns: BTreeSet<usize> = source.project.iter().chain(watermark).flat_map(Expr::columns).collect();
+    // The connector may need a column itself, even if no query does.
     columns.extend(source.connector.own_column().and_then(|name| physical.index_of(name)));
 
     let is_positional =

@@ -1,5 +1,12 @@
 //! Lowers one scan of a table. A table that is updated by key gets a *normalizer* after its source: an operator that
 //! stores the last row of each key, so that it can retract whole rows.
+//!
+//! A temporal join can usually read the *raw changes* instead, because it applies them by key itself. A *deferred*
+//! column is a computed column that is evaluated after the normalizer, which restores the values that Debezium omits.
+//!
+//! Column lists hold indices into the declared table: *scanned* columns are those that this scan selects, and
+//! *available* ones those that the source or normalizer emits. A job with state from an older planner *edition* keeps
+//! that edition's translation.
 
 use super::usage::SourceTableUsage;
 use super::{ScanUsage, SourceLowering, scanned_catalog_table};
@@ -34,29 +41,32 @@ impl SourceLowering {
             return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
         }
 
-        let usage = self.tables.get_mut(name).expect("every scan has been seen");
-        let source = match usage.port {
+        let table_usage = self.tables.get_mut(name).expect("every scan has been seen");
+        let source = match table_usage.port {
             Some(port) => port,
-            None => usage.add_source_operator(graph, &self.site)?,
+            None => table_usage.add_source_operator(graph, &self.site)?,
         };
-        usage.port = Some(source);
+        table_usage.port = Some(source);
 
-        let all_columns: Vec<usize> = (0..usage.table.columns.len()).collect();
+        let all_columns: Vec<usize> = (0..table_usage.table.columns.len()).collect();
         let scanned_columns = scan.projection.as_ref().unwrap_or(&all_columns);
-        let reads_raw_changes = usage.can_skip_normalizer(scan_usage, scanned_columns);
-        let primary_key = &usage.table.primary_key;
+        let reads_raw_changes = table_usage.can_skip_normalizer(scan_usage, scanned_columns);
+        let primary_key = &table_usage.table.primary_key;
 
-        let mut available_columns: Vec<usize> = usage.columns.iter().copied().collect();
-        let port = if !reads_raw_changes && usage.is_upsert() {
-            usage.add_upsert_normalizer(source, self.ttl_ms, graph)
-        } else if !reads_raw_changes && usage.is_keyed_cdc() {
+        let mut available_columns: Vec<usize> = table_usage.columns.iter().copied().collect();
+        let port = if !reads_raw_changes && table_usage.is_upsert() {
+            table_usage.add_upsert_normalizer(source, self.ttl_ms, graph)
+        } else if !reads_raw_changes && table_usage.is_keyed_cdc() {
             // The state has only this scan's columns, so that it does not depend on other queries.
-            available_columns.retain(|column| usage.is_column_needed_by_scan(*column, scanned_columns));
+            available_columns.retain(|column| table_usage.is_column_needed_by_scan(*column, scanned_columns));
+            // The source emits its columns in the table's order, so a column's position is the number of those before
+            // it.
             let positions: Vec<usize> =
-                available_columns.iter().map(|column| usage.columns.range(..column).count()).collect();
+                available_columns.iter().map(|column| table_usage.columns.range(..column).count()).collect();
 
+            // A temporal join needs the time of a deletion, not that of the deleted row.
             let keeps_delete_time = matches!(scan_usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
-            let time = usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
+            let time = table_usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
             let version_time = if keeps_delete_time { time } else { None };
             add_changelog_normalizer(
                 graph,
@@ -68,7 +78,7 @@ impl SourceLowering {
                 version_time,
             )
         } else if self.events_duplicate && graph.nodes[source.node.0].changelog && !primary_key.is_empty() {
-            usage.add_event_deduplication(source, self.ttl_ms, graph)
+            table_usage.add_event_deduplication(source, self.ttl_ms, graph)
         } else {
             source
         };
@@ -76,9 +86,10 @@ impl SourceLowering {
             self.normalizers.insert(port.node);
         }
 
-        let mut relation = usage.build_relation(port, reads_raw_changes, graph);
-        relation.columns = usage.lower_scanned_columns(scanned_columns, &available_columns, &relation.base)?;
-        relation.names = scanned_columns.iter().map(|column| usage.table.columns[*column].field.clone()).collect();
+        let mut relation = table_usage.build_relation(port, reads_raw_changes, graph);
+        relation.columns = table_usage.lower_scanned_columns(scanned_columns, &available_columns, &relation.base)?;
+        relation.names =
+            scanned_columns.iter().map(|column| table_usage.table.columns[*column].field.clone()).collect();
         Ok(relation)
     }
 }
@@ -109,6 +120,7 @@ impl SourceTableUsage {
         let node = &graph.nodes[port.node.0];
         let mut schema = node.schema.clone();
         let mut is_changelog = node.changelog;
+        // A relation's schema excludes the row kind, which is the last column.
         if is_changelog {
             schema.fields.pop();
         }
@@ -170,7 +182,7 @@ impl SourceTableUsage {
         // has no effect.
         let order = vec![SortColumn { column: schema.len() - 1, descending: true, nulls_first: false }];
         let newest = TopN { keys, order, limit: 1, ttl_ms, time: Some(TimeDomain::Processing), ..TopN::default() };
-        graph.get_or_add_node(OperatorKind::TopN(newest), vec![vec![source]], schema, true)
+        graph.get_or_add_changelog_node(OperatorKind::TopN(newest), vec![vec![source]], schema)
     }
 
     /// Deduplicates the changelog of a table whose events may be delivered more than once.
@@ -181,9 +193,10 @@ impl SourceTableUsage {
         graph: &mut OperatorGraph,
     ) -> OutputPort {
         let mut schema = graph.nodes[source.node.0].schema.clone();
+        // Remove the row kind column, which the graph adds again.
         schema.fields.pop();
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
         let last = TopN { replaces: true, ..keep_last_row_per_key(&keys, ttl_ms) };
-        graph.get_or_add_node(OperatorKind::TopN(last), vec![vec![source]], schema, true)
+        graph.get_or_add_changelog_node(OperatorKind::TopN(last), vec![vec![source]], schema)
     }
 }

@@ -1,4 +1,7 @@
 //! Decides which columns the source of a table emits, and validates the options that all source tables have.
+//!
+//! The source of a CDC table with a primary key is followed by a *normalizer*, like Flink's ChangelogNormalize, which
+//! stores the last row of each key. A job with state from an older planner *edition* keeps that edition's translation.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind, SqlCatalog};
@@ -48,6 +51,7 @@ impl SourceTableUsage {
         self.table.primary_key.contains(&self.table.columns[column].field.name)
     }
 
+    /// The columns whose value determines which edge site a row is from.
     pub fn list_site_key_columns(&self) -> Vec<String> {
         self.table
             .columns

@@ -14,6 +14,7 @@ use ef_proto::schema::DataType;
 /// A call of a time-series aggregate function, with its value and time translated to expressions over the upstream
 /// operator's columns.
 pub struct LoweredTimeSeriesCall {
+    /// The function (`measure`) and its constant arguments.
     pub spec: TimeSeriesCall,
     pub value: Expr,
     pub time: Expr,
@@ -44,11 +45,13 @@ pub fn lower_time_series_call(
         ));
     }
 
+    // Values are accumulated as DOUBLE, and a condition as 0 or 1. Counting changes only compares values, in any type.
     let mut value = match spec.measure {
         TimeSeriesFunction::Changes => value,
         TimeSeriesFunction::InState => cast_to(value.cast(DataType::Int32), &DataType::Float64),
         _ => cast_to(value, &DataType::Float64),
     };
+    // FILTER turns the values of the other rows into NULL.
     if let Some(filter) = params.filter.as_deref() {
         value = Expr::case(vec![(lower_filter_clause(filter, relation, schema)?, value.clone())], None, value.ty);
     }

@@ -1,5 +1,8 @@
 //! Rejects GROUP BY keys that make a time-series aggregate wrong. Each group is a series of its own, so a key must
 //! identify a device, and not a period or a state of one.
+//!
+//! With `GROUP BY device, HOUR(ts)`, the time between one hour's last row and the next hour's first would be lost. With
+//! `GROUP BY device, state`, each group would see only its own state, and never its end.
 
 use super::call::LoweredTimeSeriesCall;
 use crate::lower::graph::columns::as_column_index;
@@ -38,6 +41,7 @@ pub fn check_time_series_keys(
     Ok(())
 }
 
+/// Whether `value` is computed only from keys and constants, and so is constant within a group.
 fn is_determined_by(value: &Expr, keys: &[(Expr, Field)]) -> bool {
     keys.iter().any(|(key, _)| key == value)
         || as_column_index(value).is_none() && value.children().into_iter().all(|child| is_determined_by(child, keys))
@@ -53,6 +57,7 @@ fn is_any_computed_from(graph: &OperatorGraph, ports: &[OutputPort], values: Vec
         return true;
     }
 
+    // Replace the columns by the expressions that compute them in the operator upstream, and check again.
     let (Some(time), [port]) = (as_column_index(time), ports) else { return false };
     let node = &graph.nodes[port.node.0];
     let (project, inputs) = match &node.kind {
