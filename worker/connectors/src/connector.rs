@@ -203,7 +203,7 @@ pub trait Connector: Sync {
         None
     }
 
-    /// Whether the sink reports rows through [`Sink::rejected`], so that its table can have an `'error.table'`.
+    /// Whether the sink reports rows through [`Sink::rejected_rows`], so that its table can have an `'error.table'`.
     fn rejects_rows(&self, _format: Option<&str>) -> bool {
         false
     }

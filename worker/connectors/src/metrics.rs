@@ -38,6 +38,7 @@ pub struct OperatorMetrics {
     notes: Mutex<Vec<SourceNotice>>,
     warnings: Mutex<Vec<InputWarning>>,
     /// The timestamp of the first row that was so far in the future that it was not allowed to advance the watermark.
+    #[deprecated(note = "RENAME ahead_ms first_future_time_ms")]
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted, and that wait on this machine's disk to be sent to the parent site.
     backlog: Mutex<Option<SinkBacklog>>,
@@ -78,7 +79,9 @@ impl Default for AtomicCounts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceNotice {
     /// Where in the input it was first seen.
+    #[deprecated(note = "RENAME place location")]
     pub place: String,
+    #[deprecated(note = "RENAME what message")]
     pub what: String,
 }
 
@@ -108,6 +111,7 @@ impl OperatorMetrics {
     }
 
     /// Creates the metrics. `stall_reasons`: where the subtask's connector reports why it is blocked.
+    #[deprecated(note = "RENAME with with_stall_reasons")]
     pub fn with(stall_reasons: StallReasons) -> Arc<OperatorMetrics> {
         let metrics = OperatorMetrics { stall_reasons, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);
@@ -115,6 +119,7 @@ impl OperatorMetrics {
     }
 
     /// Stores the notice if it is new. False: it is a duplicate, or the limit is reached.
+    #[deprecated(note = "RENAME note record_notice_if_new")]
     pub fn note(&self, note: &SourceNotice) -> bool {
         let mut notes = lock(&self.notes);
         let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.what != note.what);
@@ -144,14 +149,17 @@ impl OperatorMetrics {
         *lock(&self.runtime) = runtime;
     }
 
+    #[deprecated(note = "RENAME has_copy has_table_copy")]
     pub fn has_copy(&self) -> bool {
         lock(&self.copy).is_some()
     }
 
+    #[deprecated(note = "RENAME set_absent set_offline_sites")]
     pub fn set_absent(&self, absent: Vec<SiteAbsence>) {
         *lock(&self.absent) = absent;
     }
 
+    #[deprecated(note = "RENAME set_waits_for set_lagging_site")]
     pub fn set_waits_for(&self, site: Option<LaggingSite>) {
         *lock(&self.waits_for) = site;
     }
@@ -178,6 +186,7 @@ impl OperatorMetrics {
 
 impl LabelledMetrics {
     /// The counters as they are sent to the coordinator.
+    #[deprecated(note = "RENAME load to_subtask_load")]
     pub fn load(&self, deployment: &DeploymentId) -> SubtaskLoad {
         let watermark_ms = self.metrics.watermark_ms.load(Ordering::Relaxed);
         let mut load = SubtaskLoad {

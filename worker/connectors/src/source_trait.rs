@@ -65,6 +65,7 @@ pub struct SourceSpan {
 /// Computes the event times of a source's rows.
 pub trait EventTimeExtractor {
     /// The time of each row in milliseconds; None where it is NULL.
+    #[deprecated(note = "RENAME of extract_event_times")]
     fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>>;
 
     /// How far rows may be out of order, by the table's WATERMARK.
@@ -76,17 +77,20 @@ pub trait EventTimeExtractor {
 pub trait PartitionTimes {
     /// Scans a bounded input for rows that are far out of order, a little at each call. True: the scan is done. Called
     /// before the first `poll`, unless the job is configured to treat such rows as late.
+    #[deprecated(note = "RENAME look_ahead continue_prescan")]
     fn look_ahead(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
         Ok(true)
     }
 
-    /// Whether `look_ahead` scans the whole input, and so finds every row that is far out of order.
+    /// Whether `continue_prescan` scans the whole input, and so finds every row that is far out of order.
+    #[deprecated(note = "RENAME sees_ahead prescans_whole_input")]
     fn sees_ahead(&self) -> bool {
         false
     }
 
     /// A lower bound for the event time of all remaining rows of the partition, in milliseconds. None: scanning ahead
     /// has found no out-of-order rows.
+    #[deprecated(note = "RENAME least_ahead oldest_unread_time_ms")]
     fn least_ahead(&self, _lane: usize) -> Option<i64> {
         None
     }
@@ -177,24 +181,27 @@ pub trait Source: Send {
     fn position(&self) -> Result<Vec<u8>>;
 
     /// Whether the input ends by itself.
+    #[deprecated(note = "RENAME bounded is_bounded")]
     fn bounded(&self) -> bool;
 
     /// The read position at the barrier of `epoch`. A source that commits offsets to its server remembers the position
-    /// until `completed` is called.
+    /// until `on_checkpoint_complete` is called.
     fn snapshot(&mut self, _epoch: Epoch) -> Result<Vec<u8>> {
         self.position()
     }
 
     /// The checkpoints of this epoch and all earlier ones have completed. Only a manual restore can start from an older position.
+    #[deprecated(note = "RENAME completed on_checkpoint_complete")]
     fn completed(&mut self, _epoch: Epoch) -> Result<()> {
         Ok(())
     }
 
     /// The job is being stopped: the source fetches nothing more. Rows that were already acknowledged to their sender
     /// are still polled
-    /// until [`is_dry`](Source::is_dry), because a savepoint does not hold them.
+    /// until [`is_drained`](Source::is_drained), because a savepoint does not hold them.
     fn stop(&mut self) {}
 
+    #[deprecated(note = "RENAME is_dry is_drained")]
     fn is_dry(&self) -> bool {
         true
     }
@@ -206,14 +213,17 @@ pub trait Source: Send {
 
     /// Copies the counters that the source maintains itself into the metrics: events other than rows, and the unread
     /// backlog. Called at each tick of the task.
+    #[deprecated(note = "RENAME count update_metrics")]
     fn count(&self, _to: &OperatorMetrics) {}
 
     /// The child sites that this source reads and that have sent nothing for a long time.
+    #[deprecated(note = "RENAME absent list_offline_sites")]
     fn absent(&self) -> Vec<SiteAbsence> {
         Vec::new()
     }
 
     /// The child site that holds back this source's watermark.
+    #[deprecated(note = "RENAME waits_for find_lagging_site")]
     fn waits_for(&self) -> Option<LaggingSite> {
         None
     }
@@ -224,6 +234,7 @@ pub trait Source: Send {
     }
 
     /// The source's notices about its input since the last call, as messages for the user.
+    #[deprecated(note = "RENAME notes take_notices")]
     fn notes(&mut self) -> Vec<SourceNotice> {
         Vec::new()
     }

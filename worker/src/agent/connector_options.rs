@@ -1,5 +1,8 @@
 //! Resolves connector options that reference site labels or secrets instead of plain values. Both are substituted when
 //! a task is deployed; see [`DeferredOptions`].
+//!
+//! For example, `'url' = 'mqtt://${site:broker}'` takes the label `broker` of this worker's site, and `${secret:key}`
+//! reads a secret. Such options are *deferred*: the plan holds their raw strings, which are parsed again here.
 
 use crate::config::WorkerConfig;
 use crate::connector;
@@ -37,6 +40,7 @@ impl<'a> ConnectorOptionResolver<'a> {
         let (connector, mut format) = deferred
             .source(&source.connector, &|reference| self.resolve_reference(reference), connector::parse_source)
             .map_err(invalid_option_error)?;
+        // Whether changes apply by primary key was decided by the planner, so parsing the options does not restore it.
         if let Some(parsed) = &mut format {
             parsed.set_keyed(source.format.as_ref().is_some_and(TableFormat::is_keyed));
         }

@@ -1,4 +1,7 @@
 //! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
+//!
+//! A *deployment* is one run of a job's tasks. "Fused" is what Flink calls chained, and a task is identified by its
+//! *root*, the subtask of its first operator. The submodules add the methods of `TaskBuilder` for each part of a task.
 
 mod input_layout;
 mod nodes;
@@ -10,11 +13,11 @@ pub(super) mod stepped;
 mod threads;
 
 use super::connector_options::ConnectorOptionResolver;
-use super::full_disk_notice;
 use super::models::DeploymentModels;
 use super::scratch::{self, deployment_scratch_dir};
 use super::stand_ins::StandIns;
 use super::wiring::{TaskControlHandle, TaskWiring, find_operator};
+use super::{NO_OPERATOR, full_disk_notice};
 use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
@@ -45,9 +48,10 @@ pub(super) struct DeploymentContext {
     pub stand_ins: Option<Arc<dyn StandIns>>,
     /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<NetworkExchange>>,
+    /// The shared state of the connectors that carry rows between edge sites and their parent.
     pub bridges: BridgeRegistry,
     pub events: TaskEventSender,
-    /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
+    /// Set if the job will never resume after these tasks end; see `SubtaskContext::is_last_run`.
     pub is_final_run: Arc<AtomicBool>,
 }
 
@@ -55,7 +59,9 @@ pub(super) struct DeploymentContext {
 /// so all resources are released by the time the event channel closes.
 struct DeploymentResources {
     scratch: tempdir::OwnedTempDir,
+    /// Held so that other workers can reach the input gates.
     _registration: Option<GateRegistration>,
+    /// Held so that the modules of user-defined functions stay loaded.
     _modules: LoadedModules,
     /// None if the job does not use the model registry.
     models: Option<DeploymentModels>,
@@ -142,7 +148,7 @@ pub(super) async fn restore_and_start_tasks(
 
 /// A failure of the whole deployment, for which no operator is to blame.
 pub(super) fn failure_without_operator(error: Error) -> OperatorFailure {
-    (OperatorId(0), error)
+    (NO_OPERATOR, error)
 }
 
 pub(super) fn failure_from_join_error(error: tokio::task::JoinError) -> OperatorFailure {
@@ -159,8 +165,11 @@ struct TaskBuilder<'a> {
     resources: Arc<DeploymentResources>,
     downloaded_states: HashMap<SubtaskId, Vec<DownloadedState>>,
 
+    /// How operators inherit state if the job's SQL has changed since the checkpoint.
+    #[deprecated(note = "RENAME transfer state_transfer")]
     transfer: StateTransfer,
     stores: StateStoreFactory,
+    /// The memory limit of each stateful subtask, in bytes.
     memory_share: usize,
     batch_budget: BatchBudget,
     in_flight: crate::task::InFlightBatches,
@@ -207,12 +216,13 @@ impl<'a> TaskBuilder<'a> {
         let options =
             JobConfig::parse(&plan.config).map_err(|e| failure_without_operator(Error::invalid(e.to_string())))?;
         let retained = options.checkpoints.config(None).retained;
+        let deferred_options = &plan.given;
 
         Ok(TaskBuilder {
             context,
             request,
             plan,
-            option_resolver: ConnectorOptionResolver::new(&context.config, &plan.given),
+            option_resolver: ConnectorOptionResolver::new(&context.config, deferred_options),
             wiring,
             resources,
             downloaded_states: restored,
@@ -266,6 +276,7 @@ impl<'a> TaskBuilder<'a> {
 
             let mut layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
             if Feature::Joins.is_built() && self.awaits_table_load(op) {
+                // The source of this join's broadcast table sends a barrier once it has read the existing rows.
                 layout.table_end = crate::task::TableEnd::Barrier;
             }
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.context.events.clone())))
@@ -279,6 +290,7 @@ impl<'a> TaskBuilder<'a> {
         self.request.restore.as_ref().and_then(|manifest: &Manifest| manifest.operators.iter().find(|op| op.id == id))
     }
 
+    /// The small, non-keyed state (blob) of each of the operator's subtasks in the restored checkpoint.
     fn list_restored_blobs(&self, id: OperatorId) -> Vec<Vec<u8>> {
         let Some(state) = self.find_restored_state(id) else { return Vec::new() };
         state.subtasks.iter().map(|subtask| subtask.blob.clone()).collect()

@@ -7,8 +7,10 @@ use ef_proto::plan::{OperatorKind, Plan, Sink};
 /// Returns the startup notice that a full disk buffer will block the job. None if that cannot happen to any sink at
 /// this edge site.
 pub fn describe_full_disk_behavior(plan: &Plan) -> Option<String> {
+    // A bridge is the sink that buffers rows on disk and sends them to the cloud.
     let blocking_bridge = list_sinks(plan)
         .find(|sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest))?;
+    // The notice matters only if blocking also stops another sink.
     let local_sink = list_sinks(plan).find(|sink| !matches!(sink.connector, SinkConnector::Bridge(_)))?;
 
     Some(format!(

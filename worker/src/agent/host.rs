@@ -67,12 +67,14 @@ pub struct WorkerHost {
     /// The network exchange, which listens at this worker's data address. None if there are no other workers.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub secrets: SecretResolver,
+    /// The shared state of the connectors that carry rows between edge sites and their parent.
     pub bridges: BridgeRegistry,
     /// Whether checkpoints outlive this process.
     pub resumable: bool,
     /// Where the tasks' metrics are shared, if this process displays them itself instead of only sending them to the
     /// coordinator.
     pub shared_metrics: Option<SharedTaskMetrics>,
+    /// Bugs that tests inject, to prove that they would find them.
     pub bugs: PlantedWorkerBugs,
 }
 
@@ -98,14 +100,15 @@ impl WorkerHost {
         shutdown: impl Future<Output = Duration> + Send,
     ) -> Result<usize> {
         self.identity.term = self.data_dir.load_term()?;
-        let boot = self.identity.boot;
+        let jitter_seed = self.identity.boot;
         let (events, mut agent_events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let (mut host_loop, coordinator) = HostLoop::new(self, events, on_ready);
-        let mut link = link::spawn_connection_loop(coordinator, boot);
+        let mut link = link::spawn_connection_loop(coordinator, jitter_seed);
         let mut shutdown = std::pin::pin!(shutdown);
         let mut is_draining = false;
         let mut exit_deadline = None;
 
+        // Run until the session has shut down, and then until all tasks have exited or the deadline has passed.
         while exit_deadline.is_none() || host_loop.session.count_live_agents() > 0 {
             let reports = host_loop.sender_if_reports_pending();
             let wake_at = host_loop.next_timer_deadline();
@@ -297,6 +300,7 @@ impl<'a> HostLoop<'a> {
             Action::Sites { deleted, connected } => self.agent_context.bridges.hear_of_sites(deleted, connected),
             Action::DeleteJobs(jobs) => delete_job_directories(self.data_dir.durable.clone(), jobs).await,
             Action::Prefetch(request) => {
+                // Jobs move only between the workers of a cluster, so a standalone binary omits this code.
                 if CLUSTER {
                     self.recovery.start_prefetch(*request, self.clock.steady_ms());
                 }

@@ -92,6 +92,7 @@ pub(super) struct ReportStream {
     pub reports: mpsc::Sender<WorkerMessage>,
     /// Set once the coordinator has accepted this worker. The reconnect backoff is then reset.
     pub welcomed: Arc<AtomicBool>,
+    /// Never sent on: dropping it ends the connection.
     pub hangup: oneshot::Sender<()>,
 }
 
@@ -171,8 +172,11 @@ async fn run_reconnect_loop(
                 Ok(()) => break "the stream was closed".to_string(),
                 Err(StreamEndReason::Broken(reason)) => break reason,
                 Err(StreamEndReason::Silent { other }) => {
-                    break format!("the coordinator is silent, but {} answers", alternative.insert(other));
+                    let reason = format!("the coordinator is silent, but {} answers", other.as_str());
+                    alternative = Some(other);
+                    break reason;
                 }
+                // With a new certificate, reconnect to the same address at once.
                 Err(StreamEndReason::Renewed) if events.send(CoordinatorLinkEvent::Renewed).await.is_ok() => {}
                 Err(StreamEndReason::Renewed | StreamEndReason::HostGone) => return,
             }
@@ -185,6 +189,7 @@ async fn run_reconnect_loop(
             backoff = Backoff::default();
         }
 
+        // Try the coordinator that is known to respond, or else the next one in the list, which may have changed.
         let urls = coordinators.urls();
         let next = urls.iter().position(|other| *other == url).map_or(0, |index| (index + 1) % urls.len());
         url = alternative.unwrap_or_else(|| urls[next].clone());
@@ -231,8 +236,9 @@ async fn run_remote_session(
     let mut changes = member.map(|member| member.current().changes());
     let endpoint = ef_tls::create_endpoint(url, CONNECT_TIMEOUT).map_err(broken)?;
     let endpoint = ef_tls::enable_keepalive(endpoint, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT);
-    let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
-    let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_TIMEOUT).await.map_err(broken)?;
+    let transport = member.map_or(ClientTransport::Plain, MemberHandle::way);
+    let (channel, received_bytes) =
+        transport.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_TIMEOUT).await.map_err(broken)?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(COMMAND_BYTES_MAX);
 
     let (reports, reports_rx) = mpsc::channel(REPORT_QUEUE_CAPACITY);
@@ -243,7 +249,10 @@ async fn run_remote_session(
     tokio::select! {
         _ = &mut hung_up => Ok(()),
         () = wait_for_new_certificate(&mut changes) => Err(StreamEndReason::Renewed),
-        other = coordinators.alternative(url, &way, &heard, SILENCE_TIMEOUT) => Err(StreamEndReason::Silent { other }),
+        // Resolves when no bytes have arrived for the timeout and another coordinator responds.
+        other = coordinators.alternative(url, &transport, &received_bytes, SILENCE_TIMEOUT) => {
+            Err(StreamEndReason::Silent { other })
+        }
         result = exchange_messages(&mut client, reports_rx, coordinators, member, events) => result,
     }
 }
@@ -265,6 +274,7 @@ async fn exchange_messages(
 
     let mut commands = match response {
         Ok(response) => {
+            // The response lists the current addresses of the coordinators.
             coordinators.learn(response.metadata());
             response.into_inner()
         }
@@ -296,6 +306,7 @@ async fn exchange_messages(
 /// Records whether the coordinator has accepted this worker's certificate.
 fn record_certificate_outcome<T>(member: &MemberHandle, response: &Result<Response<T>, Status>) {
     match response {
+        // The response names the root certificate with which the cluster currently signs.
         Ok(response) => member.was_answered(response.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
         // A gRPC status with a source error was created locally, not sent by the peer: the connection broke
         // after the peer had seen this worker's certificate.

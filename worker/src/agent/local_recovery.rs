@@ -1,5 +1,9 @@
 //! Owns the worker's local copies of state files: hands them to deployments, runs prefetches in the background, and
 //! deletes the copies of jobs that have left.
+//!
+//! A *deployment* is one run of a job's tasks. A *prefetch* downloads a checkpoint's files before the job moves to this
+//! worker. A standalone binary needs no copies: there `CLUSTER` is false, and the checks let the compiler omit the
+//! code.
 
 use super::run::open_job_checkpoint_store;
 use super::scratch::job_directory_name;
@@ -20,6 +24,7 @@ pub(super) struct LocalRecovery {
     prefetches: JoinSet<(JobId, Epoch)>,
     /// Each job has at most one prefetch.
     prefetch_by_job: HashMap<JobId, AbortHandle>,
+    /// The number of prefetches so far, which gives each its own directory.
     prefetch_count: u64,
 }
 
@@ -50,7 +55,7 @@ impl LocalRecovery {
     }
 
     pub fn start_prefetch(&mut self, request: PrefetchRequest, now_ms: u64) {
-        let PrefetchRequest { job, epoch, plan, state, files } = request;
+        let PrefetchRequest { job, epoch, plan, state: checkpoint_location, files } = request;
         self.prefetch_count += 1;
         let copies = self.claim_job_copies(&job, now_ms);
         let directory = self.work_dir.join(format!("prefetch.{}", self.prefetch_count));
@@ -60,7 +65,7 @@ impl LocalRecovery {
         let download: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move {
             let Some(copies) = copies else { return Ok(()) };
             prefetch_missing_files(
-                &open_job_checkpoint_store(plan, state, &job_id).await?,
+                &open_job_checkpoint_store(plan, checkpoint_location, &job_id).await?,
                 files,
                 directory,
                 &copies,
@@ -83,6 +88,7 @@ impl LocalRecovery {
     pub async fn wait_for_finished_prefetch(&mut self) -> (JobId, Epoch) {
         while CLUSTER && let Some(ended) = self.prefetches.join_next().await {
             self.prefetch_by_job.retain(|_, abort_handle| !abort_handle.is_finished());
+            // An aborted prefetch is not reported.
             if let Ok(job_and_epoch) = ended {
                 return job_and_epoch;
             }

@@ -80,6 +80,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let level = *event.metadata().level();
+        // In `tracing`, a greater level is more verbose.
         if level > Level::INFO {
             return;
         }

@@ -34,6 +34,9 @@ pub use logs::LogBufferLayer;
 pub use stand_ins::StandIns;
 pub use start::{ResolvedWorkerSetup, WorkerStartFlags};
 
+/// Takes the place of the operator in a failure for which no operator is to blame.
+const NO_OPERATOR: ef_proto::ids::OperatorId = ef_proto::ids::OperatorId(0);
+
 // Released names that applications reach through `ef_client`.
 #[deprecated(note = "renamed to `CoordinatorEndpoint`")]
 pub type Coordinator = CoordinatorEndpoint;

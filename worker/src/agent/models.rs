@@ -1,5 +1,8 @@
 //! A running job's use of the model registry. This module loads the model versions that the job starts with and those
 //! that the coordinator announces later, and builds the operators that use them.
+//!
+//! A *generation* is a numbered set of model versions. Once loaded it is *offered* to the operators, which all switch
+//! to it at the same checkpoint barrier.
 
 use crate::connector::BridgeRegistry;
 use crate::error::{Error, ErrorCode, Result};
@@ -54,7 +57,8 @@ impl DeploymentModels {
 
         // The job's object store options are meant for its checkpoint location, so use them only if the model registry
         // lies inside that location.
-        let options = if request.registry.starts_with(&request.state) {
+        let checkpoint_location = &request.state;
+        let options = if request.registry.starts_with(checkpoint_location) {
             StoreOptions::parse(&plan.config)
         } else {
             Ok(StoreOptions::default())
@@ -119,6 +123,7 @@ impl DeploymentModels {
             OperatorKind::Learn(spec) if spec.model.takes_image() => {
                 return Err(Error::not_built("'patch-memory' (cargo feature `vision`)"));
             }
+            // Federated learning has two halves. This one runs at each edge site and computes sums over its rows.
             OperatorKind::Learn(spec) if let Some(federation) = spec.at_sites() => {
                 Box::new(SiteSumsOperator::new(spec, federation, find_versions()?, plan.max_parallelism)?)
             }
@@ -130,6 +135,7 @@ impl DeploymentModels {
                     (&plan.name, job, op.id),
                     stall_reporter,
                 );
+                // The other half merges the sums of all sites and publishes the model.
                 if spec.federation.is_some() {
                     return Ok(Box::new(SiteMergeOperator::new(
                         spec,

@@ -8,6 +8,7 @@
 mod tests;
 mod uploads;
 
+use super::NO_OPERATOR;
 use super::deploy::{
     DeploymentContext, OperatorFailure, StartedTask, failure_from_join_error, failure_without_operator,
     restore_and_start_tasks,
@@ -23,7 +24,7 @@ use crate::model::ModelGeneration;
 use crate::state::{JobStateCopies, StoreRoot};
 use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskToAgentEvent};
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId};
+use ef_proto::ids::{DeploymentId, Epoch, JobId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport};
@@ -67,7 +68,7 @@ pub struct DeploymentAgent {
     /// The sender for task events. It is moved to the job's tasks, so the channel closes when the last task has exited.
     task_event_sender: Option<mpsc::Sender<TaskToAgentEvent>>,
     subtask_metrics: Arc<Mutex<Vec<LabelledMetrics>>>,
-    /// Set if the job will never resume after these tasks end; see `SubtaskContext::last`.
+    /// Set if the job will never resume after these tasks end; see `SubtaskContext::is_last_run`.
     is_final_run: Arc<AtomicBool>,
     stage: AgentStage,
     /// The job's next set of model versions, while it is being loaded in the background.
@@ -93,6 +94,7 @@ enum AgentStage {
 }
 
 struct DeployedTasks {
+    #[deprecated(note = "RENAME root checkpoint_store")]
     root: StoreRoot,
     tasks: Vec<StartedTask>,
     subtask_metrics: Vec<LabelledMetrics>,
@@ -144,6 +146,7 @@ impl DeploymentAgent {
                 event = task_events.recv(), if accepts_events => match event {
                     Some(event) => self.handle_task_event(event),
                     None => {
+                        // Each task holds a sender, so a closed channel means that all have exited.
                         has_stopped = true;
                         self.stage = AgentStage::Gone;
                         vec![DeploymentReport::Stopped]
@@ -192,6 +195,7 @@ impl DeploymentAgent {
                 self.abort_uploads_up_to(epoch);
                 self.send_to_all_tasks(&TaskControlMessage::Abort(epoch));
             }
+            // A user wants to view sample rows. A standalone binary (`CLUSTER` is false) omits that feature.
             AgentCommand::Sample { operator, rows } if CLUSTER => {
                 let metrics = lock(&self.subtask_metrics);
                 for labelled in metrics.iter().filter(|labelled| labelled.subtask.operator == operator) {
@@ -201,6 +205,7 @@ impl DeploymentAgent {
             AgentCommand::Sample { .. } => {}
             AgentCommand::Stop { drain } => self.send_to_all_tasks(&TaskControlMessage::Stop { drain }),
             AgentCommand::Cancel => self.cancel_tasks_and_uploads(),
+            // Like `Cancel`, but the job will never resume, so the local copies of all its checkpoints are obsolete.
             AgentCommand::End => {
                 self.is_final_run.store(true, Ordering::Release);
                 self.prune_local_copies(|copies| copies.delete_copies_older_than(Epoch(u64::MAX)));
@@ -326,7 +331,7 @@ impl DeploymentAgent {
 
                 // Report which operator caused the failure. If a network channel between workers broke, no operator is
                 // to blame.
-                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { OperatorId(0) } else { operator };
+                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { NO_OPERATOR } else { operator };
                 vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
             }
             _ if self.is_stopping => Vec::new(),

@@ -14,6 +14,9 @@
 //!   coordinator has cancelled the deployment.
 //! - A draining worker shuts down as soon as it has no deployments, or nothing can move them: the coordinator is
 //!   unreachable or too old, or the time is up.
+//!
+//! A *region* is an independently deployed part of a job, and a *term* is the number of a leader election among the
+//! coordinators. A worker is *draining* while it waits for its tasks to be moved before it exits.
 
 mod deployment;
 mod lifecycle;
@@ -145,8 +148,11 @@ pub struct CoordinatorSession {
     message_awaiting_term: Option<CoordinatorMessage>,
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
+    /// The contents of `outbox` as a set, so that no report is queued twice.
+    #[deprecated(note = "RENAME queued reports_in_outbox")]
     queued: BTreeSet<QueuedReport>,
     /// Whether the coordinator moves the tasks of a worker that is shutting down.
+    #[deprecated(note = "RENAME coordinator_drains coordinator_supports_drain")]
     coordinator_drains: bool,
     /// While the worker is draining: when it shuts down at the latest.
     drain_deadline_ms: Option<u64>,
@@ -205,6 +211,7 @@ impl CoordinatorSession {
             Event::Tick => self.handle_overdue_task_exits(now_ms, &mut actions),
         }
 
+        // Any event may end a drain: all tasks have moved, they cannot be moved, or the time is up.
         let can_move_tasks = self.coordinator_drains && self.handshake == HandshakeState::Welcomed;
         if let Some(deadline_ms) = self.drain_deadline_ms
             && (self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
@@ -238,6 +245,7 @@ impl CoordinatorSession {
 
     fn check_term_and_handle_message(&mut self, message: CoordinatorMessage, now_ms: u64, actions: &mut Vec<Action>) {
         assert!(self.message_awaiting_term.is_none(), "the host persists a term before it accepts the next command");
+        // A refusal counts whatever its term.
         if let CoordinatorMessageBody::Refused(error) = message.body {
             return self.handle_refusal(error, now_ms, actions);
         }

@@ -1,4 +1,4 @@
-//! The outside systems of a job that runs in a simulation.
+//! Test doubles ("stand-ins") for the external systems of a job, which the deterministic simulation tests supply.
 
 use crate::connector::{Sink, Source, SubtaskContext};
 use crate::error::Result;

@@ -1,5 +1,8 @@
 //! Resolves a worker's command-line flags to what it needs to run: its data directory and name, the coordinator's
 //! address and its credentials. Joins the cluster if necessary.
+//!
+//! A worker connects in one of three ways: without TLS, with certificate files from the user, or with a certificate
+//! that the cluster issues in exchange for a join token. That certificate is kept in its *stored identity*.
 
 #[cfg(test)]
 mod tests;
@@ -37,7 +40,9 @@ pub struct WorkerStartFlags {
     pub site: Option<String>,
     /// The token with which to join the cluster, or the path of a file that holds it.
     pub join: Option<String>,
+    /// The user's own certificate files, as an alternative to joining with a token.
     pub files: Option<TlsFiles>,
+    /// The address at which other workers send rows to this one.
     pub data_listen: Option<SocketAddr>,
     pub insecure: bool,
 }
@@ -83,7 +88,8 @@ impl WorkerStartFlags {
             self.load_and_watch_certificate(files)?
         } else {
             let clocks = create_renewal_clocks(clock);
-            // A worker with a shared secret joins at each start, because it may have been deleted when its pool shrank.
+            // Join if the worker has no certificate yet, or the token is new. With a token that a pool of workers
+            // shares, join at each start, because the worker may have been deleted when the pool shrank.
             if let Some(token) = token
                 && (!identity.is_member() || token.id != identity.token || token.is_shared())
             {
@@ -224,6 +230,7 @@ impl WorkerStartFlags {
     /// command-line flags.
     fn resolve_tier_and_site(&self, identity: &StoredIdentity) -> Result<(Tier, String)> {
         let tier = identity.tier(MemberRole::Worker, self.tier)?;
+        // A token may be limited to one site, which is then the default, or to a pattern such as `plant-*`.
         let site_pattern = identity.site.as_str();
         let default_site = if site_pattern.contains('*') { "" } else { site_pattern };
         let site = self.site.clone().unwrap_or_else(|| default_site.into());

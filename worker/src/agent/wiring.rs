@@ -2,6 +2,9 @@
 //!
 //! A placement maps each subtask of each task to a worker. Gates are created and registered with the network exchange
 //! before any state is downloaded, so that a worker that is ready earlier can connect to them.
+//!
+//! A task is identified by its *root*, the subtask of its first operator. `placement.here` is this worker's id.
+//! `CLUSTER` is false in a standalone binary, and checking it lets the compiler omit the network code.
 
 use super::deploy::DeploymentContext;
 use crate::config::CHANNEL_CREDIT_BYTES;
@@ -20,6 +23,8 @@ use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+
+const DEBLOATING_OFF: u64 = 0;
 
 /// A task's input gate, and a list that maps each of the gate's channels to an input number of the task's first
 /// operator.
@@ -79,10 +84,11 @@ impl TaskWiring {
             // The tasks of a simulation share a thread, so a send must never block.
             let is_simulated = context.stand_ins.is_some();
             let gate = create_input_gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
-            gate.enable_debloating(if is_simulated { 0 } else { debloat_target_ms });
+            gate.enable_debloating(if is_simulated { DEBLOATING_OFF } else { debloat_target_ms });
             if channels.iter().any(Option::is_some) {
                 inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
             }
+            // Any channel serves here: senders for the other channels are derived from this one.
             wiring.senders.insert(root, gate.sender(0));
             wiring.gates.insert(root, (gate, inputs));
         }
@@ -116,6 +122,7 @@ impl TaskWiring {
         let gate = self.senders[&root].clone();
         for send_queue in &send_queues {
             let gate = gate.clone();
+            // A broken connection to a receiver fails the sending task, by way of its own input gate.
             send_queue.on_break(Box::new(move |error| gate.fail(error)));
         }
         TaskControlHandle { gate, send_queues }

@@ -115,6 +115,7 @@ fn link_from_local_disk(
         if try_link_and_verify(&copies.path_of_copy(file), target, file).unwrap_or(false) {
             return Ok(true);
         }
+        // The copy is missing or damaged. That is no error, because the checkpoint store has the file.
         copies.delete_copy(file);
     }
 

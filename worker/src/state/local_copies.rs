@@ -6,6 +6,8 @@
 //!
 //! A job's copies are those of its last completed checkpoint, of the checkpoint in flight, and of its latest prefetch.
 //! They outlive the worker process, and are deleted once the job has had no tasks here for [`UNUSED_MS`].
+//!
+//! A *prefetch* downloads a job's files before its tasks move to this worker. An epoch is the number of a checkpoint.
 
 use crate::connector::sync::lock;
 use ef_proto::checkpoint::StateFile;
@@ -49,6 +51,7 @@ impl LocalStateCopies {
         let mut copies = LocalStateCopies { directory, jobs: HashMap::new() };
         for name in list_file_names(&copies.directory) {
             let job = copies.get_or_create_job_copies(&name, now_ms);
+            // Their checkpoints are unknown. With epoch 0, the next completed checkpoint deletes those it does not use.
             lock(&job.index).epochs.extend(list_file_names(&job.directory).map(|file| (file, (Epoch(0), Epoch(0)))));
         }
         copies

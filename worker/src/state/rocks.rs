@@ -3,6 +3,8 @@
 //! There is no write-ahead log: after a crash, data is replayed from the last checkpoint. A directory is never reopened
 //! after a crash, because background flushes may have persisted data that no checkpoint contains. A snapshot is a flush
 //! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
+//!
+//! A snapshot is *confirmed* when its checkpoint has completed.
 
 use super::{
     DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
@@ -35,6 +37,7 @@ pub struct RocksStore {
     // Declared before `directory`, so that the database is closed before its directory is removed.
     db: Arc<DB>,
     directory: tempdir::OwnedTempDir,
+    /// Distinguishes this database's files in the checkpoint store from those of the job's other runs.
     db_uid: String,
     key_groups: Range<u16>,
     shared_memory: Arc<RocksSharedMemory>,
@@ -45,6 +48,7 @@ pub struct RocksStore {
     confirmed_ssts: HashMap<String, StateFile>,
     /// The SST files of uploaded snapshots whose checkpoints have not completed yet, by snapshot sequence number.
     unconfirmed_files: BTreeMap<u64, Vec<StateFile>>,
+    /// Records whether an upload has failed to sync files to disk. Later snapshots then fail too.
     sync_status: DiskSyncStatus,
 }
 

@@ -87,6 +87,7 @@ impl SnapshotFileWriter {
 
     fn end_file(&mut self) -> Result<()> {
         if self.file_entries > 0 {
+            // The end marker is a block of 0 entries that holds the file's entry count.
             self.block.extend_from_slice(&self.file_entries.to_le_bytes());
             self.write_block(0)?;
             self.file_entries = 0;

@@ -1,4 +1,8 @@
 //! Lets a snapshot that is written in full reuse the objects of the previous one, for the files that have not changed.
+//!
+//! An *object* is a file's uploaded copy in the checkpoint store. Files are matched by their position in the snapshot.
+//! To save CPU time, a file is hashed only once its length repeats. So of three equal snapshots, the first records the
+//! length, the second the hash, and the third reuses the object.
 
 use super::{StagedContent, StagedFile};
 use ef_proto::checkpoint::StateFile;
@@ -8,10 +12,12 @@ use ef_proto::keys::hash_bytes;
 /// of any other may be deleted.
 #[derive(Default)]
 pub struct UnchangedFiles {
+    /// The snapshot's number. Notifications about other snapshots are ignored.
     sequence: u64,
     /// The length of each file, and its hash if the length was the same before. State that grows is never hashed.
     digests: Vec<(usize, Option<u64>)>,
     objects: Vec<StateFile>,
+    /// Whether the snapshot's checkpoint has completed.
     is_confirmed: bool,
 }
 
@@ -20,9 +26,12 @@ impl UnchangedFiles {
     pub fn reuse_unchanged_files(&mut self, sequence: u64, files: &mut [StagedFile]) {
         let previous = std::mem::replace(self, UnchangedFiles { sequence, ..UnchangedFiles::default() });
         for (index, file) in files.iter_mut().enumerate() {
+            // Only snapshots that are held in memory can be compared.
             let StagedContent::Bytes(bytes) = &file.content else { return };
-            let previous_digest = previous.digests.get(index).filter(|(length, _)| *length == bytes.len());
-            let digest = (bytes.len(), previous_digest.map(|_| hash_bytes(bytes)));
+            let previous_digest = previous.digests.get(index);
+            let has_same_length = previous_digest.is_some_and(|(length, _)| *length == bytes.len());
+            let hash = if has_same_length { Some(hash_bytes(bytes)) } else { None };
+            let digest = (bytes.len(), hash);
             self.digests.push(digest);
 
             if let Some(object) = previous.objects.get(index)

@@ -65,10 +65,11 @@ async fn upload_and_sync(
     origin: UploadOrigin,
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
 ) -> Result<SubtaskState> {
-    let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced, .. } = staged;
+    let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced: sync_status, .. } = staged;
     let uploads = files.into_iter().map(|file| upload_file(root, file, &db_uid, origin));
     let uploaded: Vec<UploadedFile> = futures::stream::iter(uploads).buffered(PARALLEL_TRANSFERS).try_collect().await?;
 
+    // If the store is a local directory, files were hard-linked into it, and the links must be synced to disk.
     if let Some(store_directory) = root.local.clone() {
         let linked_paths: Vec<PathBuf> = uploaded
             .iter()
@@ -78,7 +79,7 @@ async fn upload_and_sync(
         if !linked_paths.is_empty() {
             // Remember a failed disk sync, because the next checkpoint would reuse the same hard-linked files, which
             // may not be durable.
-            run_blocking(move || sync(&store_directory, &linked_paths)).await.inspect_err(|_| synced.fail())?;
+            run_blocking(move || sync(&store_directory, &linked_paths)).await.inspect_err(|_| sync_status.fail())?;
         }
     }
 
@@ -115,6 +116,7 @@ async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: U
         }
     };
 
+    // `Ours`: the object now has our content. `Theirs`: it already existed with other content.
     match outcome {
         CreateOutcome::Ours => Ok(UploadedFile { file, needs_sync: false }),
         CreateOutcome::Theirs => {

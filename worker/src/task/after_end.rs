@@ -54,6 +54,7 @@ pub(super) fn step_finished_task(
         GateInput::Frame(..) => {}
     }
 
+    // Check after every input, because the trigger may have arrived before the task's inputs ended.
     let (epoch, generation) = checkpoints.newest_trigger;
     if epoch > checkpoints.snapshotted {
         checkpoints.snapshotted = epoch;

@@ -3,6 +3,8 @@
 //!
 //! The stream normally waits in its channels. If that backpressure could reach the table's sources, it waits in a
 //! buffer. The buffer is never part of a checkpoint, because those sources take none before their end.
+//!
+//! There are two halves: [`BroadcastPreload`] runs in the join's task, and [`TableLoad`] in the table's source task.
 
 use crate::error::{Error, Result};
 use crate::frame::{END_OF_TIME, StreamElement};
@@ -14,13 +16,13 @@ const SILENT_MS: i64 = 500;
 const EMPTY_MS: i64 = 5_000;
 /// A bounded broadcast table counts as blocked when it has sent nothing for this long while the buffer is full.
 const BLOCKED_MS: i64 = 30_000;
-/// A task is woken more often than this. So a longer interval is a step of the clock, or a suspended process.
+/// The most time that counts between two ticks. A longer gap means that the clock jumped or the process was suspended.
 const INTERVAL_MS_MAX: i64 = 1_000;
 
-/// How a task knows that it has a broadcast table's first version.
+/// How the join's task detects that it has read the initial rows of a broadcast table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TableEnd {
-    /// The table is unbounded.
+    /// The table is unbounded, and counts as loaded when no rows have arrived for a while.
     #[default]
     Silence,
     /// The table is unbounded, and is read from its beginning. Without rows, only the barrier after its [`TableLoad`]
@@ -35,8 +37,9 @@ pub enum TableEnd {
 /// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back
 /// until then, because a barrier ends the join's wait.
 pub struct TableLoad {
+    #[deprecated(note = "RENAME clock_ms last_tick_ms")]
     clock_ms: Option<i64>,
-    /// What remains of the longest wait, which a table that is never silent gets too.
+    /// The time left until the table counts as loaded in any case, even if it is empty or rows keep arriving.
     remaining_ms: i64,
     /// The time since the last rows, once there were any.
     silent_ms: Option<i64>,
@@ -77,12 +80,15 @@ pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
     loading_channels: Vec<bool>,
     table_end: TableEnd,
+    #[deprecated(note = "RENAME clock_ms last_tick_ms")]
     clock_ms: Option<i64>,
+    /// The time since the last rows of the table, or since the last buffered frame (stream element).
     silent_ms: i64,
     has_rows: bool,
     /// For each channel, its buffered frames with their numbers in the order of arrival.
     buffered_frames: Vec<VecDeque<(u64, StreamElement)>>,
     next_frame_number: u64,
+    /// 0 if the buffer is full or not used, so that the stream waits in its channels.
     free_buffer_bytes: usize,
 }
 
@@ -121,6 +127,7 @@ impl BroadcastPreload {
         self.silent_ms = 0;
 
         self.buffered_frames.resize_with(self.loading_channels.len(), VecDeque::new);
+        // Drop a buffered idle status that this frame ends. Acting on it later could make rows late.
         self.buffered_frames[channel].pop_back_if(|(_, last)| last.is_outdated([&frame].into_iter()));
         self.buffered_frames[channel].push_back((self.next_frame_number, frame));
         self.next_frame_number += 1;
@@ -136,6 +143,7 @@ impl BroadcastPreload {
         self.buffered_frames[channel].pop_front().map(|(_, frame)| (channel, frame))
     }
 
+    /// Updates the progress of loading with a frame from one of the table's channels.
     pub fn record_frame(&mut self, channel: usize, frame: &StreamElement) {
         if self.is_table_loaded() {
             return;
@@ -157,13 +165,10 @@ impl BroadcastPreload {
             StreamElement::Barrier(_) => self.loading_channels.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }
-
-        if self.is_table_loaded() {
-            self.loading_channels.fill(false);
-        }
     }
 
-    /// Fails if the table cannot end, because the waiting stream blocks its sources.
+    /// Marks an unbounded table as loaded after enough silence. Fails on a deadlock: the buffer is full, and the
+    /// waiting stream blocks the table's sources.
     pub fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         if self.is_table_loaded() {
             return Ok(());

@@ -1,5 +1,8 @@
 //! Checkpoint handling shared by all tasks: passing the agent's control messages to operators, and reporting their
 //! commits and ends to the agent.
+//!
+//! The agent controls a job's tasks on this worker and relays their reports to the coordinator. An epoch is the number
+//! of a checkpoint.
 
 use super::node::TaskNode;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};

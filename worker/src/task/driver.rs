@@ -13,7 +13,8 @@ pub trait SteppedTask: Send {
     /// Prepares the operators. Called once, before the first step.
     fn start(&mut self, now_ms: i64) -> TaskResult;
 
-    /// Takes the next input that the task accepts, from a channel that is not delayed. Only this call waits for input.
+    /// Takes the next input that the task accepts. Only this call waits for input. `is_delayed` lets a simulation hold
+    /// back channels, by their index.
     fn receive(&self, timeout: Duration, is_delayed: &dyn Fn(usize) -> bool) -> TaskInput;
 
     /// Handles one input, and returns how long the driver may wait for the next.

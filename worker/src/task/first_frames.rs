@@ -1,5 +1,7 @@
 //! Makes a task with bounded inputs wait for a first frame from every channel, so that which rows are late does not
 //! depend on timing.
+//!
+//! A frame is any stream element. A channel that has sent its first one is blocked until all the others have too.
 
 use crate::frame::{END_OF_TIME, StreamElement};
 

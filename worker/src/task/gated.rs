@@ -1,4 +1,8 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
+//!
+//! A *frame* is a stream element, and `root` is the first of the task's chained operators. A channel is *finished* once
+//! it has sent the final watermark. It is blocked during barrier alignment, while the small table of a broadcast join
+//! is loading (`preload`), or until all channels of a bounded input have sent something (`first_frames`).
 
 use super::first_frames::FirstFrameTracker;
 use std::ops::Range;
@@ -12,7 +16,7 @@ use super::control::{
 use super::driver::{SteppedTask, TaskInput};
 use super::node::{TaskNode, exit_with_failure};
 use super::tick_pace::TickPace;
-use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
+use super::{NO_WATERMARK, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{AlignmentStep, BarrierAlignment};
 use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
@@ -32,10 +36,12 @@ pub struct InputLayout {
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
     pub waits_for_first_frames: bool,
-    /// What completes the input that does not contribute to the watermark.
+    /// How the task detects that it has read the whole broadcast input.
     pub table_end: TableEnd,
-    /// See [`WatermarkMerger::set_leaders`].
+    /// For each channel, its leaders: the channels whose sources all feed it too. When a leader resumes after being
+    /// idle, this channel is about to resume as well, so the watermark waits for it.
     pub leaders: Vec<Vec<usize>>,
+    /// Sets of channels that have such leaders only when taken together.
     pub groups: Vec<ChannelGroup>,
     /// For each channel, the channels from all subtasks of the same operator.
     pub siblings: Vec<Range<usize>>,
@@ -78,6 +84,7 @@ impl SteppedTask for InputGateTask {
         }
 
         self.handle_input(input, now_ms)?;
+        // If that input has completed the broadcast table, handle the frames that were waiting for it.
         while let Some((channel, frame)) = self.preload.take_buffered_frame(|channel| {
             self.alignment.is_blocked(channel) || self.first_frames.is_channel_blocked(channel)
         }) {
@@ -160,6 +167,7 @@ impl InputGateTask {
                 self.forward_control_message(&TaskControlMessage::Abort(epoch))?;
             }
             GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
+                // The barrier causes the snapshot. The trigger is needed only if all inputs end without one.
                 self.checkpoints.newest_trigger = (epoch, generation)
             }
             GateInput::Control(message) => self.forward_control_message(&message)?,
@@ -180,8 +188,9 @@ impl InputGateTask {
             self.root.outputs.announce_upcoming_rows()?;
         }
 
-        // The subtasks of an operator end together. Idle ones must not make this task idle just before its last
-        // results.
+        // The subtasks of an upstream operator (siblings) finish together. If the first one finished while the others
+        // are idle, this task would become idle just before their last results. So the first final watermark makes all
+        // siblings active, and their idle status is ignored from then on.
         let siblings = self.layout.siblings.get(channel).cloned().unwrap_or_default();
         if matches!(frame, StreamElement::Idle(_)) && self.is_any_channel_finished(siblings.clone()) {
             return Ok(());
@@ -189,7 +198,7 @@ impl InputGateTask {
         let is_final_watermark = matches!(frame, StreamElement::Watermark(END_OF_TIME));
         if is_final_watermark && !self.is_any_channel_finished(siblings.clone()) {
             for sibling in siblings {
-                self.handle_frame(sibling, StreamElement::Watermark(i64::MIN), now_ms)?;
+                self.handle_frame(sibling, StreamElement::Watermark(NO_WATERMARK), now_ms)?;
             }
         }
 
@@ -279,9 +288,8 @@ impl InputGateTask {
     ) -> TaskResult {
         match change {
             WatermarkChange::None => {}
-            // A watermark of `i64::MIN` only announces that rows will follow: forward it downstream without calling the
-            // operators.
-            WatermarkChange::Advanced(i64::MIN) => return self.root.outputs.announce_upcoming_rows(),
+            // This only announces that rows will follow: forward it without calling the operators.
+            WatermarkChange::Advanced(NO_WATERMARK) => return self.root.outputs.announce_upcoming_rows(),
             // Before the final watermark, send the highest watermark that any input has reached, whichever of them ends
             // first.
             WatermarkChange::Advanced(END_OF_TIME) => {

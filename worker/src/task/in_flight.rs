@@ -36,9 +36,11 @@ impl InFlightBatches {
             return Ok(None);
         }
 
+        // Count only what exceeds the batches that operators earlier in this thread's chain are still emitting.
         let added = bytes.saturating_sub(TASK_BYTES.get());
         TASK_BYTES.set(TASK_BYTES.get() + added);
         let total = self.total_bytes.fetch_add(added, Ordering::Relaxed) + added;
+        // Create the guard before the check, so that a failure also undoes the addition.
         let batch = InFlightBatch { total_bytes: &self.total_bytes, added_bytes: added };
         if total <= budget.saturating_mul(2) {
             return Ok(Some(batch));

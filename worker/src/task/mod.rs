@@ -3,6 +3,9 @@
 //! It reads input, aligns barriers, runs the operators and sends their rows. At a barrier it takes a snapshot and
 //! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports
 //! [`TaskToAgentEvent`]s. It has no access to the network or the object store.
+//!
+//! Fused operators are what Flink calls chained. A frame is a stream element: rows, a watermark, a barrier or a status.
+//! An epoch is the number of a checkpoint.
 
 mod after_end;
 mod broadcast_preload;
@@ -35,6 +38,9 @@ use crate::state::StagedSnapshot;
 use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
+
+/// The watermark before the first real one. Sent downstream, it only marks the channel as active.
+const NO_WATERMARK: i64 = i64::MIN;
 
 /// A task's processing-time clock, in milliseconds since the Unix epoch.
 pub type ProcessingTimeClock = Arc<dyn Fn() -> i64 + Send + Sync>;
@@ -89,9 +95,13 @@ pub enum TaskToAgentEvent {
 #[derive(Debug)]
 pub struct SubtaskSnapshot {
     pub subtask: SubtaskId,
+    /// State that is small enough to be sent with the checkpoint's acknowledgement, such as a read position.
     pub blob: Vec<u8>,
+    /// The state files that must be uploaded before the checkpoint is acknowledged.
+    #[deprecated(note = "RENAME staged staged_files")]
     pub staged: Option<StagedSnapshot>,
     /// A summary of the state for users. None if the operator has no state worth reporting.
+    #[deprecated(note = "RENAME contents state_summary")]
     pub contents: Option<StateSummary>,
     /// See [`ef_proto::checkpoint::SubtaskState::watermark`].
     pub watermark: Option<i64>,

@@ -1,5 +1,8 @@
 //! A node of a task's operator tree: an operator with its store and outputs. It passes batches, watermarks, barriers
 //! and the end of input through the operator and then downstream.
+//!
+//! "Fused" operators are chained in one task. A sink can have an output too: the rows that it rejects go to an *error
+//! table*. The submodules handle watermarks, checkpoints and the end of input.
 
 mod checkpoint;
 mod end;
@@ -42,23 +45,28 @@ pub struct TaskNode {
     pub outputs: OperatorOutputs,
     /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
+    /// The size limit of one emitted batch.
     pub batch_budget: BatchBudget,
+    /// Counts the large batches that the job's tasks are emitting, to limit their total.
     pub in_flight: super::InFlightBatches,
-    /// Set if the operator releases its buffered rows as event time follows the clock in a pause.
+    /// Set if the operator releases its buffered rows by the processing clock while its input is idle.
     pub idle_release: Option<IdleRelease>,
-    /// Whether an operator downstream fills gaps up to the newest row of all subtasks, when the input ends.
+    /// Whether to send the time of the newest result as a watermark just before the final one. An operator downstream
+    /// fills gaps in a time series up to that time.
     pub announces_newest_result: bool,
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     has_keyed_state: bool,
     /// Whether the operator has not been called yet.
+    #[deprecated(note = "RENAME is_new needs_start_call")]
     is_new: bool,
     /// Whether all inputs have sent their final watermark and ended, so that the state is no longer needed.
     is_input_complete: bool,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
     /// For a sink: the checkpoint epoch up to which it must commit its rows. Cleared once it has reported that it did.
+    #[deprecated(note = "RENAME epoch_to_publish epoch_to_commit")]
     epoch_to_publish: Option<Epoch>,
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
     unconfirmed_snapshots: VecDeque<(Epoch, u64)>,
@@ -121,6 +129,7 @@ impl TaskNode {
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
     /// Also passes it its memory limit.
+    #[deprecated(note = "RENAME register_for_cancellation set_up_cancellation_and_memory_limit")]
     pub(super) fn register_for_cancellation(&mut self, gate: &InputGate<TaskControlMessage>) {
         self.cancelled = gate.cancellation_flag();
         if let Some(interrupt) = self.store.interrupt_callback() {
@@ -163,6 +172,7 @@ impl TaskNode {
         if self.cancelled.load(Ordering::Relaxed) {
             return Err(TaskExit::Cancelled);
         }
+        // If sending rows has failed, the operator's error is only a placeholder, and the collector has the cause.
         match collector.exit {
             Some(exit) => Err(add_operator_name(self.subtask, &self.name, exit)),
             None => Err(exit_with_failure(self.subtask, &self.name, error)),

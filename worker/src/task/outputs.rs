@@ -1,9 +1,12 @@
 //! The outputs of an operator: fused operators, which are called directly, and exchanges to other tasks.
+//!
+//! "Fused" is what Flink calls chained, and a frame is any stream element. Rows go to the edges of one output (such as
+//! main or errors), while watermarks, barriers and status changes go to all edges.
 
 use super::InFlightBatches;
 use super::event_time::SourceEmission;
 use super::node::TaskNode;
-use super::{SubtaskSnapshot, TaskExit, TaskResult};
+use super::{NO_WATERMARK, SubtaskSnapshot, TaskExit, TaskResult};
 use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::{KeyGroupPartitioner, OutputChannel as AnyChannel, SendError};
 use crate::frame::{CheckpointBarrier, StreamElement};
@@ -42,7 +45,8 @@ pub enum OutputTarget {
 pub struct OutputEdge {
     pub output: EdgeOutput,
     pub target: OutputTarget,
-    /// The target gets no rows, because it has them from before the job's SQL changed.
+    /// Set if the target must get no rows: a table is read again after the job's SQL has changed, and the target
+    /// already has its rows in restored state.
     pub is_muted: bool,
 }
 
@@ -61,6 +65,7 @@ impl ExchangeOutput {
         match self {
             ExchangeOutput::One(channel) => channel.send(StreamElement::Data(batch)),
             ExchangeOutput::Hash(partitioner, channels) => {
+                // The callback cannot return a `SendError`, so it stores that here and aborts with a placeholder.
                 let mut send_error = None;
                 let result = partitioner.partition_batch(&batch, &mut |subtask, rows| {
                     channels[subtask].send(StreamElement::Data(rows)).map_err(|error| {
@@ -172,6 +177,7 @@ impl OperatorOutputs {
             let rows = if targets.peek().is_some() { batch.clone() } else { batch.take() };
             let rows = rows.expect("taken only by the last target");
             match target {
+                // A fused operator has only one input, number 0.
                 OutputTarget::Node(node) => node.run_timed(|node| node.on_batch(0, rows, now_ms))?,
                 OutputTarget::Exchange(exchange) => {
                     exchange.send_batch(rows).map_err(|e| TaskExit::from_send_error(self.operator, e))?
@@ -199,10 +205,13 @@ impl OperatorOutputs {
         Ok(())
     }
 
-    /// Announces to downstream tasks that rows will follow; see `InputLayout::waits_for_first_frames`.
+    /// Announces that this output is active and rows will follow, without advancing event time. A task with bounded
+    /// inputs reads nothing until each of its channels has sent something.
     pub fn announce_upcoming_rows(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        self.broadcast_frame(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce_upcoming_rows())
+        self.broadcast_frame(&StreamElement::Watermark(NO_WATERMARK), &mut |child| {
+            child.outputs.announce_upcoming_rows()
+        })
     }
 
     pub fn send_watermark(&mut self, watermark: i64) -> TaskResult {
@@ -212,6 +221,7 @@ impl OperatorOutputs {
     }
 
     /// Notifies downstream that the sources have no more rows for now; see [`StreamElement::Settled`].
+    #[deprecated(note = "RENAME send_settled send_sources_caught_up")]
     pub fn send_settled(&mut self, watermark: i64) -> TaskResult {
         let now_ms = self.now_ms;
         self.broadcast_frame(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))

@@ -18,6 +18,7 @@ pub(super) fn move_position_to_file(snapshot: &mut SubtaskSnapshot, epoch: Epoch
         sequence: epoch.0,
         db_uid: POSITION_FILE_NAME.into(),
         layout: KeyedStateLayout::Entries,
+        // A position is not keyed state.
         key_groups: 0..0,
         files,
         directory: None,

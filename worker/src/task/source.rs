@@ -1,4 +1,10 @@
-//! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
+//! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks. Each
+//! step handles a control message or polls the source. The operators that are chained ("fused") to it run in the same
+//! step.
+//!
+//! A *broadcast table* is the small side of a broadcast join. The join waits for that table until the first barrier, so
+//! the table's source defers checkpoints and stop requests until it has read the existing rows. An edge *site* joins
+//! with a local copy of such a table, which it receives from its parent site.
 
 mod checkpoint;
 mod polling;
@@ -34,9 +40,11 @@ pub struct SourceTask {
     /// Set only by tests, to inject a bug: the source remembers its read position and does not rewind to the checkpoint
     /// after a restart.
     pub skip_replay_bug: Option<(ReachedPositions, JobId)>,
+    #[deprecated(note = "RENAME project projection")]
     pub project: CompiledCalc,
     pub event_time: SourceEventTime,
     pub outputs: OperatorOutputs,
+    /// Delivers control messages only: a source task has no input channels.
     pub gate: InputGate<TaskControlMessage>,
     pub clock: ProcessingTimeClock,
     pub events: TaskEventSender,
@@ -45,7 +53,8 @@ pub struct SourceTask {
     pub stop_at_start: Option<bool>,
     /// Sizes the batches by the pace at which the outputs accept rows.
     pub debloater: BufferDebloater,
-    /// The sources whose copies of broadcast tables must be in use before this one reads.
+    /// The metrics of the sources that load the table copies with which this source's rows are joined. Reading is
+    /// paused until each of them shows that its copy is ready.
     pub awaited_table_copies: Vec<Arc<OperatorMetrics>>,
     /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its
     /// input.
@@ -56,6 +65,7 @@ pub struct SourceTask {
     /// that too.
     pub table_load: Option<TableLoad>,
     /// The fused sinks that send the source's rows to the parent site together with their positions.
+    #[deprecated(note = "RENAME position_readers sinks_needing_positions")]
     pub position_readers: Vec<OperatorId>,
     pub state: SourceTaskState,
 }
@@ -67,6 +77,7 @@ pub struct SourceTaskState {
     tick_pace: TickPace,
     /// Whether the source wakes the task for all new rows.
     wakes_task: bool,
+    /// Whether the source is still scanning a bounded input for out-of-order rows, before its first poll.
     is_prescanning: bool,
     /// Whether a sink of this task is out of space.
     is_sink_full: bool,
@@ -81,6 +92,7 @@ pub struct SourceTaskState {
     /// The last trigger and stop request, while checkpoints are deferred.
     deferred_trigger: Option<TaskControlMessage>,
     deferred_stop: Option<TaskControlMessage>,
+    /// Lets checkpoints reuse the uploaded file of a large read position.
     position_file: UnchangedFiles,
     /// When the source's warnings were last copied into the metrics.
     warnings_updated_ms: i64,
@@ -88,6 +100,9 @@ pub struct SourceTaskState {
 
 /// How often a paused source checks whether its sinks have buffer space again.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The longest wait between two polls of a source that does not wake the task for new rows.
+const POLL_WAIT_MS_MAX: u64 = 10;
 
 /// How long a stopping source may keep reading rows that it has already received and that would otherwise be lost.
 const STOP_GRACE_MS: i64 = 5_000;
@@ -177,6 +192,7 @@ impl SteppedTask for SourceTask {
 
         match self.state.stopping {
             Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_dry() => {
+                // An exhausted source has already sent its final watermark.
                 self.end_outputs(drain && !self.state.is_exhausted)
             }
             _ => self.read_source_once(now_ms),
@@ -204,7 +220,7 @@ impl SourceTask {
                 if self.state.wakes_task {
                     Ok(self.state.tick_pace.input_timeout(now_ms))
                 } else {
-                    Ok(Duration::from_millis(wait_ms.clamp(1, 10)))
+                    Ok(Duration::from_millis(wait_ms.clamp(1, POLL_WAIT_MS_MAX)))
                 }
             }
             SourceLoopStep::Ended => self.handle_end_of_input(now_ms),
@@ -225,6 +241,7 @@ impl SourceTask {
         }
 
         let mut next_step = self.poll_source(now_ms)?;
+        // There is no read position inside a message, so finish it before a checkpoint can start.
         while self.source.is_inside_message() {
             next_step = self.poll_source(now_ms)?;
         }
@@ -239,7 +256,8 @@ impl SourceTask {
         if self.outlasts_input {
             self.outputs.send_source_emissions(self.event_time.on_end_of_input())?;
         } else {
-            self.end_outputs(true)?;
+            let drain = true;
+            self.end_outputs(drain)?;
         }
 
         match self.state.deferred_trigger.take() {
@@ -248,9 +266,11 @@ impl SourceTask {
         }
     }
 
-    /// Lets the first barrier pass once the existing rows of a broadcast table are read. It ends the join's wait.
+    /// Checks whether the existing rows of an unbounded broadcast table are read. If so, starts or requests a
+    /// checkpoint, whose barrier ends the join's wait for the table.
     fn advance_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {
         if !self.is_connected() {
+            // The silence of a disconnected source does not mean that all rows are read.
             if let Some(load) = &mut self.table_load {
                 load.skip_elapsed_time(now_ms);
             }
@@ -272,10 +292,12 @@ impl SourceTask {
         self.source.is_connected() && !self.is_stalled()
     }
 
+    /// Whether the connector reports that it is blocked. A blocked upload of state does not count.
     fn is_stalled(&self) -> bool {
         self.outputs.metrics.stall_reasons.worst().is_some_and(|stall| !stall.is_state_store)
     }
 
+    /// Puts a deferred stop request back into the task's own queue, for a later step.
     fn resend_deferred_stop(&mut self) {
         if let Some(stop) = self.state.deferred_stop.take() {
             self.gate.sender(0).send_control(stop);

@@ -2,11 +2,14 @@
 //!
 //! Most work on a tick is due some time after the last row: flushing a sink, an idle timeout, state TTL. So the longer
 //! the input is silent, the rarer the ticks. Such work is then late by at most an eighth of the silence.
+//!
+//! A tick is the periodic call of each operator's `on_clock`.
 
 use std::time::Duration;
 
 /// The interval between ticks while rows arrive, or while an operator needs exact time.
 pub const TICK_MS: i64 = 10;
+/// The longest interval between ticks.
 const IDLE_TICK_MS: i64 = 500;
 
 /// The interval between a task's clock ticks, which grows while its input is silent.

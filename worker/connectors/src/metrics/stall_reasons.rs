@@ -86,6 +86,7 @@ impl StallReasons {
     }
 
     /// The most severe stall reason, and of equally severe ones the oldest.
+    #[deprecated(note = "RENAME worst most_severe")]
     pub fn worst(&self) -> Option<SubtaskStall> {
         let known = lock(&self.0.known);
         let there = known.met.values().filter(|met| met.gone_ms.is_none()).map(|met| &met.obstacle);
@@ -96,6 +97,7 @@ impl StallReasons {
 impl StallReporter {
     /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
     /// only knows the table. A message that differs only in its numbers does not count as a change.
+    #[deprecated(note = "RENAME meets report_stall")]
     pub fn meets(&self, kind: SubtaskStallKind, what: impl Into<String>) {
         let now_ms = self.stall_reasons.now_ms();
         let what = tidy(&self.stall_reasons.0.hidden.hide(&what.into()));

@@ -70,6 +70,7 @@ impl SampleTap {
     }
 
     /// Marks the attached table as one with images. Few of its rows are sampled, with thumbnails or without the images.
+    #[deprecated(note = "RENAME has_images mark_as_image_table")]
     pub fn has_images(&self, shows_images: bool) {
         if let Some(table) = lock(&self.table).as_mut() {
             (table.shows_images, table.rows_max, table.first_wanted) =
@@ -84,6 +85,7 @@ impl SampleTap {
     }
 
     /// Starts sampling for the next [`RowSample::HEARTBEATS`] heartbeats.
+    #[deprecated(note = "RENAME open start_sampling")]
     pub fn open(&self, rows: u32) {
         if let Some(table) = lock(&self.table).as_mut().filter(|table| table.heartbeats.is_some()) {
             (table.rows_max, table.heartbeats) = (rows.clamp(1, RowSample::ROWS) as usize, Some(RowSample::HEARTBEATS));
@@ -93,11 +95,13 @@ impl SampleTap {
     }
 
     #[inline]
+    #[deprecated(note = "RENAME is_open is_sampling")]
     pub fn is_open(&self) -> bool {
         CLUSTER && self.is_open.load(Ordering::Relaxed)
     }
 
     #[inline]
+    #[deprecated(note = "RENAME offer sample_batch")]
     pub fn offer(&self, batch: &RecordBatch) {
         if self.is_open() {
             lock(&self.table).iter_mut().for_each(|table| table.keep(batch));
@@ -105,6 +109,7 @@ impl SampleTap {
     }
 
     /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: no source or sink table is attached.
+    #[deprecated(note = "RENAME take take_sample")]
     pub fn take(&self, bytes_max: usize) -> Option<RowSample> {
         let mut guard = lock(&self.table);
         let table = guard.as_mut()?;

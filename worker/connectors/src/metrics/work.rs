@@ -18,6 +18,7 @@ pub struct WorkClock(AtomicI64);
 
 impl WorkClock {
     #[inline]
+    #[deprecated(note = "RENAME enter start_timing")]
     pub fn enter(&self) {
         if CLUSTER {
             self.add(1 - 2 * now_ns());
@@ -25,6 +26,7 @@ impl WorkClock {
     }
 
     #[inline]
+    #[deprecated(note = "RENAME leave stop_timing")]
     pub fn leave(&self) {
         if CLUSTER {
             self.add(2 * now_ns() - 1);

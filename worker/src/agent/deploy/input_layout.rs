@@ -1,4 +1,11 @@
-//! Describes a task's input channels: which are bounded, and which take their event time from the same sources.
+//! Describes a task's input channels, so that the task knows which of them to wait for.
+//!
+//! Suppose that a source feeds a join both directly and through an aggregate, and resumes after being idle. The direct
+//! channel may become active first, and its watermark would make the aggregate's rows late. So the task must know which
+//! channels resume together.
+//!
+//! A channel's *time sources* are the unbounded sources whose watermarks reach it. A channel is a *leader* of another
+//! if all its time sources feed that one too. *Siblings* are the channels from the subtasks of one operator.
 
 use crate::agent::wiring::{find_operator, sending_subtask_range};
 use crate::error::Result;
@@ -13,7 +20,8 @@ use std::ops::Range;
 #[derive(Clone, Copy, PartialEq)]
 struct TimeSource {
     id: OperatorId,
-    /// Whether each subtask of the operator follows all subtasks of the source, and not only the one with its index.
+    /// Whether each subtask of the operator gets the watermarks of all source subtasks, as after a shuffle. Otherwise
+    /// it gets only those of the subtask with its own index.
     covers_all_subtasks: bool,
 }
 
@@ -44,7 +52,7 @@ impl ChannelSender {
     }
 }
 
-/// `inputs` has the input that each channel of subtask `index` feeds.
+/// Describes the channels of subtask `index` of `op`. `inputs` has the operator input that each channel feeds.
 pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs: Vec<usize>) -> Result<InputLayout> {
     // The small table of a broadcast join does not contribute to the task's watermark.
     let table_input = op.kind.shared_input();
@@ -57,6 +65,7 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
         for subtask_index in sending_subtask_range(edge, find_operator(plan, edge.from)?, index) {
             senders.push(ChannelSender { subtask_index, time_sources: sources.clone() });
         }
+        // Each channel of this edge gets the range of all of them.
         siblings.resize(senders.len(), first_channel..senders.len());
     }
 
@@ -79,7 +88,8 @@ fn list_leader_channels(senders: &[ChannelSender], follower: usize) -> Vec<usize
         .collect()
 }
 
-/// Finds the sibling channels that each have only a part of their time sources, but together follow other channels.
+/// Finds the siblings that have a leader only as a group: each is fed by one subtask of a source, while the leader is
+/// fed by all. When the leader resumes, some member will too, but it is unknown which.
 fn list_channel_groups(senders: &[ChannelSender], siblings: &[Range<usize>]) -> Vec<ChannelGroup> {
     let mut groups = Vec::new();
     for (channel, members) in siblings.iter().enumerate() {
@@ -104,32 +114,35 @@ pub(super) fn is_broadcast_table_edge(plan: &Plan, edge: &PlanEdge) -> bool {
     plan.operator(edge.to).is_some_and(|receiver| receiver.kind.shared_input() == Some(edge.input))
 }
 
-/// Decides how the join's task detects that it has read its whole broadcast table.
+/// Decides how the join's task detects that it has read its whole broadcast table: by silence if the table is
+/// unbounded, and otherwise by its end. That is a `SharedEnd` if blocking the stream could also block the table.
 fn choose_broadcast_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
-    let mut upstream: Vec<OperatorId> =
+    let mut table_side: Vec<OperatorId> =
         plan.inputs_of(join.id).filter(|edge| is_broadcast_table_edge(plan, edge)).map(|edge| edge.from).collect();
-    if !upstream.iter().all(|id| plan.is_bounded(*id)) {
+    if !table_side.iter().all(|id| plan.is_bounded(*id)) {
         return TableEnd::Silence;
     }
 
+    // Add everything upstream of the table. The operators are in topological order, so one backward pass suffices.
     for op in plan.operators.iter().rev() {
-        if upstream.contains(&op.id) {
-            upstream.extend(plan.inputs_of(op.id).map(|edge| edge.from));
+        if table_side.contains(&op.id) {
+            table_side.extend(plan.inputs_of(op.id).map(|edge| edge.from));
         }
     }
 
-    // An operator that reads only from the table's sources, such as a sink for its bad rows, never waits for the join.
+    // Look for another consumer of these operators that could backpressure them while the join waits. One that reads
+    // only from them, such as a sink for bad rows, cannot, but its own consumers must be checked in turn.
     for op in &plan.operators {
-        if !plan.inputs_of(op.id).any(|edge| upstream.contains(&edge.from) && !is_broadcast_table_edge(plan, edge)) {
+        if !plan.inputs_of(op.id).any(|edge| table_side.contains(&edge.from) && !is_broadcast_table_edge(plan, edge)) {
             continue;
         }
 
-        let waits_for_a_table = op.kind.shared_input().is_some() && !upstream.contains(&op.id);
-        let has_other_input = plan.inputs_of(op.id).any(|edge| !upstream.contains(&edge.from));
+        let waits_for_a_table = op.kind.shared_input().is_some() && !table_side.contains(&op.id);
+        let has_other_input = plan.inputs_of(op.id).any(|edge| !table_side.contains(&edge.from));
         if waits_for_a_table || has_other_input {
             return TableEnd::SharedEnd;
         }
-        upstream.push(op.id);
+        table_side.push(op.id);
     }
     TableEnd::End
 }
@@ -139,6 +152,7 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
     let mut upstream = vec![TimeSource { id, covers_all_subtasks: false }];
     let mut sources = Vec::new();
     for op in plan.operators.iter().rev() {
+        // Skip operators that are not upstream. Of several paths, one with a shuffle is enough (`true` is the maximum).
         let Some(covers_all_subtasks) =
             upstream.iter().filter(|visited| visited.id == op.id).map(|visited| visited.covers_all_subtasks).max()
         else {
@@ -147,6 +161,7 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
         if let OperatorKind::Source(source) = &op.kind
             && !source.connector.is_bounded()
         {
+            // A bridge receives rows from edge sites, and carries the watermarks of the original sources there.
             let ids = match &source.connector {
                 SourceConnector::Bridge(bridge) if !bridge.time_sources.is_empty() => bridge.time_sources.as_slice(),
                 _ => std::slice::from_ref(&op.id),
@@ -157,7 +172,8 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
             );
         }
 
-        for edge in plan.inputs_of(op.id).filter(|edge| op.kind.shared_input() != Some(edge.input)) {
+        let table_input = op.kind.shared_input();
+        for edge in plan.inputs_of(op.id).filter(|edge| table_input != Some(edge.input)) {
             let is_shuffled = edge.exchange != ExchangeStrategy::Forward;
             upstream.push(TimeSource { id: edge.from, covers_all_subtasks: covers_all_subtasks || is_shuffled });
         }

@@ -1,4 +1,8 @@
 //! Builds the operators and sinks of a task, with their restored state.
+//!
+//! A *node* is one operator or sink, and "fused" is what Flink calls chained. Restored state consists of a small *blob*
+//! from each old subtask, and of downloaded files with keyed state. `stand_ins` are the test doubles of a simulation. A
+//! check of `Feature::is_built` lets the compiler omit an operator from binaries without that feature.
 
 use super::TaskBuilder;
 use super::plan_analysis::{
@@ -40,9 +44,11 @@ impl<'a> TaskBuilder<'a> {
             OperatorOrSink::Sink(self.open_sink(op, sink, subtask, &blobs).map_err(|e| prefix_operator_name(op, e))?)
         } else {
             let mut operator = self.create_operator(op, subtask, &inputs).map_err(|e| prefix_operator_name(op, e))?;
-            let idle_time = IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id));
+            let stateful_operators_upstream = self.plan.states_before(op.id);
+            let idle_time = IdleEventTime::new(stateful_operators_upstream, self.plan.feeds_state(op.id));
             operator.set_idle_event_time(idle_time);
-            self.configure_operator(op, operator.as_mut(), !blobs.is_empty());
+            let is_restored = !blobs.is_empty();
+            self.configure_operator(op, operator.as_mut(), is_restored);
 
             if op.kind.has_state() {
                 idle_release = plan_idle_release(self.plan, op, idle_time);
@@ -76,6 +82,7 @@ impl<'a> TaskBuilder<'a> {
         subtask: SubtaskId,
         restored_blobs: &[Vec<u8>],
     ) -> Result<Box<dyn connector::Sink>> {
+        // The restored checkpoint has completed, so the sink may commit the rows that it had prepared for it.
         let permit = self.request.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
         let resolved = self.option_resolver.resolve_sink_options(op.id, sink)?;
         let subtask_context = self.create_subtask_context(&sink.table, op, subtask.index);
@@ -89,6 +96,7 @@ impl<'a> TaskBuilder<'a> {
 
         let requirements = connector::SinkRequirements::of(&self.plan.config);
         let files = self.downloaded_states.remove(&subtask).unwrap_or_default();
+        // If the job's SQL has changed, the stored rows may have columns that the sink no longer needs.
         let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
         let restore = SinkRestore { blobs: restored_blobs, permit, files, projection };
 
@@ -126,6 +134,7 @@ impl<'a> TaskBuilder<'a> {
                 self.stall_reasons.insert(subtask, stall_reasons);
                 operator
             }
+            // A cheaper Top-N suffices if updates can only improve a row's rank.
             OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
                 let top_n = TopNOperator::new(spec, &inputs[0], &op.schema, max_parallelism)?;
                 Ok(Box::new(top_n.with_rising_ranks()))
@@ -160,6 +169,7 @@ impl<'a> TaskBuilder<'a> {
 
     /// Passes an operator what it must know about its inputs and about the operators downstream.
     fn configure_operator(&self, op: &PlanOperator, operator: &mut dyn StreamOperator, is_restored: bool) {
+        // A bounded input may have ended in an earlier run, and reports that again only later.
         if op.kind.has_state() && is_restored {
             for edge in self.plan.inputs_of(op.id).filter(|edge| self.plan.is_bounded(edge.from)) {
                 operator.set_input_bounded(edge.input);
@@ -200,6 +210,8 @@ impl<'a> TaskBuilder<'a> {
             .into_iter()
             .flat_map(|state| &state.subtasks)
             .map(|subtask| subtask.watermark);
+        // Take the least watermark of the old subtasks, which is None if one had none. `SetEventTime` stores the time
+        // of its newest row instead, so for it the greatest counts.
         let restored =
             if matches!(op.kind, OperatorKind::SetEventTime(_)) { watermarks.max() } else { watermarks.min() };
         let clock_ms = if op.kind.has_state() && takes_time_from_wall_clock(self.plan, op) {
@@ -229,6 +241,7 @@ impl<'a> TaskBuilder<'a> {
             return;
         }
 
+        // The error table belongs to a source table upstream, so failed rows are listed under that table's name.
         let origin_name = match self.plan.list_sources_of(op.id).find(|(id, _)| self.has_error_output(*id)) {
             Some((_, source)) => &source.table,
             None => &op.name,

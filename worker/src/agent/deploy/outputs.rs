@@ -1,4 +1,7 @@
 //! Builds the outputs of an operator's subtask: its metrics, its fused operators, and its exchanges to other tasks.
+//!
+//! "Fused" is what Flink calls chained. A job can require that images stay at their edge site. Error messages and
+//! sampled columns that could reveal them are then *withheld* from the coordinator.
 
 use super::TaskBuilder;
 use crate::agent::wiring::find_operator;
@@ -23,6 +26,7 @@ impl<'a> TaskBuilder<'a> {
         if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
             metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
         }
+        // A standalone binary samples no rows.
         if CLUSTER {
             self.set_up_row_sampling(op, &metrics);
         }
@@ -38,22 +42,26 @@ impl<'a> TaskBuilder<'a> {
 
     /// Prepares the tap through which users can view a sample of the operator's rows.
     fn set_up_row_sampling(&self, op: &PlanOperator, metrics: &OperatorMetrics) {
-        let Some((_, changelog)) = op.kind.sampled() else { return };
+        // Users can view the rows of only some operators, mainly sources and sinks.
+        let Some((_, is_changelog)) = op.kind.sampled() else { return };
 
         let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
         let is_previewed = self.context.id.job.is_preview() && matches!(op.kind, OperatorKind::Sink(_));
-        metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
+        let samples_without_request = is_query || is_previewed;
+        metrics.tap.attach(&op.schema, is_changelog, samples_without_request);
         metrics.tap.withhold_columns(self.plan.list_withheld_columns(op.id));
 
         let mut image_sources = self.plan.operators.iter().filter(|source| source.kind.reads_images()).peekable();
         if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
-            // A table keeps its tier only if the coordinator is not at its site.
+            // Show images only if that does not take them out of their site. A source is constrained to an edge tier
+            // only if the coordinator, which receives the samples, is elsewhere.
             let shows_images =
                 image_sources.all(|source| source.constraint.tier.is_none_or(|tier| tier == Tier::Cloud));
             metrics.tap.has_images(shows_images);
         }
     }
 
+    /// Builds the outputs, and with them the fused operators downstream, whose ids are appended to `subtasks`.
     pub(super) fn build_outputs(
         &mut self,
         op: &'a PlanOperator,
@@ -73,6 +81,7 @@ impl<'a> TaskBuilder<'a> {
             output_edges.push(OutputEdge {
                 output: edge.output,
                 target,
+                // If a table is read again after a change of the SQL, operators that already have its rows get none.
                 is_muted: self.transfer.rebuild.muted.contains(edge),
             });
         }
@@ -111,6 +120,7 @@ impl<'a> TaskBuilder<'a> {
             }
             Forward | Gather | Hash(_) => ExchangeOutput::One(channels.remove(0)),
             Broadcast => ExchangeOutput::All(channels),
+            // Each sender starts its round at a different receiver.
             Rebalance => ExchangeOutput::Rebalance { next: subtask.index as usize, channels },
         })
     }

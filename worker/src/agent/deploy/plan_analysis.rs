@@ -1,4 +1,8 @@
 //! Derives from the plan what an operator must know about the operators upstream and downstream of it.
+//!
+//! A *bridge* is the sink that sends an edge site's rows to its parent site, where further operators (its *readers*)
+//! merge them with the rows of other sites. A *shared* input is the broadcast side of a join. An operator *fills gaps*
+//! if it generates rows for the intervals of a time series that have none.
 
 use crate::operator::DownstreamState;
 use crate::task::IdleRelease;
@@ -10,6 +14,7 @@ pub(super) fn takes_time_from_wall_clock(plan: &Plan, op: &PlanOperator) -> bool
     if op.kind.about().facts().time == Some(TimeDomain::Processing) {
         return true;
     }
+    // The job assigns a new time column somewhere, so the sources do not show where the time comes from.
     if plan.operators.iter().any(|other| matches!(other.kind, OperatorKind::SetEventTime(_))) {
         return false;
     }
@@ -18,10 +23,13 @@ pub(super) fn takes_time_from_wall_clock(plan: &Plan, op: &PlanOperator) -> bool
     timed_sources.peek().is_some() && timed_sources.all(|(_, source)| source.follows_clock())
 }
 
+/// Summarizes the operators downstream: whether some have state, whether it expires unless this operator refreshes it,
+/// whether they depend on the order of rows, and whether they can wait for results that this operator holds back.
 pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
     let downstream = plan.downstream(op.id);
 
-    // Without WITHIN, one silent key would stall event time for as long as the input lasts.
+    // MATCH_RECOGNIZE may hold back the watermark for a pending match only if WITHIN or the end of input limits the
+    // wait. Otherwise one silent key would stall event time forever.
     let has_time_limit =
         matches!(&op.kind, OperatorKind::Match(pattern) if pattern.within_ms.is_some() || plan.is_bounded(op.id));
 
@@ -33,15 +41,16 @@ pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamS
     }
 }
 
+/// Whether the state of either input has a TTL. A sink's upsert materializer does not count.
 fn has_expiring_state(kind: &OperatorKind) -> bool {
     !kind.is_materializer() && (kind.ttl_ms(0).is_some() || kind.ttl_ms(1).is_some())
 }
 
-/// Whether the readers of an operator accept an update that changes nothing. Those of a `DISTINCT` may count on inserts
-/// only.
+/// Whether the operator may emit an unchanged result again, as an update that refreshes TTLs downstream. An insert-only
+/// one, such as `DISTINCT`, may do so only if all its consumers handle retractions anyway.
 fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
-    !plan.inserting().contains(&op.id)
-        || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
+    let is_insert_only = plan.inserting().contains(&op.id);
+    !is_insert_only || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
 }
 
 fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
@@ -63,13 +72,15 @@ fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
 fn depends_on_arrival_order(kind: &OperatorKind) -> bool {
     use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
 
+    // `Own` is a user-defined aggregate, which may depend on the order.
     let mut calls = kind.aggregates().unwrap_or_default().iter();
     matches!(kind, OperatorKind::TopN(_))
         || kind.is_bridge()
         || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
 }
 
-/// See [`crate::task::TaskNode::announces_newest_result`].
+/// Whether the operator must send the time of its newest result at the end of input, so that an operator downstream can
+/// fill gaps up to that time.
 pub(super) fn must_announce_newest_result_time(plan: &Plan, op: &PlanOperator) -> bool {
     let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
 
@@ -77,14 +88,14 @@ pub(super) fn must_announce_newest_result_time(plan: &Plan, op: &PlanOperator) -
         && plan.downstream(op.id).iter().any(|next| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps)
 }
 
-/// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a
-/// pause.
+/// Decides whether an operator that buffers rows by event time must release them while its input is idle. It must if
+/// event time downstream advances meanwhile, by the clock or through another input, which would make the rows late.
 pub(super) fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Option<IdleRelease> {
     let downstream = plan.downstream(op.id);
     let meets_other_sites = downstream.iter().any(|next| next.kind.bridge_readers().keep_state);
     let is_final_window = is_window_operator(op) && !op.kind.is_partial_window();
     if meets_other_sites && (buffers_rows_by_time(op) || is_final_window) {
-        return Some(IdleRelease::new(time, true));
+        return Some(IdleRelease::new(time, meets_other_sites));
     }
     if !buffers_rows_by_time(op) {
         return None;
@@ -114,6 +125,7 @@ fn fires_by_clock_when_idle(op: &PlanOperator) -> bool {
 fn buffers_rows_by_time(op: &PlanOperator) -> bool {
     match &op.kind {
         OperatorKind::Over(_) => true,
+        // An insert-only Top-N (a deduplication) and a window Top-N wait until their result is final.
         OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
         OperatorKind::TemporalJoin(join) => join.shared.is_none(),
         OperatorKind::Join(join) => join.interval.is_some(),

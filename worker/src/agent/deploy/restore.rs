@@ -55,8 +55,8 @@ pub(super) fn list_states_to_download(
 /// Whether a subtask takes over the files of this checkpointed subtask, or a part of them.
 fn should_restore_state(plan: &Plan, op: &PlanOperator, subtask_index: u32, state: &SubtaskState) -> bool {
     if matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::Source(_)) {
-        // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
-        // after rescaling, to the subtask that replaces it.
+        // These files have no key groups, although they are listed in `keyed`: they hold a sink's uncommitted rows or a
+        // source's position. They go to the subtask that wrote them or, after rescaling, to the one that replaces it.
         return !state.keyed.is_empty() && state.index % op.parallelism == subtask_index;
     }
 
@@ -67,7 +67,8 @@ fn ranges_overlap(a: &Range<u16>, b: &Range<u16>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
-/// Files the restored state under the ids of the plan's operators.
+/// Relabels the manifest's states with the ids of the operators that inherit them, because ids may change with the
+/// job's SQL. Returns how each state must be converted.
 pub(super) fn assign_states_to_operators(restore: Option<&mut Manifest>, plan: &Plan) -> StateTransfer {
     let Some(manifest) = restore else { return StateTransfer::default() };
     let transfer = plan_state_transfer(manifest, plan);

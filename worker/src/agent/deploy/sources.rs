@@ -1,4 +1,8 @@
 //! Builds source tasks: opens their connectors at the restored positions.
+//!
+//! Most special cases concern *broadcast tables*, the small sides of broadcast joins, which must be read before the
+//! stream. If the join runs at edge sites, the parent site *publishes* the table, and a source at each site keeps a
+//! *copy*. A *bridge* is a sink or source that carries rows between sites. A *revision* is a version of the job's SQL.
 
 use super::TaskBuilder;
 use super::input_layout::is_broadcast_table_edge;
@@ -21,7 +25,8 @@ use ef_proto::plan::{Calc, PlanOperator, Source, TimeDomain};
 use ef_proto::plan::{EdgeOutput, ON_TRIAL, OperatorKind, Plan};
 
 impl<'a> TaskBuilder<'a> {
-    /// Gives a source the metrics of the job's other sources in this process.
+    /// Lets a source watch the job's other sources in this process through their metrics. Its task also gets those of
+    /// the table copies that must be ready before it reads.
     pub(super) fn link_source_to_other_sources(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
         let mut other_sources = Vec::new();
         for labelled in &self.subtask_metrics {
@@ -94,15 +99,16 @@ impl<'a> TaskBuilder<'a> {
         is_stateless || self.find_restored_state(op.id).is_none()
     }
 
-    /// The greatest watermark that a source subtask had reached. After a rescale, it may have any partition.
+    /// The greatest watermark that a source subtask had reached. After a rescale it may read the partitions of any old
+    /// subtask, so the greatest of them all counts.
     fn find_restored_watermark(&self, source: &PlanOperator, index: u32) -> Option<i64> {
         let state = self.find_restored_state(source.id)?;
         let is_rescaled = state.parallelism != source.parallelism;
         state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
     }
 
-    /// Whether an operator downstream of a source continues with state by event time. A new time column resets these,
-    /// and the old column's watermark would make its rows late.
+    /// Whether an operator downstream of a source has restored state that depends on event time. If none has, the time
+    /// column may have changed, and the old column's watermark would make rows late.
     fn has_restored_event_time_state_downstream(&self, source: OperatorId) -> bool {
         self.plan.downstream(source).iter().any(|operator| {
             operator.kind.has_state()
@@ -111,19 +117,21 @@ impl<'a> TaskBuilder<'a> {
         })
     }
 
-    /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's
-    /// wait for the table. And a checkpoint does not record which operators have the rows of a table that is read
-    /// again.
+    /// Whether a bounded source must read its whole table before it takes a checkpoint. For a broadcast table, a
+    /// barrier would end the join's wait too early. For a table that is read again for the new operators of a revision,
+    /// a checkpoint could not record which operators already have its rows.
     fn must_finish_before_checkpoint(&self, id: OperatorId, source: &Source) -> bool {
         let is_unthrottled = match &source.connector {
             SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
             _ => true,
         };
-        source.connector.is_bounded()
-            && (self.transfer.rebuild.sources.contains(&id) || is_unthrottled && feeds_broadcast_table(self.plan, id))
+        let is_read_again = self.transfer.rebuild.sources.contains(&id);
+        source.connector.is_bounded() && (is_read_again || (is_unthrottled && feeds_broadcast_table(self.plan, id)))
     }
 
-    /// None unless the source reads an unbounded broadcast table from its beginning.
+    /// Creates the tracker that decides when the existing rows of an unbounded broadcast table are read. None unless
+    /// the source reads such a table from its beginning.
+    #[deprecated(note = "RENAME begin_table_load create_table_load_tracker")]
     fn begin_table_load(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
         let is_new = self.find_restored_state(op.id).is_none();
         if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !feeds_broadcast_table(self.plan, op.id) {
@@ -162,6 +170,7 @@ impl<'a> TaskBuilder<'a> {
     ) -> Result<SourceTask> {
         subtasks.push(subtask);
         let mut positions = self.list_restored_positions(op.id);
+        // At an edge site, a large position is checkpointed as a file.
         if let Some(files) = self.downloaded_states.remove(&subtask)
             && Feature::Site.is_built()
         {
@@ -228,6 +237,7 @@ impl<'a> TaskBuilder<'a> {
             None => connector::source(source, subtask_context, positions, Box::new(move || clock()))?,
         };
 
+        // A new revision is on trial until its first checkpoint. Failing now keeps the previous one running.
         if self.plan.config.contains_key(ON_TRIAL) {
             reader.check_ready()?;
         }
@@ -245,6 +255,7 @@ impl<'a> TaskBuilder<'a> {
         if self.has_restored_event_time_state_downstream(source) {
             event_time.restore_watermark(watermark);
         } else if self.plan.downstream(source).iter().any(|operator| operator.kind.is_bridge()) {
+            // The operators at the parent site may still need the time of the newest row.
             event_time.restore_newest_time(watermark);
         }
     }
@@ -263,10 +274,10 @@ fn extract_parked_rows(op: &PlanOperator, subtask_index: u32, positions: &mut [V
 
 /// The sinks that send a source's rows to the parent site in the order of reading, and without their event time.
 fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
-    let mut readers = Vec::new();
+    let mut sinks = Vec::new();
     // A bounded source with event time reorders its rows.
     if !Feature::Site.is_built() || source.watermark.is_some() && source.connector.is_bounded() {
-        return readers;
+        return sinks;
     }
 
     let mut senders = vec![op.id];
@@ -276,12 +287,12 @@ fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &
             let has_time = source.watermark.is_some() && next.schema.fields.iter().any(|field| field.ty.is_timestamp());
             match &next.kind {
                 OperatorKind::Calc(_) | OperatorKind::Unnest(_) => senders.push(next.id),
-                kind if kind.is_bridge() && !has_time => readers.push(next.id),
+                kind if kind.is_bridge() && !has_time => sinks.push(next.id),
                 _ => {}
             }
         }
     }
-    readers
+    sinks
 }
 
 /// For each operator that reads a source, the conditions on the physical columns that a row must meet to be used.

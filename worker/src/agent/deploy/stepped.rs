@@ -30,11 +30,15 @@ use tokio::sync::mpsc;
 /// More events than one operator reports in one step.
 const EVENTS_PER_OPERATOR: usize = 8;
 
+/// A deadline that has always passed.
+const DUE_AT_ONCE: i64 = i64::MIN;
+
 /// Everything around a job that runs step by step.
 pub struct SteppedEnvironment<'a> {
     pub id: DeploymentId,
     pub config: WorkerConfig,
     pub clock: ProcessingTimeClock,
+    /// The test doubles that replace the job's connectors.
     pub stand_ins: Arc<dyn StandIns>,
     /// Replaces each operator's share of the memory. With 0, operators on disk spill after every batch.
     pub memory_share: Option<usize>,
@@ -85,6 +89,7 @@ impl SteppedDeployment {
             models: Some(DeploymentModels::new(registry, models)),
         });
 
+        // Model training normally runs in the background, which would make the run depend on timing.
         await_fits_on_this_thread();
         let transfer = assign_states_to_operators(restore.as_mut(), plan);
         let request = DeployRequest { stop, ..build_single_worker_request(plan, restore) };
@@ -101,7 +106,7 @@ impl SteppedDeployment {
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
         tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(error_from_exit)?;
 
-        let deadlines_ms = vec![i64::MIN; tasks.len()];
+        let deadlines_ms = vec![DUE_AT_ONCE; tasks.len()];
         Ok(SteppedDeployment {
             tasks,
             deadlines_ms,
@@ -124,7 +129,7 @@ impl SteppedDeployment {
 
     /// Ends a task's wait, as when its source has new rows.
     pub fn wake_task(&mut self, task: usize) {
-        self.deadlines_ms[task] = i64::MIN;
+        self.deadlines_ms[task] = DUE_AT_ONCE;
     }
 
     /// Takes a task's next input, from a channel that is not delayed. None: the task has nothing to do at this time.

@@ -1,4 +1,7 @@
 //! Starts a thread for each task of a deployment, and reports a task's failure or panic to the agent.
+//!
+//! The agent controls the tasks and forwards errors to the coordinator. So secrets are removed from a message first. An
+//! error is *private* if it may quote an image that must stay at this edge site; its message is only logged locally.
 
 use super::{BuiltTask, OperatorFailure, StartedTask, TaskBuilder};
 use crate::error::{Error, ErrorCode, ErrorKind};
@@ -44,6 +47,7 @@ impl TaskBuilder<'_> {
             let _running = runs_task(task_metrics);
             let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
                 .unwrap_or_else(|payload| TaskExit::Failed(root.operator, error_from_panic(payload.as_ref())));
+            // Release the shared resources before `events`: the agent takes the closing of that channel as the end.
             drop(resources);
 
             if let TaskExit::Failed(operator, mut error) = exit {
@@ -71,9 +75,10 @@ impl TaskBuilder<'_> {
 }
 
 fn withhold_message_if_private(error: &mut Error, operator: OperatorId, private_operators: &[OperatorId]) {
-    // A panic is attributed to the task's first operator, whichever has caused it.
+    // A panic (an internal error) is attributed to the task's first operator, so any private one may have caused it.
     let is_private =
         private_operators.contains(&operator) || error.code == ErrorCode::Internal && !private_operators.is_empty();
+    // The message about a full disk quotes no rows.
     if Feature::Site.is_built() && is_private && error.kind != Some(ErrorKind::DiskFull) {
         WithheldMessages::new(&operator.to_string()).replace_message(&mut error.message);
     }

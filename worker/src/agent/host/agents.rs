@@ -1,4 +1,7 @@
 //! The main loop's side of the agents: it starts and drops them, sends them commands, and receives their reports.
+//!
+//! An *agent* controls the tasks of one *deployment*, which is one run of a job on this worker. The *session* is the
+//! state machine of the coordinator protocol. A method returns an event for it if an agent turns out to be lost.
 
 use super::{AgentEvent, HostLoop, RunningAgent};
 use crate::agent::run::{AgentContext, DeploymentAgent};
@@ -62,8 +65,7 @@ impl HostLoop<'_> {
     }
 
     pub(super) fn drop_agent(&mut self, id: &DeploymentId) {
-        // `agents` holds the controller of each job's tasks. The entry is already gone if that controller ended
-        // unexpectedly.
+        // An agent that did not accept a command has already been dropped.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
             self.send_heartbeat();

@@ -7,11 +7,11 @@ use crate::resources;
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{SubtaskLoad, WorkerLoad, WorkerMessage};
 
-/// Size limit for the sample rows of all tables in one heartbeat. The tables share it equally, and none gets more than
-/// `1 / SAMPLES_USUAL` of it.
+/// Users can view sample rows of a running table, which travel in heartbeats. This is their total size in one.
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 
-const SAMPLES_USUAL: usize = 8;
+/// That size is divided equally among the sampled subtasks, but into at least this many shares.
+const SAMPLE_SHARES_MIN: usize = 8;
 
 /// The CPU time that the process has used up to a moment.
 pub(super) struct CpuSample {
@@ -38,7 +38,8 @@ impl HostLoop<'_> {
     /// heartbeat is sent before the coordinator's `Welcome`, because the first message on a stream must be the
     /// `WorkerHello`.
     pub(super) fn send_heartbeat(&mut self) {
-        if self.heartbeat_at.is_none() {
+        let is_welcomed = self.heartbeat_at.is_some();
+        if !is_welcomed {
             return;
         }
 
@@ -62,14 +63,17 @@ impl HostLoop<'_> {
     }
 
     fn collect_subtask_loads(&self) -> Vec<SubtaskLoad> {
-        let sample_bytes = SAMPLE_BYTES_MAX / self.count_sampled_subtasks().max(SAMPLES_USUAL);
+        let sample_bytes = SAMPLE_BYTES_MAX / self.count_sampled_subtasks().max(SAMPLE_SHARES_MIN);
 
         let mut loads = Vec::new();
         for (id, agent) in &self.agents {
+            // Processing time never goes back, so it leads the system clock after that was set back. The lead is
+            // reported only if the job's checkpoints outlive this process.
             let lead_ms = agent.clock.find_large_lead_ms();
             let clock_lead_ms = if self.agent_context.config.resumable { lead_ms } else { None };
 
             for labelled in lock(&agent.subtask_metrics).iter() {
+                // A standalone binary (`CLUSTER` is false) samples no rows.
                 let sample = if CLUSTER { labelled.metrics.tap.take(sample_bytes) } else { None };
                 loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.load(id) });
             }

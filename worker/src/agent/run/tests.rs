@@ -6,7 +6,7 @@ use crate::agent::testing::plan;
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::Expr;
-use ef_proto::ids::{Incarnation, JobId};
+use ef_proto::ids::{Incarnation, JobId, OperatorId};
 use ef_proto::plan::{Calc, ExchangeStrategy, OperatorKind, PlanEdge, PlanOperator};
 use ef_proto::rpc::{RegionPlacement, SubtaskStallKind};
 use ef_proto::schema::DataType;

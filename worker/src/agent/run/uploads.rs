@@ -26,8 +26,8 @@ impl DeploymentAgent {
         }
     }
 
-    /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with
-    /// the ack), otherwise after its files are uploaded.
+    /// Returns the acknowledgement at once if the snapshot has no state files, only a small `blob` that is sent with
+    /// it. Otherwise returns None and starts an upload, which sends the acknowledgement or the decline itself.
     pub(super) fn upload_and_acknowledge(
         &mut self,
         epoch: Epoch,

@@ -59,7 +59,9 @@ pub(super) struct RetainedReports {
 #[derive(Clone, Debug, Default)]
 struct DeferredCommands {
     complete: Option<Epoch>,
+    /// The checkpoint to start, and the number (generation) of the set of ML model versions to use after it.
     trigger: Option<(Epoch, u32)>,
+    /// A request to stop, with its `drain` flag.
     stop: Option<bool>,
 }
 
@@ -84,6 +86,7 @@ impl TrackedDeployment {
         }
     }
 
+    /// Whether an agent, the controller of the tasks, has been started and has not ended yet.
     pub fn has_agent(&self) -> bool {
         match self.stage {
             DeploymentStage::Starting | DeploymentStage::Running | DeploymentStage::Stopping { .. } => true,
@@ -172,6 +175,7 @@ impl TrackedDeployment {
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
 
+        // Do not start a checkpoint that has ended meanwhile.
         if self.deferred.trigger.is_some_and(|(epoch, _)| epoch <= self.finished_epoch) {
             self.deferred.trigger = None;
         }
@@ -200,6 +204,7 @@ impl TrackedDeployment {
             }
             DeploymentReport::Running => None,
             DeploymentReport::Acked { epoch, subtask, .. } | DeploymentReport::Declined { epoch, subtask, .. } => {
+                // The coordinator needs no response for a checkpoint that has ended.
                 if epoch <= self.finished_epoch {
                     return None;
                 }

@@ -1,9 +1,14 @@
 //! The session's rules for starting, cancelling and forgetting deployments.
+//!
+//! A *deployment* is one run of a *region*, an independently deployed part of a job. Its *incarnation* grows with each
+//! restart, and its *agent* controls its tasks. It goes through the stages Queued, Starting, Running, Stopping and
+//! Gone, and is forgotten once it is cancelled and its tasks have exited. All I/O is left to the caller, as `actions`.
 
 use super::deployment::{DeploymentStage, TrackedDeployment};
 use super::{Action, CoordinatorSession, QueuedReport, TASK_EXIT_TIMEOUT_MS};
+use crate::agent::NO_OPERATOR;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId};
+use ef_proto::ids::{DeploymentId, Incarnation, JobId};
 use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 
 impl CoordinatorSession {
@@ -66,6 +71,7 @@ impl CoordinatorSession {
         actions: &mut Vec<Action>,
     ) {
         let Some(tracked) = self.deployments.get_mut(id) else {
+            // The coordinator waits for `Stopped` even if the deployment is unknown here.
             return self.queue_report(QueuedReport::Stopped(id.clone()));
         };
 
@@ -119,6 +125,7 @@ impl CoordinatorSession {
             return self.remove_stopped_deployment(id, now_ms, actions);
         }
 
+        // Keep the record, so that a failure is resent until the coordinator cancels the deployment.
         tracked.stage = DeploymentStage::Gone;
         self.queue_report(QueuedReport::Stopped(id.clone()));
         self.start_queued_deployments_if_ready(&id.job, now_ms, actions);
@@ -133,12 +140,13 @@ impl CoordinatorSession {
 
     fn fail_deployment(&mut self, id: &DeploymentId, error: Error, now_ms: u64) {
         let Some(tracked) = self.deployments.get_mut(id) else { return };
-        let failed = rpc::DeploymentReport::Failed { operator: OperatorId(0), error };
+        let failed = rpc::DeploymentReport::Failed { operator: NO_OPERATOR, error };
         if let Some(queued_report) = tracked.record_report(id, failed, now_ms) {
             self.queue_report(queued_report);
         }
     }
 
+    /// Reports all deployments as failed, so that the coordinator restarts them, and cancels their tasks.
     pub(super) fn shut_down(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         self.is_shut_down = true;
         self.drain_deadline_ms = None;
@@ -158,10 +166,12 @@ impl CoordinatorSession {
         }
     }
 
+    /// Warns of cancelled tasks that have not exited in time, and starts the deployments that were waiting for them.
     pub(super) fn handle_overdue_task_exits(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let mut overdue = Vec::new();
         for (id, tracked) in &mut self.deployments {
             if tracked.exit_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+                // This also clears the deadline.
                 tracked.has_warned_of_late_exit = true;
                 let message =
                     format!("tasks of {id} have not stopped {TASK_EXIT_TIMEOUT_MS} ms after they were cancelled");

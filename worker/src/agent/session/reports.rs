@@ -1,5 +1,8 @@
 //! The session's queue of reports for the coordinator. A queued report only refers to its content, which is looked up
 //! when the report is sent.
+//!
+//! A new stream starts with a handshake: the worker sends its `Hello`, and other reports wait for the coordinator's
+//! `Welcome`. A *deployment* is one run of a job's tasks; its *retained* reports are those the coordinator still needs.
 
 use super::deployment::RetainedReports;
 use super::{CoordinatorSession, HandshakeState, QueuedReport};
@@ -10,6 +13,7 @@ impl CoordinatorSession {
     /// Whether [`CoordinatorSession::take_next_report`] may return a report.
     pub fn has_reports(&self) -> bool {
         match self.handshake {
+            // The `Hello` is due.
             HandshakeState::Open => true,
             HandshakeState::Welcomed => !self.outbox.is_empty(),
             HandshakeState::Down | HandshakeState::HelloSent => false,
@@ -87,6 +91,7 @@ impl CoordinatorSession {
             // A task's request for an early checkpoint is not resent after a reconnect: the regular checkpoint schedule
             // still applies.
             QueuedReport::CheckpointWanted(id) => {
+                // Drop the request if the deployment is gone.
                 self.find_retained_reports(&id)?;
                 (id, rpc::DeploymentReport::CheckpointWanted)
             }

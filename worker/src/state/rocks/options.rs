@@ -27,7 +27,9 @@ impl RocksSharedMemory {
     /// `memory_bytes` bounds memtables, blocks, indexes and filters together.
     pub fn new(memory_bytes: usize) -> RocksSharedMemory {
         let cache = Cache::new_lru_cache(memory_bytes);
-        let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, false, cache.clone());
+        let allow_stall = false;
+        let buffers =
+            WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, allow_stall, cache.clone());
         RocksSharedMemory { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
     }
 }

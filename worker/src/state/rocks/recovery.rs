@@ -28,6 +28,7 @@ impl RocksStore {
             downloads.iter().filter(|downloaded| !downloaded.state.keyed.is_empty()).collect();
         // The checkpointed subtasks hold disjoint key groups, so sorting them yields sorted entries.
         downloads.sort_by_key(|downloaded| downloaded.state.key_groups.start);
+        // Files in another layout, such as the memory backend's, cannot be opened as a database: insert each entry.
         if downloads.iter().any(|downloaded| downloaded.state.layout != KeyedStateLayout::RocksDb) {
             let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
             for downloaded in downloads {
@@ -47,8 +48,10 @@ impl RocksStore {
         let base = downloads.remove(base_index);
         link_or_copy_files(base, &directory.join("db"))?;
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
+        // These files belong to a completed checkpoint, so the next one need not upload them.
         store.confirmed_ssts = index_ssts_by_name(base.state.keyed.clone());
 
+        // Delete the key groups below and above the wanted range.
         store.delete_key_groups(base.state.key_groups.start..key_groups.start)?;
         store.delete_key_groups(key_groups.end..base.state.key_groups.end)?;
         store.flush_batch()?;
@@ -63,7 +66,8 @@ impl RocksStore {
         }
 
         let from = key_groups.start.to_be_bytes();
-        // RocksDB includes the upper bound here, and the two bytes of a key group alone may be a key of the next group.
+        // A key starts with the two bytes of its key group. This call includes its upper bound, and the next group's
+        // two bytes alone may be a key. So the bound is a very high key of the last group to delete.
         let last = [&(key_groups.end - 1).to_be_bytes()[..], &[u8::MAX; 16]].concat();
         self.db
             .delete_file_in_range(&from[..], &last[..])

@@ -4,6 +4,9 @@
 //!
 //! So a batch is cut before any row that is late by a watermark not yet sent downstream. Rows that are in order, or out
 //! of order by less than the watermark delay, never cause a cut.
+//!
+//! For example, with windows of 100 ms and no delay, the times `10, 120, 90` are emitted as `10, 120`, the watermark
+//! 120, and then `90`, which is late. That cut is `(2, 120)`: the index of the row, and the watermark before it.
 
 use super::window_ends::{DownstreamWindowEnds, WindowEndSearch};
 use arrow_buffer::NullBuffer;
@@ -24,6 +27,7 @@ impl BatchTimes<'_> {
     /// Calls `visit` for every row that is older than the watermark of the rows before it, with its index, its time and
     /// that watermark. `initial_watermark` is the one before the batch.
     fn for_each_row_behind_watermark(&self, initial_watermark: i64, mut visit: impl FnMut(usize, i64, i64)) {
+        // Start from the row time that would have produced the initial watermark.
         let mut newest_ticks = initial_watermark.saturating_mul(self.ticks_per_ms).saturating_add(self.delay_ticks);
         // The oldest time that cannot be late after the newest row so far.
         let mut watermark_ticks = newest_ticks.saturating_sub(self.delay_ticks);
@@ -37,6 +41,7 @@ impl BatchTimes<'_> {
             if time < watermark_ticks {
                 let watermark_ms = self.ticks_to_ms(watermark_ticks);
                 let time_ms = self.ticks_to_ms(time);
+                // Watermarks have only millisecond precision, so compare again after rounding.
                 if time_ms < watermark_ms {
                     visit(row, time_ms, watermark_ms);
                 }

@@ -1,15 +1,46 @@
-//! Emits one batch of a source, with watermarks between its rows where they decide which rows are late, and advances
-//! the watermark of the batch's partition.
+//! Emits one batch of a source, and advances the watermark of the partition that it was read from.
+//!
+//! Whether a row is late must not depend on where batches end. A *cut* is the index of a row, with the watermark that
+//! must reach downstream operators before that row. A batch is emitted in one of three ways.
+//!
+//! Normally, it is split at the cuts, and the watermarks go between the pieces. A bounded source with several open
+//! partitions instead holds back ("parks") the row at each cut, until all partitions have reached its watermark. In
+//! `LookAhead` mode there are no cuts, because the watermark stays behind the oldest row that is still expected.
 
+use super::row_time::RowTimeEvaluator;
 use super::{SourceEmission, SourceEventTime, WatermarkPace};
 use crate::connector::PartitionTimes;
 use crate::error::Result;
 use crate::expr::EvalContext;
 use crate::time::WatermarkChange;
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, RecordBatch};
+
+/// What the event times of one batch amount to.
+struct TimeSummary {
+    /// The watermark after the batch. None if all times are NULL or too far in the future.
+    watermark: Option<i64>,
+    oldest_ms: Option<i64>,
+    /// The number of rows that are too far in the future to advance the watermark.
+    future_rows: u64,
+}
+
+/// Must be called once per batch, because the evaluator keeps a running count of far-future rows.
+fn summarize_times(evaluator: &mut RowTimeEvaluator, times: &ArrayRef, now_ms: i64) -> TimeSummary {
+    let (future_rows_before, _) = evaluator.future_row_count_and_first_time();
+    let time_range = evaluator.find_min_and_max_ticks(times);
+    let watermark = evaluator.compute_batch_watermark(times, time_range, now_ms);
+    let (future_rows_after, _) = evaluator.future_row_count_and_first_time();
+
+    TimeSummary {
+        watermark,
+        oldest_ms: time_range.map(|(oldest_ticks, _)| evaluator.ticks_to_ms(oldest_ticks)),
+        future_rows: future_rows_after.saturating_sub(future_rows_before),
+    }
+}
 
 impl SourceEventTime {
-    /// Emits `rows`, and computes the partition's watermark from the source's `decoded` columns.
+    /// Emits `rows`, which have all columns of the table. Their event times are computed from `decoded`, the same rows
+    /// as the connector has read them. Returns how the source's merged watermark changes after the batch.
     pub(super) fn emit_batch_and_advance_watermark(
         &mut self,
         partition: usize,
@@ -23,49 +54,41 @@ impl SourceEventTime {
             return Ok(WatermarkChange::None);
         };
         let times = evaluator.evaluate_event_times(decoded, &EvalContext::at(now_ms))?;
+        // A source that knows its rows to be out of order holds all watermarks back by this much.
+        let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
 
-        // Find the rows that a watermark must precede. In a bounded source, lateness is decided separately for each
-        // partition.
+        // Find the cuts. Their buffer is reused from batch to batch.
         let is_lateness_per_partition = self.is_bounded && self.partitions.has_multiple_open_partitions();
         let mut cuts = std::mem::take(&mut self.cuts);
         if let WatermarkPace::ByRow(window_ends) = &self.pace {
             let partition_watermark = self.partitions.watermarks()[partition];
             let batch_times = evaluator.wrap_batch_times(&times, now_ms);
             if is_lateness_per_partition {
-                batch_times.find_rows_late_in_partition(
-                    partition_watermark,
-                    self.partitions.merged_watermark(),
-                    window_ends,
-                    &mut cuts,
-                );
+                let merged_watermark = self.partitions.merged_watermark();
+                batch_times.find_rows_late_in_partition(partition_watermark, merged_watermark, window_ends, &mut cuts);
             } else {
                 batch_times.find_watermark_cuts(partition_watermark, window_ends, &mut cuts);
             }
         }
-        let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
         for (_, watermark) in &mut cuts {
             *watermark = watermark.saturating_sub(disorder_ms);
         }
 
-        // Compute the watermark after the batch, without its far-future rows.
-        let (future_rows_before, _) = evaluator.future_row_count_and_first_time();
-        let time_range = evaluator.find_min_and_max_ticks(&times);
-        let mut batch_watermark = evaluator.compute_batch_watermark(&times, time_range, now_ms);
+        let TimeSummary { watermark: mut batch_watermark, oldest_ms, future_rows } =
+            summarize_times(evaluator, &times, now_ms);
+        let delay_ms = evaluator.watermark_delay_ms();
         if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_ms, batch_watermark) {
-            *newest_ms = watermark.saturating_add(evaluator.watermark_delay_ms()).max(*newest_ms);
+            *newest_ms = watermark.saturating_add(delay_ms).max(*newest_ms);
         }
-        let (future_rows_after, _) = evaluator.future_row_count_and_first_time();
-        let future_rows = future_rows_after.saturating_sub(future_rows_before);
 
+        // Emit the rows in one of the three ways.
         if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
-            let oldest_ms = time_range.map(|(oldest_ticks, _)| evaluator.ticks_to_ms(oldest_ticks));
             recent_rows.record_batch(rows.num_rows() as u64, oldest_ms, now_ms);
 
-            let prescanned_watermark = source.and_then(|source| source.least_ahead(partition));
-            let oldest_row_watermark =
-                oldest_ms.map(|oldest_ms| oldest_ms.saturating_sub(evaluator.watermark_delay_ms()));
-            // Even the oldest row of a batch may be too far in the future.
-            batch_watermark = prescanned_watermark.or(oldest_row_watermark.min(batch_watermark));
+            let oldest_unread_ms = source.and_then(|source| source.least_ahead(partition));
+            let oldest_row_watermark = oldest_ms.map(|oldest_ms| oldest_ms.saturating_sub(delay_ms));
+            // Even the oldest row may be too far in the future. `batch_watermark` is then None, and so is the minimum.
+            batch_watermark = oldest_unread_ms.or(oldest_row_watermark.min(batch_watermark));
             self.emissions.push(SourceEmission::Rows(rows));
         } else if is_lateness_per_partition {
             let remaining_rows = self.parked.park_late_rows(rows, &cuts)?;
@@ -78,7 +101,8 @@ impl SourceEventTime {
 
         Ok(match batch_watermark {
             Some(watermark) => self.partitions.advance_watermark(partition, watermark.saturating_sub(disorder_ms)),
-            // An idle partition would end the wait for the out-of-order rows of a bounded input.
+            // A partition with only far-future rows may be marked idle. That must not happen in a pre-scanned input,
+            // where it would end the wait for the out-of-order rows.
             None if future_rows > 0 && !self.needs_prescan() => {
                 self.partitions.record_future_rows(partition, future_rows)
             }

@@ -1,44 +1,43 @@
 //! Keeps timestamps that are too far in the future, such as those from devices with a wrong clock, from advancing the
-//! watermark.
+//! watermark. No clock and no I/O.
 //!
-//! A time is accepted if it is at most the limit ahead of the processing clock. Later times are suspect and are
-//! compared with the source's recent rows. If nearly all of those are that far ahead, as with simulated times or a
-//! worker whose clock is slow, they are accepted and become the reference for further rows. Times in the past are
-//! always accepted. No clock and no I/O.
+//! A time is *plausible* if it is at most `max_ahead_ms` ahead of the processing clock. Any other is *rejected*: its
+//! row is still processed, but does not move the watermark. If nearly all recent rows are rejected, the times are
+//! simulated or the worker's clock is slow. The filter then *adopts* them as a second reference for what is plausible.
+//!
+//! For example, in 2026 one row from 2036 among current rows is rejected. If all rows are from 2036, the fifth row and
+//! those after it are plausible.
 
-/// The minimum number of rows with far-future times before those times are trusted over the processing clock.
-const FUTURE_ROWS_TO_TRUST: u64 = 5;
+/// Rejected times are adopted only once there are this many recent ones.
+const REJECTED_ROWS_TO_ADOPT: u64 = 5;
 
-/// Rows with far-future times must outnumber the other rows by this factor before their times are trusted over the
-/// processing clock.
-const FUTURE_RATIO_TO_TRUST: u64 = 10;
+/// Rejected times are adopted only if they outnumber the recent plausible ones by more than this factor.
+const REJECTED_RATIO_TO_ADOPT: u64 = 10;
 
-/// When this many rows have been counted, the counts of far-future rows and of accepted rows are halved, so that recent
-/// rows dominate.
+/// Above this sum, both counts of recent rows are halved, so that old rows lose their weight.
 const RECENT_ROWS_MAX: u64 = 10_000;
 
 /// Keeps timestamps that are too far in the future from advancing a source's watermark.
 pub struct FutureTimestampFilter {
-    limit_ms: i64,
-    /// The greatest accepted event time. It is set only once so many rows were far in the future that their times are
-    /// trusted over the processing clock.
-    trusted_ms: Option<i64>,
-    /// The numbers of recent rows with an accepted time, and with a far-future time.
-    recent_accepted: u64,
+    max_ahead_ms: i64,
+    /// The newest plausible time since rejected times were adopted. None while the clock is the only reference.
+    reference_ms: Option<i64>,
+    /// The numbers of recent rows with a plausible time, and with a rejected one.
+    recent_plausible: u64,
     recent_rejected: u64,
-    /// The number of rows whose times were too far in the future, excluding those that were accepted later.
+    /// The total of rejected rows, without those that were adopted later.
     rejected_rows: u64,
     /// The time of the first row that was too far in the future.
     first_rejected_ms: Option<i64>,
 }
 
 impl FutureTimestampFilter {
-    pub fn new(limit_ms: u64) -> FutureTimestampFilter {
-        let limit_ms = i64::try_from(limit_ms).unwrap_or(i64::MAX);
+    pub fn new(max_ahead_ms: u64) -> FutureTimestampFilter {
+        let max_ahead_ms = i64::try_from(max_ahead_ms).unwrap_or(i64::MAX);
         FutureTimestampFilter {
-            limit_ms,
-            trusted_ms: None,
-            recent_accepted: 0,
+            max_ahead_ms,
+            reference_ms: None,
+            recent_plausible: 0,
             recent_rejected: 0,
             rejected_rows: 0,
             first_rejected_ms: None,
@@ -55,58 +54,86 @@ impl FutureTimestampFilter {
         if self.rejected_rows > 0 { self.first_rejected_ms } else { None }
     }
 
-    /// The greatest event time that may advance the watermark now. Once the source's future times are trusted, the next
-    /// may exceed the last by as much as the last exceeds the processing clock.
+    /// The greatest event time that may advance the watermark now.
     pub fn max_plausible_time_ms(&self, now_ms: i64) -> i64 {
-        let limit_by_clock = now_ms.saturating_add(self.limit_ms);
-        let Some(trusted_ms) = self.trusted_ms else { return limit_by_clock };
+        let limit_by_clock = now_ms.saturating_add(self.max_ahead_ms);
+        let Some(reference_ms) = self.reference_ms else { return limit_by_clock };
 
-        let allowed_jump_ms = trusted_ms.saturating_sub(now_ms).max(self.limit_ms);
-        trusted_ms.saturating_add(allowed_jump_ms).max(limit_by_clock)
+        // Simulated times may advance in large steps, so allow a step as large as their lead over the clock.
+        let allowed_jump_ms = reference_ms.saturating_sub(now_ms).max(self.max_ahead_ms);
+        reference_ms.saturating_add(allowed_jump_ms).max(limit_by_clock)
     }
 
     /// Records a batch of `rows` rows, none of which is too far in the future.
     pub fn record_plausible_rows(&mut self, newest_ms: i64, rows: u64) {
-        self.trusted_ms = self.trusted_ms.map(|trusted_ms| trusted_ms.max(newest_ms));
-        self.recent_accepted += rows;
+        self.raise_reference_time(Some(newest_ms));
+        self.recent_plausible += rows;
         self.decay_row_counts();
     }
 
-    /// Records a batch in which some times are too far ahead, and returns its greatest accepted time, if any.
+    /// Records a batch in which at least one time is too far ahead, and returns its greatest plausible time, if any.
     pub fn record_and_find_newest_plausible(&mut self, times_ms: &[i64], now_ms: i64) -> Option<i64> {
         let plausible_max_ms = self.max_plausible_time_ms(now_ms);
-        let (plausible_times, mut future_times): (Vec<i64>, Vec<i64>) =
+        let (plausible_times, mut rejected_times): (Vec<i64>, Vec<i64>) =
             times_ms.iter().copied().partition(|time| *time <= plausible_max_ms);
-        self.rejected_rows += future_times.len() as u64;
-        self.recent_rejected += future_times.len() as u64;
-        if self.rejected_rows == future_times.len() as u64 {
-            self.first_rejected_ms = future_times.first().copied();
-        }
 
-        let mut newest_accepted_ms = plausible_times.iter().copied().max();
-        self.record_plausible_rows(newest_accepted_ms.unwrap_or(i64::MIN), plausible_times.len() as u64);
-        if self.recent_rejected >= FUTURE_ROWS_TO_TRUST
-            && self.recent_rejected > FUTURE_RATIO_TO_TRUST * self.recent_accepted
-        {
-            // Trust the median of the far-future times, so that a time far ahead of even these rows is still rejected.
-            future_times.sort_unstable();
-            self.trusted_ms = Some(future_times[(future_times.len() - 1) / 2]);
-            let plausible_max_ms = self.max_plausible_time_ms(now_ms);
-            newest_accepted_ms =
-                future_times.iter().copied().filter(|time| *time <= plausible_max_ms).max().max(newest_accepted_ms);
+        self.record_rejected_times(&rejected_times);
+        self.recent_plausible += plausible_times.len() as u64;
+        self.decay_row_counts();
 
-            let still_rejected = future_times.iter().filter(|time| **time > plausible_max_ms).count() as u64;
-            self.rejected_rows = self.rejected_rows.saturating_sub(self.recent_rejected) + still_rejected;
-            self.recent_accepted = self.recent_rejected - still_rejected;
-            self.recent_rejected = still_rejected;
-            self.record_plausible_rows(newest_accepted_ms.unwrap_or(i64::MIN), 0);
+        let mut newest_plausible_ms = plausible_times.iter().copied().max();
+        if self.are_nearly_all_recent_rows_rejected() {
+            newest_plausible_ms = self.adopt_rejected_times(&mut rejected_times, now_ms).max(newest_plausible_ms);
         }
-        newest_accepted_ms
+        self.raise_reference_time(newest_plausible_ms);
+        newest_plausible_ms
+    }
+
+    fn record_rejected_times(&mut self, times_ms: &[i64]) {
+        if self.rejected_rows == 0 {
+            self.first_rejected_ms = times_ms.first().copied();
+        }
+        self.rejected_rows += times_ms.len() as u64;
+        self.recent_rejected += times_ms.len() as u64;
+    }
+
+    fn are_nearly_all_recent_rows_rejected(&self) -> bool {
+        self.recent_rejected >= REJECTED_ROWS_TO_ADOPT
+            && self.recent_rejected > REJECTED_RATIO_TO_ADOPT * self.recent_plausible
+    }
+
+    /// Takes a new reference time from a batch's rejected times. Returns the greatest of them that is now plausible.
+    fn adopt_rejected_times(&mut self, times_ms: &mut [i64], now_ms: i64) -> Option<i64> {
+        // Use the median, so that a time far ahead of even these rows is still rejected.
+        times_ms.sort_unstable();
+        self.reference_ms = Some(times_ms[(times_ms.len() - 1) / 2]);
+
+        let plausible_max_ms = self.max_plausible_time_ms(now_ms);
+        let still_rejected = times_ms.iter().filter(|time| **time > plausible_max_ms).count() as u64;
+        self.recount_recent_rejections_as_plausible(still_rejected);
+
+        times_ms.iter().copied().filter(|time| *time <= plausible_max_ms).max()
+    }
+
+    /// Corrects the counts after a change of the reference time: all but `still_rejected` of the recently rejected rows
+    /// were right after all. They replace the rows that were plausible by the old reference.
+    fn recount_recent_rejections_as_plausible(&mut self, still_rejected: u64) {
+        self.rejected_rows = self.rejected_rows.saturating_sub(self.recent_rejected) + still_rejected;
+        self.recent_plausible = self.recent_rejected - still_rejected;
+        self.recent_rejected = still_rejected;
+        self.decay_row_counts();
+    }
+
+    /// Lets the reference time, once there is one, follow the plausible times.
+    fn raise_reference_time(&mut self, plausible_ms: Option<i64>) {
+        if self.reference_ms.is_some() {
+            self.reference_ms = self.reference_ms.max(plausible_ms);
+        }
     }
 
     fn decay_row_counts(&mut self) {
-        if self.recent_accepted + self.recent_rejected > RECENT_ROWS_MAX {
-            self.recent_accepted /= 2;
+        if self.recent_plausible + self.recent_rejected > RECENT_ROWS_MAX {
+            self.recent_plausible /= 2;
             self.recent_rejected /= 2;
         }
     }
@@ -161,7 +188,7 @@ mod tests {
                 for rows in times.chunks(batch) {
                     let found = read(&mut ahead, rows, NOW);
                     read_rows += rows.len() as u64;
-                    let expected = (read_rows >= FUTURE_ROWS_TO_TRUST).then(|| *rows.last().expect("rows"));
+                    let expected = (read_rows >= REJECTED_ROWS_TO_ADOPT).then(|| *rows.last().expect("rows"));
                     assert_eq!(found, expected, "row {read_rows}, step {step}, batches of {batch}");
                 }
                 assert_eq!(ahead.rejected_row_count(), 0, "they were believed in the end");

@@ -4,6 +4,9 @@
 //! Each input partition has its own watermark, and [`partition_watermarks`] merges them. If the table declares
 //! `WATERMARK FOR`, [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock
 //! ([`future_timestamps`]). [`WatermarkPace`] selects one of three rules for advancing the watermark.
+//!
+//! A source is *settled* when it has no more rows for now, and *idle* when downstream tasks need not wait for its
+//! watermark. *Parked* rows are late rows that it holds back for a while ([`parked`]).
 
 mod batch_cuts;
 mod batches;
@@ -24,6 +27,7 @@ pub use parked::ParkedLateRows;
 use crate::connector::{PartitionTimes, PollResult, Source};
 use crate::error::Result;
 use crate::frame::END_OF_TIME;
+use crate::task::NO_WATERMARK;
 use crate::time::WatermarkChange;
 use arrow_array::RecordBatch;
 use ef_proto::ids::OperatorId;
@@ -34,6 +38,9 @@ use row_time::{PrescanTimeEvaluator, RowTimeEvaluator};
 use settling::SettledTimeTracker;
 use std::vec::Drain;
 use window_ends::DownstreamWindowEnds;
+
+/// The time of the newest row before any row has been read.
+const NO_ROW_YET: i64 = i64::MIN;
 
 /// An element that a source task emits: rows, a watermark or a status change.
 #[derive(Debug, PartialEq)]
@@ -73,19 +80,24 @@ pub struct SourceEventTime {
     /// Whether the input is bounded.
     is_bounded: bool,
     idle_timeout_ms: Option<u64>,
-    /// See [`PartitionTimes::are_senders_idle`].
+    /// Whether the source is idle because all the sites that send it rows have passed their own idle timeout.
     are_senders_idle: bool,
-    /// See [`PartitionTimes::closes_idle_partitions`].
+    /// Whether the connector closes a partition that is merely idle, and may reopen it without its watermark.
     closes_idle_partitions: bool,
     /// Whether the source's position includes the watermarks of its partitions.
+    #[deprecated(note = "RENAME stores_watermarks source_stores_watermarks")]
     stores_watermarks: bool,
-    /// Whether downstream tasks were notified that rows will follow. The next fields hold the watermark and the idle
-    /// status last sent to them.
+    /// False while a bounded source has yet to notify downstream tasks that rows will follow.
     is_announced: bool,
+    /// The watermark and the idle status that were last sent downstream.
+    #[deprecated(note = "RENAME watermark sent_watermark")]
     watermark: i64,
     is_idle: bool,
-    /// The time of the newest row, sent as the last watermark before the end. None if no operator needs it.
+    /// The time of the newest row. It is sent as the last watermark before the end, so that operators that fill gaps in
+    /// time know where to stop. None if there is no such operator.
+    #[deprecated(note = "RENAME newest_ms newest_row_ms")]
     newest_ms: Option<i64>,
+    /// The output of the current call, which each `on_…` method drains and returns.
     emissions: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is split, each with the watermark to insert there.
     cuts: Vec<(usize, i64)>,
@@ -103,14 +115,14 @@ impl SourceEventTime {
     ) -> Result<SourceEventTime> {
         let window_ends = DownstreamWindowEnds::from_plan(plan, id);
         let settling = SettledTimeTracker::new(window_ends.has_time_ordered_operator());
-        let newest_ms = window_ends.has_gap_filling_operator().then_some(i64::MIN);
+        let newest_ms = window_ends.has_gap_filling_operator().then_some(NO_ROW_YET);
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
 
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
             WatermarkProgress::LookAhead if is_bounded && window_ends.needs_all_rows() => {
-                let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
-                WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead {
+                let is_fully_prescanned = reader.partition_times().is_some_and(|times| times.sees_ahead());
+                WatermarkPace::LookAhead(RecentRowsWatermark::new(if is_fully_prescanned {
                     RECENT_ROWS_AFTER_PRESCAN
                 } else {
                     RECENT_ROWS
@@ -120,11 +132,11 @@ impl SourceEventTime {
             _ => WatermarkPace::ByRow(window_ends),
         };
 
-        let mut times =
+        let mut evaluator =
             watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
         if newest_ms.is_none() && matches!(pace, WatermarkPace::AtEnd) {
             // Nothing reads the rows' times.
-            times = None;
+            evaluator = None;
         }
 
         Ok(SourceEventTime {
@@ -134,13 +146,13 @@ impl SourceEventTime {
             parked,
             settling,
             newest_ms,
-            ..SourceEventTime::with_pace(pace, times, is_bounded)
+            ..SourceEventTime::with_pace(pace, evaluator, is_bounded)
         })
     }
 
-    fn with_pace(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
+    fn with_pace(pace: WatermarkPace, evaluator: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {
         SourceEventTime {
-            time_evaluator: times,
+            time_evaluator: evaluator,
             pace,
             partitions: PartitionWatermarks::default(),
             parked: ParkedLateRows::default(),
@@ -151,7 +163,7 @@ impl SourceEventTime {
             closes_idle_partitions: false,
             stores_watermarks: false,
             is_announced: !is_bounded,
-            watermark: i64::MIN,
+            watermark: NO_WATERMARK,
             is_idle: false,
             newest_ms: None,
             emissions: Vec::new(),
@@ -166,11 +178,13 @@ impl SourceEventTime {
 
     /// The greatest watermark of any partition, also from before a restart. None if a checkpoint need not store it.
     pub fn greatest_watermark(&self) -> Option<i64> {
-        // A restarted source may end without opening a partition, and the watermarks of a bounded one trail its rows.
-        let newest_ms = self.newest_ms.filter(|ms| *ms > i64::MIN && (self.stores_watermarks || self.is_bounded));
+        // The time of the newest row must survive a restart, so it is stored in the form of a watermark. The
+        // partitions' watermarks cannot always replace it: a source that stores them itself may end without reopening a
+        // partition, and those of a bounded source trail its rows.
+        let newest_ms = self.newest_ms.filter(|ms| *ms > NO_ROW_YET && (self.stores_watermarks || self.is_bounded));
         let newest_row_watermark = newest_ms
             .zip(self.time_evaluator.as_ref())
-            .map(|(ms, times)| ms.saturating_sub(times.watermark_delay_ms()));
+            .map(|(ms, evaluator)| ms.saturating_sub(evaluator.watermark_delay_ms()));
 
         if self.stores_watermarks {
             newest_row_watermark
@@ -192,12 +206,12 @@ impl SourceEventTime {
 
     /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
     pub fn restore_newest_time(&mut self, watermark: Option<i64>) {
-        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
+        let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
         if let Some(newest_ms) = &mut self.newest_ms
             && let Some(watermark) = watermark
-            && let Some(times) = &self.time_evaluator
+            && let Some(evaluator) = &self.time_evaluator
         {
-            *newest_ms = watermark.saturating_add(times.watermark_delay_ms()).max(*newest_ms);
+            *newest_ms = watermark.saturating_add(evaluator.watermark_delay_ms()).max(*newest_ms);
         }
     }
 
@@ -219,7 +233,7 @@ impl SourceEventTime {
     /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
     pub fn continue_prescan(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
         match (&mut self.time_evaluator, source.partition_times()) {
-            (Some(time), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { evaluator: time, now_ms }),
+            (Some(evaluator), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { evaluator, now_ms }),
             _ => Ok(true),
         }
     }
@@ -251,16 +265,18 @@ impl SourceEventTime {
                 return Ok(self.emissions.drain(..));
             }
             PollResult::Batch(batch) => {
-                self.partitions.record_activity(batch.lane);
+                let partition = batch.lane;
+                self.partitions.record_activity(partition);
                 self.settling.record_activity();
                 match rows {
                     Some(rows) => {
-                        self.emit_batch_and_advance_watermark(batch.lane, &batch.batch, rows, source, now_ms)?
+                        self.emit_batch_and_advance_watermark(partition, &batch.batch, rows, source, now_ms)?
                     }
                     None => WatermarkChange::None,
                 }
             }
             PollResult::Watermark(partition, watermark) => self.partitions.advance_watermark(*partition, *watermark),
+            // One partition is idle.
             PollResult::Quiet(partition) => self.partitions.mark_partition_idle(*partition),
             PollResult::Closed(partition) => {
                 self.partitions.has_forgotten_watermarks |=
@@ -269,6 +285,7 @@ impl SourceEventTime {
             }
             PollResult::Idle => self.partitions.mark_source_idle_if_inactive(),
             PollResult::Active => self.partitions.mark_source_active(),
+            // The source is catching up on old rows, and the job's other inputs must not wait for it.
             PollResult::Apart => self.partitions.mark_source_idle(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.emissions.drain(..)),
         };
@@ -309,6 +326,7 @@ impl SourceEventTime {
 
     /// Must be called every few milliseconds.
     pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
+        // A source that always has rows never sees an empty poll, so a stalled watermark also counts as settled.
         if !self.is_bounded && self.settling.is_watermark_stalled(self.watermark, now_ms) {
             self.emit_settled_if_due();
         }
@@ -319,9 +337,10 @@ impl SourceEventTime {
     pub fn on_end_of_input(&mut self) -> Drain<'_, SourceEmission> {
         self.release_parked_rows(END_OF_TIME);
 
-        // The last watermark of a site is the time of its newest row.
+        // Operators that fill gaps, here or at the parent site, take the last finite watermark as the newest row's
+        // time.
         if let Some(newest_ms) = self.newest_ms {
-            let last_watermark = newest_ms.max(self.partitions.greatest_watermark().unwrap_or(i64::MIN));
+            let last_watermark = newest_ms.max(self.partitions.greatest_watermark().unwrap_or(NO_WATERMARK));
             if last_watermark > self.watermark {
                 self.emit_watermark(last_watermark);
             }
@@ -385,7 +404,7 @@ impl SourceEventTime {
     fn emit_watermark_change(&mut self, change: WatermarkChange) {
         match change {
             WatermarkChange::None => {}
-            WatermarkChange::Advanced(i64::MIN) => self.announce_active(),
+            WatermarkChange::Advanced(NO_WATERMARK) => self.announce_active(),
             WatermarkChange::Advanced(watermark) => self.emit_watermark(watermark),
             WatermarkChange::Idle(last_watermark) => {
                 if let Some(watermark) = last_watermark {
@@ -393,6 +412,8 @@ impl SourceEventTime {
                 }
 
                 self.is_idle = true;
+                // With a duration, event time downstream continues by the clock. That needs an idle timeout: this
+                // source's own, or that of its senders.
                 let silent_ms = if self.idle_timeout_ms.is_some() {
                     Some(self.partitions.waited_ms_since_last_rows())
                 } else {

@@ -5,6 +5,8 @@
 //!
 //! Only bounded sources park rows, because all their partitions reach an end. A checkpoint stores the parked rows
 //! before the source's position.
+//!
+//! For example, file A has reached 12:05 and file B 12:00. A row of A from 12:01 is parked until B reaches 12:05 too.
 
 use crate::error::{Error, ErrorContext, Result};
 use crate::exchange::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
@@ -27,7 +29,8 @@ pub struct ParkedLateRows {
 }
 
 impl ParkedLateRows {
-    /// Holds back the rows that `late_rows` lists, each until the watermark listed with it, and returns the other rows.
+    /// Parks the rows in `late_rows` and returns the others. Each entry is a row's index, in ascending order, and the
+    /// watermark that the row waits for.
     pub fn park_late_rows(&mut self, rows: RecordBatch, late_rows: &[(usize, i64)]) -> Result<RecordBatch> {
         if late_rows.is_empty() {
             return Ok(rows);

@@ -4,8 +4,12 @@
 //! while one has rows another may be waiting to be read, and a backpressured task reads none. So a partition with rows
 //! is never idle. The cost: if one partition always has rows, an empty one holds back the watermark until the source
 //! has caught up.
+//!
+//! That time is the *wait clock*, `waited_ms`, on which all timeouts here are measured. A partition is active, idle (it
+//! does not hold back the merged watermark) or closed. Methods return how the merged watermark has changed.
 
 use crate::frame::END_OF_TIME;
+use crate::task::NO_WATERMARK;
 use crate::time::{WatermarkChange, WatermarkMerger};
 
 /// After a restart it may be unknown whether a partition has had rows with a correct time. It then needs this many
@@ -15,18 +19,18 @@ const FUTURE_ROWS_AFTER_RESTART: u64 = 5;
 /// Merges the watermarks of a source's partitions, and tracks which partitions are idle.
 #[derive(Default)]
 pub struct PartitionWatermarks {
+    /// Takes the minimum over the active partitions. To it, a partition is a "channel" and the source is the "task".
     merger: WatermarkMerger,
     /// The watermark of each partition, as passed to the source.
     watermarks: Vec<i64>,
-    /// Total time in which the source had nothing to read.
+    /// The wait clock: the total time in which the source had nothing to read.
     waited_ms: u64,
-    /// The source's total time with nothing to read (`waited_ms`), as of the last rows from any partition.
+    /// The wait clock at the last rows from any partition.
     last_rows_at: u64,
-    /// For each partition, the source's total time with nothing to read (`waited_ms`), as of that partition's last
-    /// rows. None if the partition is closed or idle.
+    /// For each partition, the wait clock at its last rows. None if it is closed or has timed out.
+    #[deprecated(note = "RENAME active_at last_active_at")]
     active_at: Vec<Option<u64>>,
-    /// The source's total time with nothing to read (`waited_ms`), as of when the last active partition became idle or
-    /// was closed.
+    /// The wait clock when the last active partition timed out or was closed.
     all_idle_since: Option<u64>,
     /// The greatest watermark before a restart. Event time advances to it when all partitions are idle, as it would
     /// have then.
@@ -46,7 +50,7 @@ impl PartitionWatermarks {
 
     /// The combined watermark of all partitions.
     pub fn merged_watermark(&self) -> i64 {
-        self.merger.merged_watermark().unwrap_or(i64::MIN)
+        self.merger.merged_watermark().unwrap_or(NO_WATERMARK)
     }
 
     pub fn greatest_watermark(&self) -> Option<i64> {
@@ -73,11 +77,11 @@ impl PartitionWatermarks {
 
     pub fn open_partition(&mut self, partition: usize) {
         self.merger.open_channel(partition);
-        self.watermarks.resize(self.watermarks.len().max(partition + 1), i64::MIN);
+        self.watermarks.resize(self.watermarks.len().max(partition + 1), NO_WATERMARK);
         self.active_at.resize(self.watermarks.len(), None);
         self.future_rows.resize(self.watermarks.len(), 0);
 
-        self.watermarks[partition] = i64::MIN;
+        self.watermarks[partition] = NO_WATERMARK;
         self.future_rows[partition] = 0;
         self.all_idle_since = None;
         self.active_at[partition] = Some(self.waited_ms);
@@ -125,9 +129,10 @@ impl PartitionWatermarks {
         self.merger.advance_channel(partition, watermark)
     }
 
-    /// Records that the partition had only rows too far in the future. If it never had others, it is marked idle.
+    /// Records a batch whose times were all too far in the future. A partition that has never had other rows comes from
+    /// a wrong clock. It is marked idle, or it would hold back the watermark forever.
     pub fn record_future_rows(&mut self, partition: usize, rows: u64) -> WatermarkChange {
-        if self.watermarks[partition] != i64::MIN {
+        if self.watermarks[partition] != NO_WATERMARK {
             return WatermarkChange::None;
         }
 
@@ -165,6 +170,8 @@ impl PartitionWatermarks {
             }
 
             self.active_at[partition] = None;
+            // When all partitions are idle, the merger advances to the greatest watermark. Give the last one the
+            // watermark from before the restart, so that it counts too.
             if let Some(restored) = self.restored_watermark
                 && !self.has_active_partition()
             {

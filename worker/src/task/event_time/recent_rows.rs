@@ -3,11 +3,12 @@
 //! The watermark never passes the oldest of the recent rows, which are the last [`RECENT_ROWS`] or
 //! [`RECENT_ROWS_AFTER_PRESCAN`]. So those rows may be in any order, and a single far-future time has no effect. The
 //! source must report older rows that are further ahead in the input
-//! ([`crate::connector::PartitionTimes::look_ahead`]).
+//! ([`crate::connector::PartitionTimes::continue_prescan`]).
 //!
 //! An input that has nothing to read for a while may be live, with users watching its windows. Its rows then count as
-//! recent only for [`AGE_MS`].
+//! recent only for [`RECENT_AGE_MS_MAX`].
 
+use crate::task::NO_WATERMARK;
 use crate::time::WatermarkChange;
 use std::collections::VecDeque;
 
@@ -19,7 +20,8 @@ pub const RECENT_ROWS: u64 = 1 << 17;
 /// into the CPU cache.
 pub const RECENT_ROWS_AFTER_PRESCAN: u64 = 1 << 15;
 
-const AGE_MS: i64 = 1_000;
+/// While the input has nothing to read, rows stop being recent this long after they were read.
+const RECENT_AGE_MS_MAX: i64 = 1_000;
 
 /// A batch that a source read recently: its position in the input, when it was read, and its minimum event time.
 #[derive(Clone, Copy, Debug)]
@@ -73,9 +75,9 @@ impl RecentRowsWatermark {
         self.has_expired_rows |= self.rows_read >= self.recent_row_count;
     }
 
-    /// Handles a poll that found nothing to read, by expiring batches older than `AGE_MS`.
+    /// Handles a poll that found nothing to read, by expiring batches older than `RECENT_AGE_MS_MAX`.
     pub fn expire_old_batches(&mut self, now_ms: i64) -> WatermarkChange {
-        while self.batches.pop_front_if(|batch| batch.read_at.saturating_add(AGE_MS) <= now_ms).is_some() {
+        while self.batches.pop_front_if(|batch| batch.read_at.saturating_add(RECENT_AGE_MS_MAX) <= now_ms).is_some() {
             self.has_expired_rows = true;
         }
         self.advance_watermark()
@@ -91,7 +93,7 @@ impl RecentRowsWatermark {
                 match self.advance_watermark() {
                     // Resend the watermark: downstream operators treat this source as active again only after one.
                     WatermarkChange::None if was_idle => {
-                        WatermarkChange::Advanced(self.sent_watermark.unwrap_or(i64::MIN))
+                        WatermarkChange::Advanced(self.sent_watermark.unwrap_or(NO_WATERMARK))
                     }
                     change => change,
                 }
@@ -99,6 +101,7 @@ impl RecentRowsWatermark {
             WatermarkChange::Idle(last_watermark) => {
                 self.is_idle = true;
                 self.merged_watermark = last_watermark.or(self.merged_watermark);
+                // No more rows are expected, so the recent ones stop holding back the watermark.
                 self.batches.clear();
                 self.has_expired_rows = true;
 
@@ -111,6 +114,7 @@ impl RecentRowsWatermark {
     }
 
     fn advance_watermark(&mut self) -> WatermarkChange {
+        // While all rows are still recent, a row of any time may follow.
         if !self.has_expired_rows {
             return WatermarkChange::None;
         }

@@ -1,5 +1,8 @@
 //! Computes the event times of rows and the watermark of a batch: the maximum of the table's watermark expression,
 //! ignoring times too far in the future ([`super::future_timestamps`]).
+//!
+//! A *tick* is the unit of the timestamp column: a millisecond, microsecond or nanosecond. Watermarks are always in
+//! milliseconds.
 
 use super::batch_cuts::BatchTimes;
 use super::future_timestamps::FutureTimestampFilter;
@@ -33,6 +36,7 @@ impl RowTimeEvaluator {
             )));
         };
 
+        // Split `ts - INTERVAL '5' SECOND` into `ts` and a constant delay. Any other expression is evaluated whole.
         let (expr, delay_ticks) = match &expr.kind {
             ExprKind::Binary { op: BinaryOp::Sub, left, right } if left.ty == expr.ty => match right.kind {
                 ExprKind::Literal(LiteralValue::Interval { months: 0, days, nanos }) => {
@@ -89,6 +93,7 @@ impl RowTimeEvaluator {
         let ticks = self.timestamp_values(times);
         let Some(filter) = &mut self.future_filter else { return Some(watermark) };
 
+        // Look at single rows only in the rare case that the newest one is too far in the future.
         if watermark > filter.max_plausible_time_ms(now_ms) {
             let row_watermarks: Vec<i64> =
                 (0..ticks.len()).filter(|row| times.is_valid(*row)).map(|row| to_watermark_ms(ticks[row])).collect();

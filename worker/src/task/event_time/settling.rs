@@ -1,9 +1,11 @@
-//! Decides when to notify downstream operators that event time has settled. They may then emit rows at exactly the
-//! watermark, although more rows with that time may follow. Event time has settled when the source has nothing more to
-//! read. If the source always has more while an empty partition holds back the watermark, it counts as settled after
-//! [`STALLED_MS`]. No clock and no I/O.
+//! Decides when a source reports that it is *settled*: it has no more rows for now. No clock and no I/O.
+//!
+//! An operator that sorts by time holds the rows at exactly the watermark, because more rows with that time may follow.
+//! The report lets it emit them. A source is settled when a poll finds nothing. If it always finds rows while an empty
+//! partition holds back the watermark, it counts as settled after [`STALLED_MS`].
 
 use crate::frame::END_OF_TIME;
+use crate::task::NO_WATERMARK;
 
 /// If the watermark does not move for this long, downstream operators may emit the rows whose time equals it. This is
 /// Flink's default watermark interval.
@@ -34,12 +36,20 @@ impl SettledTimeTracker {
 
     /// Whether to report now that the source has no more rows at this watermark. If true, the caller must send that
     /// message.
+    #[deprecated(note = "RENAME should_report_settled claim_settled_report")]
     pub fn should_report_settled(&mut self, watermark: i64) -> bool {
-        let is_finite = !matches!(watermark, i64::MIN | END_OF_TIME);
-        self.is_enabled && is_finite && self.sent_watermark.replace(watermark) != Some(watermark)
+        let is_finite = !matches!(watermark, NO_WATERMARK | END_OF_TIME);
+        if !self.is_enabled || !is_finite {
+            return false;
+        }
+
+        let is_already_reported = self.sent_watermark == Some(watermark);
+        self.sent_watermark = Some(watermark);
+        !is_already_reported
     }
 
     /// Whether the watermark has not moved for too long.
+    #[deprecated(note = "RENAME is_watermark_stalled track_watermark_and_check_stalled")]
     pub fn is_watermark_stalled(&mut self, watermark: i64, now_ms: i64) -> bool {
         match self.unchanged_watermark {
             Some((last_watermark, since_ms)) if last_watermark == watermark => {

@@ -1,4 +1,7 @@
 //! Finds out from the plan how the operators downstream of a source use event time, and when their windows can end.
+//!
+//! A source uses this to send fewer watermarks. If windows end only at full minutes, advancing the watermark from
+//! 12:00:10 to 12:00:50 makes no row late, so a batch need not be split for it.
 
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
@@ -34,7 +37,8 @@ impl DownstreamWindowEnds {
     /// Collects the windows downstream of an operator. Each path stops at its first window aggregate, whose output rows
     /// have their own times.
     pub fn from_plan(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
-        // An operator that fills gaps may also follow a window, or run in the parent tier.
+        // Time-series aggregates and resampling both fill gaps. They may also follow a window or a new time
+        // column, or run at the parent site, behind the sink that sends rows there (a bridge).
         let may_fill_gaps = plan.downstream(operator).iter().any(|next| {
             matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
                 || next.kind.is_bridge()
@@ -63,8 +67,8 @@ impl DownstreamWindowEnds {
 
             // A row buffered by an interval join can expire at any time, so the exact watermark always matters.
             OperatorKind::Join(join) if join.interval.is_some() => self.may_end_anytime = true,
-            // Deduplication needs the exact watermark at all times, because an earlier row of a key may appear
-            // anywhere in a file.
+            // An insert-only Top-N by event time is a deduplication. It needs the exact watermark at all times, because
+            // an earlier row of a key may appear anywhere in a file.
             OperatorKind::TopN(top) if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) => {
                 self.may_end_anytime = true;
                 self.emits_in_order = true;
@@ -78,14 +82,17 @@ impl DownstreamWindowEnds {
 
             OperatorKind::Over(over) if over.time != TimeDomain::Processing => {
                 self.emits_in_order = true;
+                // `sorts` marks a plain ORDER BY.
                 self.computes_in_order |= !over.sorts;
             }
+            // `shared` marks a join with a broadcast table, which ignores event time.
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
                 self.emits_in_order = true;
                 self.computes_in_order = true;
             }
-            // These forget a key at the watermark.
+            // Object tracking and the counting of line crossings forget a key at the watermark.
             OperatorKind::Track(_) | OperatorKind::Crossings(_) => self.computes_in_order = true,
+            // Pattern matching and learning get rows in time order only if an operator before them sorts.
             OperatorKind::Match(_) => self.computes_in_order |= self.emits_in_order,
             OperatorKind::Learn(learn) => self.computes_in_order |= self.emits_in_order && learn.time.is_some(),
 
@@ -144,7 +151,7 @@ impl DownstreamWindowEnds {
 
         let phase = offset_ms.saturating_add(length);
         let mut step = window.calendar().map_or(step_ms, |calendar| calendar.resolution_ms());
-        // Offsets of time zones are multiples of 15 minutes, and a day has up to 25 hours.
+        // Allow for any time zone: offsets are multiples of 15 minutes, and a change of offset lengthens a window.
         if is_local_time {
             step = gcd(step, QUARTER_HOUR_MS);
             length = length.saturating_add(DAY_MS);
@@ -179,6 +186,7 @@ pub(super) struct WindowEndSearch<'a> {
 impl WindowEndSearch<'_> {
     /// Starts with an empty cache.
     pub fn new(ends: &DownstreamWindowEnds) -> WindowEndSearch<'_> {
+        // No time lies in this range, so the first lookup searches.
         WindowEndSearch { ends, searched_from_ms: i64::MAX, found_end_ms: i64::MIN }
     }
 
@@ -189,6 +197,7 @@ impl WindowEndSearch<'_> {
             return false;
         }
 
+        // A window's end is exclusive, so it is after the row. And ends up to the old watermark have already passed.
         let earliest_ms = row_time.max(old_watermark).saturating_add(1);
         if earliest_ms < self.searched_from_ms || earliest_ms > self.found_end_ms {
             self.searched_from_ms = earliest_ms;

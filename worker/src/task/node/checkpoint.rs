@@ -1,12 +1,16 @@
 //! A node's part in a checkpoint: it takes a snapshot at the barrier, and commits its rows once the checkpoint has
 //! completed.
+//!
+//! A node is one operator or sink, and an epoch is the number of a checkpoint. A snapshot consists of a small *blob*
+//! and of *staged* files to upload. It is *confirmed* when its checkpoint completes. A *publisher* is an operator that
+//! commits in two phases like a sink, such as one that publishes trained models.
 
 use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics, update_sink_metrics};
 use crate::connector::{CommitPermit, PublishProgress};
 use crate::error::Result;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::operator::CheckpointPublisher;
-use crate::task::{SubtaskSnapshot, TaskResult};
+use crate::task::{NO_WATERMARK, SubtaskSnapshot, TaskResult};
 use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::ids::Epoch;
 
@@ -17,6 +21,7 @@ impl TaskNode {
         now_ms: i64,
         snapshots: &mut Vec<SubtaskSnapshot>,
     ) -> TaskResult {
+        // The barrier names the last completed checkpoint, whose own notification may not have arrived yet.
         self.confirm_snapshot(barrier.completed);
         self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.exit_for_sink_error(e))?;
@@ -28,6 +33,7 @@ impl TaskNode {
             end.on_barrier(barrier.epoch);
         }
 
+        // All subtasks switch to a new set of ML model versions at the same barrier.
         self.call_operator(now_ms, |operator, _| operator.on_model_generation(barrier.generation))?;
         self.outputs.send_barrier(barrier, snapshots)
     }
@@ -40,6 +46,7 @@ impl TaskNode {
                 update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
                 staged
             }
+            // The operator has emitted its final results, so it needs no state.
             OperatorOrSink::Operator(_) if self.is_input_complete => (Vec::new(), None),
             OperatorOrSink::Operator(operator) => {
                 let blob = operator.snapshot(self.store.as_mut())?;
@@ -49,6 +56,7 @@ impl TaskNode {
             }
         };
         if let Some(publisher) = self.checkpoint_publisher() {
+            // A publisher supplies the blob itself, also after its input is complete.
             blob = publisher.stage_for_checkpoint(epoch);
         }
         if let Some(staged) = &staged {
@@ -59,7 +67,7 @@ impl TaskNode {
             OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
             OperatorOrSink::Sink(_) => None,
         };
-        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
+        let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
         Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.summarize_state(), watermark })
     }
 
@@ -144,8 +152,8 @@ impl TaskNode {
         }
     }
 
-    /// Whether the sink requests a checkpoint; see
-    /// [`Sink::wants_checkpoint`](crate::connector::Sink::wants_checkpoint).
+    /// Whether a sink requests an early checkpoint. A draining sink, whose input has ended, needs one to commit its
+    /// last rows.
     pub fn wants_checkpoint(&mut self) -> bool {
         match (&mut self.body, &mut self.phase) {
             (_, NodePhase::Draining(end)) => end.wants_checkpoint(self.outputs.now_ms),

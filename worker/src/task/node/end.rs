@@ -1,5 +1,8 @@
-//! A node at and after the end of its input. Most nodes end their outputs at once; a sink with an error table does so
-//! later (see [`DeferredEnd`]), and until then it is the origin of barriers for the operators downstream.
+//! What an operator or sink (a node) does at and after the end of its input. The input is *complete* if it ended with
+//! the final watermark; otherwise the job was only stopped and may resume.
+//!
+//! Most nodes end their outputs at once. A sink that emits its rejected rows to an error table is first *draining*: it
+//! may reject rows until it has committed them all (see [`DeferredEnd`]).
 
 use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics};
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
@@ -58,6 +61,7 @@ impl TaskNode {
         now_ms: i64,
         snapshots: &mut Vec<SubtaskSnapshot>,
     ) -> TaskResult {
+        // A draining sink's output is still open, so the operators downstream need a real barrier from it.
         if !self.has_ended() {
             return self.on_barrier(barrier, now_ms, snapshots);
         }

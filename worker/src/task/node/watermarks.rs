@@ -1,8 +1,14 @@
-//! Event time in a node: passes watermarks and the idle status through the operator, and then downstream.
+//! Passes watermarks and the idle status through one operator or sink (a node), and then downstream.
+//!
+//! Between nodes, watermark 1000 means that a row at 1000 is still on time. Operators use Flink's convention and get
+//! 999. The node's current input watermark is stored in its metrics, as `watermark_ms`.
+//!
+//! An input is *caught up* when its sources have no more rows for now. It is *idle* when it no longer holds back the
+//! watermark; event time may then continue by the processing clock (see [`crate::task::IdleRelease`]).
 
 use super::{OperatorOrSink, TaskNode, update_operator_metrics};
 use crate::frame::END_OF_TIME;
-use crate::task::TaskResult;
+use crate::task::{NO_WATERMARK, TaskResult};
 use std::sync::atomic::Ordering;
 
 impl TaskNode {
@@ -12,8 +18,10 @@ impl TaskNode {
             operator.announce_next_watermark(watermark);
         }
 
-        // An operator that fills gaps gets a large jump in steps, so that its rows need not be buffered downstream.
-        let mut applied_watermark = i64::MIN;
+        // An operator that generates rows for gaps in time gets a large jump in steps, so that its rows need not be
+        // buffered downstream. Adding 1 converts its next step from the operators' convention. Each step must lie
+        // strictly between the previous one and `watermark`.
+        let mut applied_watermark = NO_WATERMARK;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME
             && let Some(intermediate_watermark) = operator.next_watermark_step().map(|stop| stop.saturating_add(1))
@@ -33,6 +41,8 @@ impl TaskNode {
             operator.on_watermark(to_operator_watermark(watermark), context)
         })?;
 
+        // The final watermark does not show where the data ended, which operators that fill gaps must know. So the time
+        // of the newest result is sent before it, unless an earlier watermark has reached that time.
         let previous_watermark = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
         if let OperatorOrSink::Operator(operator) = &self.body
             && watermark == END_OF_TIME
@@ -47,7 +57,7 @@ impl TaskNode {
             OperatorOrSink::Operator(operator) => update_operator_metrics(operator.as_ref(), &self.outputs.metrics),
             OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
         }
-        // Rejected rows may follow, so the end of time waits for the end of the error output.
+        // A sink may still reject rows and emit them to its error table, so it sends the final watermark later.
         if watermark == END_OF_TIME && self.has_error_table() {
             return Ok(());
         }
@@ -68,8 +78,10 @@ impl TaskNode {
 
     /// Handles the notification that the sources have no more rows for now; see
     /// [`crate::frame::StreamElement::Settled`].
+    #[deprecated(note = "RENAME on_settled on_sources_caught_up")]
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call_operator(now_ms, |operator, context| operator.on_input_caught_up(watermark, context))?;
+        // The output has not caught up while the operator holds back a result with this time.
         if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
             return Ok(());
         }
@@ -77,26 +89,28 @@ impl TaskNode {
     }
 
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
-    /// this one. For `silent_ms` see [`crate::frame::StreamElement::Idle`].
+    /// this one. `silent_ms` is how long the input has had no rows, or None if event time must not follow the clock.
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         self.call_operator(now_ms, |operator, context| {
-            if !matches!(watermark, i64::MIN | END_OF_TIME) {
+            if !matches!(watermark, NO_WATERMARK | END_OF_TIME) {
                 operator.on_input_caught_up(watermark, context)?;
             }
             operator.on_input_idle(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
 
-            // After a long timeout, results are due at once. They must precede the report that starts the clocks
-            // downstream.
+            // After a long idle timeout, results may be due at once. Emit them before the idle status, which lets event
+            // time downstream advance past them.
             if silent_ms.is_some() && operator.needs_clock_ticks() {
                 operator.on_clock(context)?;
             }
+            // There is no barrier here, but this call flushes the operator's pending output.
             operator.before_barrier(context)
         })?;
 
         if let Some(release) = &mut self.idle_release
             && let Some(silent_ms) = silent_ms
         {
+            // Such an operator may have to release its rows before the idle status is forwarded.
             release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
             return self.release_rows_while_idle(now_ms);
         }
@@ -106,7 +120,8 @@ impl TaskNode {
         self.outputs.send_idle(silent_ms)
     }
 
-    /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
+    /// While the input is idle, emits the buffered rows that the extrapolated event time has reached. Then forwards the
+    /// watermark of any windows that have fired, and the idle status once it need not wait for more rows.
     pub(super) fn release_rows_while_idle(&mut self, now_ms: i64) -> TaskResult {
         let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
         if let Some(time) = self.idle_release.and_then(|release| release.extrapolate_event_time(watermark, now_ms)) {

@@ -1,4 +1,7 @@
 //! A source task's part in a checkpoint: it stores its read position and emits the barrier.
+//!
+//! An epoch is the number of a checkpoint. The barrier also carries the *generation*, the number of the set of ML model
+//! versions to use after it. Snapshots go to the *agent*, which uploads them and reports to the coordinator.
 
 use super::SourceTask;
 use crate::connector::Source;
@@ -47,6 +50,7 @@ impl SourceTask {
         let mut source_snapshot =
             snapshot_source(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted)
                 .map_err(|e| self.exit_for_error(e))?;
+        // Only edge sites have large positions. As a file, an unchanged position is not uploaded again.
         if Feature::Site.is_built() && self.source.has_large_position() {
             move_position_to_file(&mut source_snapshot, epoch, &mut self.state.position_file);
         }
@@ -94,13 +98,17 @@ fn snapshot_source(
     epoch: Epoch,
     is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
+    // Let the connector store the partitions' watermarks in its position, unless it forgets idle partitions.
     if let Some(times) = source.partition_times().filter(|times| !times.closes_idle_partitions()) {
         times.save_watermarks(event_time.partition_watermarks());
     }
 
     let watermark = event_time.greatest_watermark();
+    // Late rows that were read but are still held back (parked) would not be read again, so store them too.
     let blob = event_time.encode_position_with_parked_rows(source.snapshot(epoch)?)?;
-    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default), watermark })
+    // A source that has read all of its input reports an empty summary; any other reports none.
+    let summary = is_exhausted.then(Default::default);
+    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: summary, watermark })
 }
 
 /// Handles a control message for all operators fused to a source.

@@ -17,15 +17,16 @@ use std::sync::atomic::Ordering;
 
 impl SourceTask {
     pub(super) fn poll_source(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
-        // Batch boundaries show in a changelog, and the results of a bounded input must not depend on timing.
+        // Buffer debloating shrinks batches under backpressure. A bounded input is exempt: batch boundaries affect
+        // which updates a changelog contains, and its results must not depend on timing.
         if !self.source.bounded() {
             self.source.limit_rows(self.debloater.batch_rows(now_ms));
         }
 
         let polled = self.source.poll(self.event_time.partition_watermarks());
-        for note in self.source.notes() {
-            if self.outputs.metrics.note(&note) {
-                tracing::info!("{}: {}: {}", self.name, note.place, note.what);
+        for notice in self.source.notes() {
+            if self.outputs.metrics.note(&notice) {
+                tracing::info!("{}: {}: {}", self.name, notice.place, notice.what);
             }
         }
 
@@ -44,10 +45,12 @@ impl SourceTask {
             .send_source_emissions(emissions)
             .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
 
+        // Publish how many rows were too far in the future to advance the watermark.
         if let (future_rows, Some(first_ms)) = self.event_time.future_row_count_and_first_time() {
             self.outputs.metrics.set(Counter::AheadRows, future_rows);
             self.outputs.metrics.ahead_ms.store(first_ms, Ordering::Relaxed);
         }
+        // Only in tests that inject a bug: remember the position, so that a restart fails to rewind.
         if let Some((positions, job)) = &self.skip_replay_bug {
             let position = self.source.position().map_err(|e| self.exit_for_error(e))?;
             lock(positions).insert((job.clone(), self.subtask), position);
@@ -69,6 +72,7 @@ impl SourceTask {
             load.record_rows();
         }
         self.debloater.record(batch.batch.num_rows(), now_ms);
+        // Only binaries that can run as an edge site have such sinks.
         if Feature::Site.is_built() && !self.position_readers.is_empty() {
             self.send_read_position_to_sinks()?;
         }
@@ -93,7 +97,8 @@ impl SourceTask {
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
     }
 
-    /// Reports to the sinks that send positions where the next rows were read.
+    /// Passes the range of the input (span) that the batch was read from to the chained sinks that send it to the
+    /// parent site along with the rows.
     fn send_read_position_to_sinks(&mut self) -> TaskResult {
         let span = self.source.last_span();
         self.outputs.visit_downstream_nodes(&mut |node| match &mut node.body {
