@@ -1,5 +1,8 @@
 //! Plans `(SELECT MAX(i.v) FROM UNNEST(t.items) AS i)` in a SELECT or WHERE. It reads only its own row, so it needs
 //! neither a join nor state.
+//!
+//! A projection first appends the outer columns (those of `t` that the subquery reads) and the array to each row. An
+//! [`UnnestNode`] replaces these by one column per aggregate call, and the subquery becomes an expression over them.
 
 use crate::logical::unnest::{
     ARRAY, ItemAggregation, UnnestNode, UnnestSource, find_unnest_source, outer_references_to_columns,
@@ -92,11 +95,12 @@ impl ArraySubquery<'_> {
         }
 
         let rows = LogicalPlan::Projection(Projection::try_new(columns, input.clone())?);
+        let keeps_rows_without_items = true;
         let node = UnnestNode::try_new(
             rows,
             Column::new_unqualified(ARRAY),
             added,
-            true,
+            keeps_rows_without_items,
             self.items.with_ordinality,
             Some(Arc::new(aggregation)),
             self.items.span,
@@ -126,28 +130,30 @@ impl ArraySubquery<'_> {
             exprs.push(bound.data);
         }
 
-        let outer_columns = columns.len() - input_width;
+        let outer_count = columns.len() - input_width;
         columns.push(outer_references_to_columns(self.items.array.clone())?.alias(ARRAY));
 
-        let consumed =
+        let appended_schema =
             schema_after_union_coercion(Projection::try_new(columns[input_width..].to_vec(), input.clone())?)?;
-        let mut fields: Vec<_> = consumed
+        // The expressions see the outer columns, then the columns of one array item.
+        let mut fields: Vec<_> = appended_schema
             .iter()
-            .take(outer_columns)
+            .take(outer_count)
             .chain(self.aggregate.input.schema().iter())
             .map(|(table, field)| (table.cloned(), field.clone()))
             .collect();
-        update_item_types(&mut fields[outer_columns..], consumed.field(outer_columns))?;
+        update_item_types(&mut fields[outer_count..], appended_schema.field(outer_count))?;
 
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         let mut calls = exprs.into_iter().map(|expr| coerce_and_simplify(expr, &schema)).collect::<Result<Vec<_>>>()?;
+        // The filter was bound together with the calls, as the last expression.
         let filter = if self.filter.is_some() { calls.pop() } else { None };
-        Ok(ItemAggregation { outer_columns, schema, filter, calls })
+        Ok(ItemAggregation { outer_columns: outer_count, schema, filter, calls })
     }
 }
 
-/// The types of a projection once the unions below it have their common types. Errors are reported with the whole
-/// query.
+/// The schema of a projection once the unions in its input have their common types. A type error is ignored here,
+/// because the analysis of the whole query reports it.
 fn schema_after_union_coercion(projection: Projection) -> Result<DFSchemaRef> {
     let bound = projection.schema.clone();
     if !projection.input.exists(|plan| Ok(matches!(plan, LogicalPlan::Union(_))))? {

@@ -67,6 +67,8 @@ impl ContextProvider for StatementContext<'_> {
         Some(Arc::new(FlinkTypes))
     }
 
+    /// Looks among the built-in functions, then the dummy functions that carry Flink's syntax through DataFusion's
+    /// planner, then the user-defined ones.
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         LIBRARY
             .scalars

@@ -37,6 +37,7 @@ pub fn bind_create_table(
         let length_constraint = column.length_constraint;
         columns.push(match column.kind {
             ColumnDefKind::Physical(mut field) => {
+                // The columns of a primary key are NOT NULL.
                 field.nullable &= !statement.primary_key.iter().any(|key| key.text == field.name);
                 CatalogColumn { field, length_constraint, kind: ColumnKind::Physical }
             }
@@ -116,12 +117,13 @@ fn check_metadata_column(
             .hint("accepted: in a table with 'connector' = 'kafka' and the format 'debezium-json'"));
     }
 
+    // Every connector has the key `SITE`, which gives the name of an edge site.
     if known_keys.contains(&key) || key == SITE {
-        let mismatch = match key {
+        let expected_type_if_wrong = match key {
             SITE => (field.ty != DataType::String).then_some("STRING"),
             _ => implementation.check_metadata(key, field),
         };
-        let Some(accepted) = mismatch else { return Ok(()) };
+        let Some(accepted) = expected_type_if_wrong else { return Ok(()) };
         let actual_type = if field.nullable { field.ty.to_string() } else { format!("{} NOT NULL", field.ty) };
         let message = format!("metadata '{key}' of connector '{connector}' cannot be of type {actual_type}");
         return Err(PlannerError::new(message, name.span).hint(format!("accepted: {accepted}")));

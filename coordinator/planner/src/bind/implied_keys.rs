@@ -1,8 +1,12 @@
-//! Removes the grouping keys that DataFusion adds because they follow from the written ones, such as the sums of a
-//! subquery that is grouped by the same key.
+//! Removes implied grouping keys. If `k` determines `v`, DataFusion plans `GROUP BY k` as `GROUP BY k, v`. Its
+//! optimizer removes `v` again, but not after an UNNEST or a temporal join. After a temporal join, `v` would split
+//! groups, because it differs between the versions of the table.
 //!
-//! Its optimizer removes them too, but not above an UNNEST or a temporal join. After a temporal join they would split
-//! groups, because a key has other values in each version of the table.
+//! Written keys are recognized by having a position in the SQL. DataFusion loses some positions, so
+//! [`mark_explicit_group_keys`] first restores them: it plans a temporary copy of the query in which each GROUP BY
+//! carries its number of written keys. Then [`remove_implied_group_keys`] removes the other keys.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::rewrite::TableCall;
@@ -15,10 +19,11 @@ use datafusion_sql::sqlparser::ast::{self, VisitMut, VisitorMut};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-/// With a number, the argument of the aggregate that carries the length of a GROUP BY clause through planning.
+/// The prefix of the string that carries the number of written keys through planning.
 const COUNT_PREFIX: &str = "\0written_keys=";
 
-/// Adds the number of keys to each grouped SELECT, as an aggregate in its HAVING clause.
+/// Adds `HAVING count('<COUNT_PREFIX><number of keys>') IS NULL` to each grouped SELECT. The condition never runs: it
+/// only puts the number into the plan's aggregate node.
 struct KeyCounter;
 
 impl VisitorMut for KeyCounter {
@@ -62,15 +67,17 @@ pub fn mark_explicit_group_keys(
         return Ok(plan);
     }
 
+    // Both plans have the same aggregate nodes in the same order.
     let mut counts = map_aggregates(&plan_with_counts()?, read_key_count)?.into_iter();
     let marked = plan.transform_down_with_subqueries(|plan| {
         let LogicalPlan::Aggregate(mut aggregate) = plan else { return Ok(Transformed::no(plan)) };
-        let start = Location { line: 1, column: 1 };
+        let dummy_position = Location { line: 1, column: 1 };
 
+        // The written keys come first. Without a count, all keys are treated as written.
         let written_key_count = counts.next().flatten().unwrap_or(usize::MAX);
         for key in aggregate.group_expr.iter_mut().take(written_key_count) {
             if let Expr::Column(column) = key {
-                column.spans_mut().add_span(Span::new(start, start));
+                column.spans_mut().add_span(Span::new(dummy_position, dummy_position));
             }
         }
         Ok(Transformed::yes(LogicalPlan::Aggregate(aggregate)))
@@ -89,6 +96,7 @@ fn map_aggregates<T>(plan: &LogicalPlan, read: impl Fn(&Aggregate) -> T) -> Resu
     Ok(values)
 }
 
+/// Whether a key could be either implied or written: it has no position, but also no table, so it may have lost one.
 fn has_possibly_implied_keys(aggregate: &Aggregate) -> bool {
     let mut columns = aggregate.group_expr.iter().filter_map(Expr::try_as_col);
     !aggregate.input.schema().functional_dependencies().is_empty()

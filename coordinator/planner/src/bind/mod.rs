@@ -1,4 +1,9 @@
-//! Binds statements in order against the catalog: declarations extend it, and queries become optimised logical plans.
+//! Binds the statements of a SQL file in order, which means resolving their names and types. Declarations extend the
+//! catalog, and queries become optimized logical plans.
+//!
+//! A query is first rewritten from Flink's dialect to DataFusion's. DataFusion plans it, and several passes then
+//! restore Flink's semantics. The `inspector` reads the files that statements name: models, function modules and
+//! protobuf descriptors.
 
 mod array_subquery;
 pub mod bound;
@@ -78,7 +83,8 @@ fn parse_and_bind_script(
     let count = statements.len();
     for (index, statement) in statements.into_iter().enumerate() {
         let span = statement.span;
-        binder.bind_statement(statement, index + 1 == count).map_err(|error| error.with_fallback_span(span))?;
+        let is_last = index + 1 == count;
+        binder.bind_statement(statement, is_last).map_err(|error| error.with_fallback_span(span))?;
     }
 
     binder.sharing.reoptimize_with_shared_calls(&mut binder.script.inserts, binder.script.catalog.zone.is_some())?;
@@ -168,6 +174,7 @@ impl Binder<'_> {
             return Ok(());
         }
 
+        // `CREATE TABLE … AS SELECT` takes its columns from the query, and then acts as an INSERT.
         let query = statement.query.take();
         if let Some(query) = &query {
             let columns = self.derive_columns_from_query(query, &statement, span)?;
@@ -269,6 +276,8 @@ impl Binder<'_> {
         let plan = to_logical_plan(query, calls).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         size::check_plan_size(&plan, span)?;
 
+        // DataFusion adds GROUP BY keys that follow from the written ones. Finding them may need a second plan, of a
+        // copy of the query that records how many keys were written.
         let plan = implied_keys::mark_explicit_group_keys(plan, || {
             let mut query = original.clone();
             let (mut calls, _) = rewrite::rewrite_query(&mut query, catalog)?;

@@ -30,6 +30,7 @@ pub fn plan_except_or_intersect_all(
     }
 
     let names: Vec<String> = left.schema().fields().iter().map(|field| field.name().clone()).collect();
+    // Left rows get the counts (1, 0) and right rows (0, 1), so the sums over their union count each side.
     let left = append_count_columns(left, &names, 1, 0)?;
     let right = append_count_columns(right, &names, 0, 1)?;
     let union = LogicalPlanBuilder::from(left).union(right)?.build()?;

@@ -1,4 +1,6 @@
 //! Flink's rules for binary operators, field access and constructors, where DataFusion's differ.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::{LIBRARY, call_builtin};
@@ -203,6 +205,7 @@ fn cast_comparison_operands(expr: RawBinaryExpr, left_type: &Arrow, right_type: 
 }
 
 /// Plans arithmetic as a call of the built-in `operator`, or leaves it to DataFusion, with casts where needed.
+/// `adds_time` means that the expression comes from a TIMESTAMPADD with hours or smaller units.
 fn plan_arithmetic(
     expr: RawBinaryExpr,
     operator: Builtin,
@@ -268,8 +271,8 @@ fn build_array(items: Vec<Expr>) -> Expr {
     call_builtin(Builtin::MakeArray, items)
 }
 
-/// The built-in function that rename_spans a SQL operator, such as `/`, whose result type in DataFusion differs from
-/// Flink's.
+/// The built-in function that replaces an arithmetic operator where DataFusion's result type differs from Flink's. None
+/// for other operators.
 fn arithmetic_builtin(op: &BinaryOperator) -> Option<Builtin> {
     Some(match op {
         BinaryOperator::Plus => Builtin::Plus,

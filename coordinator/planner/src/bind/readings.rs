@@ -1,4 +1,10 @@
-//! Calls of `RESAMPLE` and `SET_EVENT_TIME`.
+//! Plans two table functions for sensor readings.
+//!
+//! `RESAMPLE` turns irregular rows into one row per key and time step. It repeats the key's newest row, or interpolates
+//! the `linear` columns, and appends that row's `age`. Values older than `max_age` become NULL, and a key without rows
+//! is dropped after `forget_after`. `SET_EVENT_TIME` makes another timestamp column the event time.
+//!
+//! The operators' column positions are 0 or empty until `build_operator` fills them in, after optimization.
 
 use super::columns::{find_column, find_time_attribute, ident_span};
 use super::table_operator::{build_operator_node, column_type, descriptor_columns, time_column_argument};
@@ -28,6 +34,7 @@ impl TableOperator for ResampleTableFunction {
     }
 
     fn may_set_column_to_null(&self, arg: Option<usize>) -> bool {
+        // Only the time (argument 0) and the keys that follow it keep their values beyond `max_age`.
         arg.is_none_or(|arg| arg > self.key_count)
     }
 
@@ -96,6 +103,7 @@ pub fn plan_resample(call: &TableCall, input: LogicalPlan, zone: Option<String>)
         return Err(PlannerError::new("RESAMPLE: linear without max_age is not supported", call.span).hint(hint));
     }
 
+    // By default, a key without new rows is repeated for `SILENT_STEPS_MAX` steps, but at least for `max_age`.
     let default_forget_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));
     let forget_ms = interval_argument_ms(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(default_forget_ms);
     let resample = Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] };
@@ -119,7 +127,7 @@ pub fn plan_set_event_time(call: &TableCall, input: LogicalPlan) -> Result<Logic
     )
 }
 
-/// The value of an INTERVAL parameter in milliseconds, if it is given.
+/// The value of an INTERVAL parameter in milliseconds, if it is given. Fails if it is less than `min_ms`.
 fn interval_argument_ms(call: &TableCall, parameter: &str, min_ms: i64) -> Result<Option<i64>, PlannerError> {
     let Some(arg) = call.args.iter().find(|arg| arg.parameter == parameter) else { return Ok(None) };
     match arg.value {

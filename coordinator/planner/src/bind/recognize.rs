@@ -1,4 +1,8 @@
 //! Plans `MATCH_RECOGNIZE` on top of its planned input.
+//!
+//! The rewrite of the syntax tree has replaced each item (a value read from the matched rows, such as `LAST(a.v)`) by a
+//! placeholder column. Here the items are resolved against the input's columns, and then the DEFINE conditions and the
+//! MEASURES against the placeholder columns.
 
 use super::columns::{find_column, find_time_attribute, ident_span};
 use crate::logical::pattern::{LogicalPattern, LogicalPatternVariable, MatchNode, ReadItem, TieBreakColumn};
@@ -107,6 +111,7 @@ fn bind_pattern_items(
             value => (Some(value), None),
         };
 
+        // An item can read only a column, so an expression as in `SUM(a.v * 2)` is computed beforehand.
         let column = match value {
             None => None,
             Some(Expr::Column(column)) => Some(column),

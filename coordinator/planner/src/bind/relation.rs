@@ -1,4 +1,7 @@
-//! Plans table functions in FROM as extension nodes on top of their planned input.
+//! Plans the FROM items that DataFusion cannot plan itself: UNNEST, tables with FOR SYSTEM_TIME AS OF, and table calls.
+//!
+//! A [`TableCall`] is a table function, MATCH_RECOGNIZE, STATE_TTL hint, EXCEPT ALL or INTERSECT ALL. The rewrite of
+//! the syntax tree has replaced each by a placeholder table, whose name holds the call's index.
 
 use super::window::plan_window_call;
 use super::{changelog, model, multiset, readings, recognize, tracking};
@@ -56,6 +59,8 @@ impl RelationPlanner for TableCalls {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
 
+        // `version` is the FOR SYSTEM_TIME AS OF clause. Its time has already been copied to the join condition, so the
+        // right side of a temporal join is planned as a plain table.
         if version.is_some() {
             let plan = if self.is_lookup_table(name) {
                 self.plan_lookup_scan(name)?
@@ -109,6 +114,7 @@ fn plan_unnest_argument(array: &Expr, context: &mut dyn RelationPlannerContext) 
         if let Expr::CompoundIdentifier(parts) = &*expr
             && is_unresolved(expr, context)
         {
+            // Try `table.column` as the start of the name, then `column`.
             let mut candidates = [2, 1]
                 .into_iter()
                 .filter(|length| *length < parts.len())
@@ -162,14 +168,15 @@ impl TableCalls {
             TableFunctionOutput::Resampled => readings::plan_resample(call, input, zone),
             TableFunctionOutput::EventTime => readings::plan_set_event_time(call, input),
             TableFunctionOutput::Recommendations => model::recommend::plan_ml_recommend(call, input),
-            TableFunctionOutput::Tracks => tracking::plan_track(call, input),
-            TableFunctionOutput::Crossings => tracking::plan_crossings(call, input),
+            TableFunctionOutput::Tracks => tracking::plan_object_tracking_call(call, input),
+            TableFunctionOutput::Crossings => tracking::plan_line_crossings_call(call, input),
         }
     }
 
     /// Whether FOR SYSTEM_TIME AS OF on this table is a lookup join against an external server, rather than a temporal
     /// join.
     fn is_lookup_table(&self, name: &ObjectName) -> bool {
+        // No table has a dotted name. `plan_lookup_scan` reports the error.
         let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
         self.tables
             .get(&ident.value)

@@ -1,4 +1,5 @@
-//! The settings in the MAP argument of a table function, and parsers for values that models take too.
+//! Reads a table function's settings, such as `MAP['keep', '2 s']`. If a key is repeated, its last value counts. Also
+//! has two value parsers for the options of `CREATE MODEL`.
 
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::error::PlannerError;

@@ -27,9 +27,11 @@ fn length_literal(length: u64) -> Expr {
 /// Truncates or pads a string to the length of its column, and removes the fraction of a TIMESTAMP(0), as in Flink.
 fn apply_length_constraint(value: Expr, constraint: LengthConstraint) -> Expr {
     match constraint {
+        // VARCHAR(n). With the maximum length it is the same as STRING.
         LengthConstraint::Most(length) if length < i32::MAX as u64 => {
             call_builtin(Builtin::Substring, vec![value, lit(1), length_literal(length)])
         }
+        // CHAR(n).
         LengthConstraint::Exactly(length) => {
             let truncated = call_builtin(Builtin::Substring, vec![value, lit(1), length_literal(length)]);
             call_builtin(Builtin::Rpad, vec![truncated, length_literal(length), lit(" ")])
@@ -130,6 +132,7 @@ fn cast_column_to_sink_field(
 
     let constraint =
         match table.find_column(&field.name).map_or(LengthConstraint::Any, |column| column.length_constraint) {
+            // The value is a TIMESTAMP(0) already, so it has no fraction to remove.
             LengthConstraint::Digits(_) if source.metadata().contains_key(WHOLE_SECONDS) => LengthConstraint::Any,
             declared => declared,
         };

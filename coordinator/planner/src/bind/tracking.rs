@@ -1,4 +1,8 @@
-//! Calls of `TRACK` and `CROSSINGS`.
+//! Plans two table functions for video analytics.
+//!
+//! `TRACK` follows detected objects from frame to frame, and gives each a lasting id. `CROSSINGS` reports when an
+//! object's position crosses a counting line, such as a doorway, and in which direction. For both, the setting `keep`
+//! is how long an object stays in state after it was last seen.
 
 use super::columns::{find_column, find_time_attribute, ident_span};
 use super::settings::{read_setting, reject_unknown_settings};
@@ -45,6 +49,7 @@ impl TableOperator for TrackTableFunction {
 /// `CROSSINGS` as an operator. Its arguments are the time, the position, the keys and the line.
 #[derive(Debug)]
 struct CrossingsTableFunction {
+    /// Positions closer to the line than this are ignored, so that jitter does not count as a crossing.
     margin: f64,
     keep_ms: u64,
     direction: Field,
@@ -56,6 +61,7 @@ impl TableOperator for CrossingsTableFunction {
     }
 
     fn arg_type(&self, arg: usize) -> Option<&DataType> {
+        // Arguments 1 and 2 are the position's x and y.
         matches!(arg, 1 | 2).then_some(&DataType::Float64)
     }
 
@@ -69,6 +75,7 @@ impl TableOperator for CrossingsTableFunction {
             time: args[0],
             x: args[1],
             y: args[2],
+            // The line column is the last of the keys.
             keys: args[3..].into(),
             margin,
             keep_ms,
@@ -76,7 +83,7 @@ impl TableOperator for CrossingsTableFunction {
     }
 }
 
-pub fn plan_track(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
+pub fn plan_object_tracking_call(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
     let time = find_event_time_column(call, &input)?;
     let [objects] = find_descriptor_columns_of_type(
         call,
@@ -106,7 +113,7 @@ fn parse_frame_count(text: &str) -> Option<u32> {
     text.parse::<u8>().ok().filter(|count| *count > 0).map(u32::from)
 }
 
-pub fn plan_crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
+pub fn plan_line_crossings_call(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan> {
     let [x, y] =
         find_descriptor_columns_of_type(call, &input, "POSITION", "two numeric columns", DataType::is_numeric)?;
     let mut args = [vec![find_event_time_column(call, &input)?, x, y], find_partition_columns(call, &input)?].concat();
@@ -122,6 +129,7 @@ pub fn plan_crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPla
         direction,
     };
 
+    // The line is either a DESCRIPTOR of a column or a string literal.
     let line = call.args.iter().find(|arg| arg.parameter == "LINE").expect("the parameter is required");
     let ArgumentValue::Text(text) = &line.value else {
         args.extend(find_descriptor_columns_of_type::<1>(call, &input, "LINE", "one STRING column", |ty| {
@@ -130,6 +138,7 @@ pub fn plan_crossings(call: &TableCall, input: LogicalPlan) -> Result<LogicalPla
         return build_operator_node(call, input, operator, args);
     };
 
+    // The operator reads the line from a column, so a literal is validated and then passed in a temporary one.
     CountingLine::parse(text).map_err(|problem| PlannerError::new(format!("CROSSINGS: {problem}"), line.span))?;
     let input_with_line = set_or_drop_line_column(call, input, Some(text))?;
     args.push(Column::new_unqualified(LINE));

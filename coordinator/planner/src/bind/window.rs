@@ -1,4 +1,4 @@
-//! Plans calls of the windowing table functions.
+//! Plans calls of the windowing table functions TUMBLE, HOP, CUMULATE and SESSION, and checks their intervals.
 
 use super::columns::{find_column, find_time_attribute};
 use crate::logical::nodes::WindowTvf;
@@ -22,11 +22,11 @@ pub fn plan_window_call(
 ) -> Result<LogicalPlan, PlannerError> {
     let name = &call.function;
     let mut column = None;
-    let mut lengths = Vec::new();
+    let mut intervals_ms = Vec::new();
     for arg in &call.args {
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
-            ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
+            ArgumentValue::Number(millis) => intervals_ms.push((*millis, arg.span)),
             ArgumentValue::Months(_)
             | ArgumentValue::Model(_)
             | ArgumentValue::StringMap(_)
@@ -43,7 +43,7 @@ pub fn plan_window_call(
     let window = if call.args.iter().any(|arg| matches!(arg.value, ArgumentValue::Months(_))) {
         build_calendar_window(call)?
     } else {
-        build_fixed_length_window(name, parameters, build_window, &lengths)?
+        build_fixed_length_window(name, parameters, build_window, &intervals_ms)?
     };
 
     // Windows follow UTC, unless the session has another time zone.
@@ -55,22 +55,23 @@ pub fn plan_window_call(
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
-/// Builds windows whose intervals, `lengths`, are all in milliseconds.
+/// Builds windows whose intervals are all in milliseconds, rather than months.
 fn build_fixed_length_window(
     name: &str,
     parameters: &[TableFunctionParameter],
     build_window: fn([i64; 3]) -> WindowKind,
-    lengths: &[(i64, SqlSpan)],
+    intervals_ms: &[(i64, SqlSpan)],
 ) -> Result<WindowKind, PlannerError> {
     // Window sizes, slides, steps and gaps must be positive; only offsets may be zero or negative.
     let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
-    if let Some((_, span)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
+    if let Some((_, span)) = intervals_ms.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
         let message = format!("{name} with a length of zero or less is not possible: its intervals must be positive");
         return Err(PlannerError::new(message, *span).hint("accepted: an INTERVAL of at least one millisecond"));
     }
 
-    if let ([step_parameter, _], [(step, _), (size, span), ..]) = (mandatory.as_slice(), lengths)
+    // Only HOP and CUMULATE have two mandatory intervals: the slide or step, then the size.
+    if let ([step_parameter, _], [(step, _), (size, span), ..]) = (mandatory.as_slice(), intervals_ms)
         && size % step != 0
     {
         let step_name = step_parameter.to_lowercase();
@@ -78,7 +79,8 @@ fn build_fixed_length_window(
             .hint(format!("accepted: {step_name} first, then a size that is a multiple of the {step_name}")));
     }
 
-    Ok(build_window(std::array::from_fn(|index| lengths.get(index).map_or(0, |(millis, _)| *millis))))
+    // The intervals are passed in the order of the parameters. An omitted offset is 0.
+    Ok(build_window(std::array::from_fn(|index| intervals_ms.get(index).map_or(0, |(millis, _)| *millis))))
 }
 
 /// Builds windows that have an interval in months.

@@ -1,4 +1,5 @@
-//! Temporal joins: `FOR SYSTEM_TIME AS OF` on a versioned table.
+//! Converts a planned join with `FOR SYSTEM_TIME AS OF` to a temporal join node, which matches each left row with one
+//! version of the right table's row: the one valid at the left row's event time, or the newest.
 
 use super::temporal::{TemporalNode, TemporalVersion};
 use super::time::{TimeAttributeKind, column_time_attribute};
@@ -24,7 +25,7 @@ pub fn build_temporal_join(
     };
     let right_time = (0..join.right.schema().fields().len())
         .find(|index| column_time_attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
-    let is_newest = left_time.is_none();
+    let joins_newest_row = left_time.is_none();
 
     let versions = match (left_time, right_time) {
         (None, _) => TemporalVersion::Newest(primary_key),
@@ -59,7 +60,7 @@ pub fn build_temporal_join(
         }
     }
 
-    if on.is_empty() && !is_newest {
+    if on.is_empty() && !joins_newest_row {
         return reject_join(
             span,
             "a join with FOR SYSTEM_TIME AS OF without an equality condition on the key is not supported".into(),

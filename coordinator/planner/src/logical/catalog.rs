@@ -1,7 +1,7 @@
-//! The catalog of a file's DDL: tables, views, models and functions. Names are case-sensitive, as in Flink.
+//! The catalog of the tables, views, models and functions that a SQL file declares. As in Flink, names are
+//! case-sensitive, except those of functions.
 //!
-//! Connectors and their options are not validated here: options remain strings until lowering parses them for a source
-//! or a sink.
+//! Connector options are not validated here. They remain strings until a source or sink is built from the table.
 
 use super::models::CatalogModel;
 use super::udf::UserFunctionMap;
@@ -149,7 +149,7 @@ impl CatalogTable {
         self.options.get("format").is_some_and(|format| format == "parquet")
     }
 
-    /// Whether a site drops the table's oldest rows when its buffer is full.
+    /// Whether an edge site drops the table's oldest rows when its buffer of unsent rows is full.
     pub fn drops_oldest_rows_when_full(&self) -> bool {
         UplinkOptions::parse(&mut TableOptions::new(&self.name, self.options.clone()))
             .is_ok_and(|uplink| uplink.drops_oldest)

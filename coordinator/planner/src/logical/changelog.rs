@@ -25,6 +25,7 @@ pub enum ChangelogDirection {
 pub struct ChangelogNode {
     pub input: Arc<LogicalPlan>,
     pub direction: ChangelogDirection,
+    /// The name of the `op` column, which holds the row kind.
     pub column: String,
     /// Pairs of a row kind and the string that represents it in the `op` column. In FROM_CHANGELOG several strings may
     /// mean the same kind.

@@ -1,10 +1,11 @@
-//! `JOIN t FOR SYSTEM_TIME AS OF o.proc_time AS d ON …` between the syntax tree and the logical plan.
+//! Carries `JOIN t FOR SYSTEM_TIME AS OF o.time AS d ON …` through DataFusion's planner, which ignores that clause.
 //!
-//! DataFusion's planner ignores FOR SYSTEM_TIME. So the rewrite of the syntax tree adds the time to the join's
-//! condition, as a marked call ([`add_as_of_marker`]) whose column is resolved like any other.
-//! [`resolve_system_time_joins`] removes the call from the planned join and checks its column. The right side of the
-//! join then scans a [`LookupSource`]: the optimizer treats it as any other join, and lowering recognises it by that
-//! source.
+//! Before planning, [`add_as_of_marker`] turns the condition into `marker(o.time) AND (…)`. The marker is a dummy
+//! function, so DataFusion resolves the time column like any other. After planning, [`resolve_system_time_joins`]
+//! removes the marker and checks the column.
+//!
+//! If `t` is in an external server, the result is a lookup join: an ordinary join whose right side scans a
+//! [`LookupSource`]. Otherwise it is a temporal join, which keeps the rows of `t` in state.
 
 use super::as_of;
 use super::catalog::{CatalogTable, scanned_table};
@@ -143,6 +144,8 @@ fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, 
         return Ok(VersionColumns { event_time: Some(column.clone()), key: vec![], span });
     }
 
+    // Without event time, the newest row of each key is joined. That needs processing time and a unique key of the
+    // right side, which is a table or else a view.
     let table = match join.right.as_ref() {
         LogicalPlan::SubqueryAlias(alias) => scanned_table(&alias.input),
         other => scanned_table(other),
@@ -168,8 +171,7 @@ fn cannot_be_looked_up_error(table: Option<&CatalogTable>, span: SqlSpan) -> Pla
         Some(table) => format!("table `{}` with 'connector' = '{}'", table.name, table.connector_name()),
         None => "a view".into(),
     };
-    let connectors: Vec<String> =
-        ef_connectors::names(TableUse::LookedUp).map(|connectors| format!("'{connectors}'")).collect();
+    let connectors: Vec<String> = ef_connectors::names(TableUse::LookedUp).map(|name| format!("'{name}'")).collect();
     let hint = format!(
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`, with a \
          table on {}, or with one that has a PRIMARY KEY (the newest row of each key is joined), or with bounded \

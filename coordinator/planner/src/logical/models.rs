@@ -1,4 +1,10 @@
-//! A declared model, and the table functions that use one as operators.
+//! Machine learning models declared by `CREATE MODEL`, and the `ML_` table functions that run as one operator.
+//!
+//! A model is a fixed file, or an entry of the model registry, whose version may change while the job runs. To score a
+//! row means to compute the model's prediction for it.
+//!
+//! Each table function holds a template of its operator. Column positions are known only after optimization, so
+//! `build_operator` receives them as one flat list, `args`, and distributes them to the template's fields.
 
 use super::nodes::TableOperator;
 use ef_proto::plan::{Bins, Change, Learn, LearnerConfig, ModelSpec, OperatorKind, Predict, PublishPolicy, Score};
@@ -21,9 +27,9 @@ pub struct TrainingSpec {
     pub learner: LearnerConfig,
     /// The declared model, with each OUTPUT column bound to an output of the learning algorithm.
     pub model: ModelSpec,
-    /// None for an algorithm that has no versions.
+    /// When the trained model is published to the registry as a new version. None if the algorithm never publishes.
     pub publish: Option<PublishPolicy>,
-    /// `'federated.min-rows'`, if the model is federated.
+    /// `'federated.min-rows'`, if the model is federated: trained from statistics that edge sites send instead of rows.
     pub federated_rows: Option<u64>,
 }
 
@@ -31,18 +37,18 @@ pub struct TrainingSpec {
 /// split keys, which assign rows to model versions during a rollout. Without split keys, the inputs are used for that.
 #[derive(Clone, Debug)]
 pub struct ScoreTableFunction {
-    /// The scoring operator, without the positions of its argument columns, which lowering fills in.
+    /// The template of the scoring operator.
     pub score: Score,
     /// All OUTPUT columns of the model, including those declared as METADATA.
     pub outputs: Vec<Field>,
 }
 
-/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, those of the
-/// label, time and reset columns that it has, then the PARTITION BY keys.
+/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, then the
+/// optional label, time, reset and site columns, then the PARTITION BY keys.
 #[derive(Debug)]
 pub struct LearnTableFunction {
     pub learn: Learn,
-    /// See [`Score::slow_ms`].
+    /// An inference call that takes longer counts against the model version during a rollout.
     pub slow_ms: u64,
 }
 
@@ -115,7 +121,7 @@ impl TableOperator for LearnTableFunction {
 
     fn build_operator(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.learn.model.inputs.len());
-        // The optional columns that the call has precede the keys, in this order.
+        // The template has `Some` for each optional column of the call. These columns precede the keys, in this order.
         let label = self.learn.label.map(|_| keys.remove(0));
         let time = self.learn.time.map(|_| keys.remove(0));
         let reset = self.learn.reset.map(|_| keys.remove(0));
@@ -130,6 +136,7 @@ impl TableOperator for LearnTableFunction {
     fn build_federated_scoring_operator(&self, args: &[usize]) -> Option<Score> {
         let reference = self.learn.federation.as_ref()?.reference.clone();
         let model = self.learn.model.clone();
+        // An empty METADATA key means that the model itself computes the output column.
         let metadata = vec![String::new(); model.outputs.len()];
         let args = args[..model.inputs.len()].to_vec();
         Some(Score { reference, model, metadata, split_keys: args.clone(), args, slow_ms: self.slow_ms })

@@ -195,8 +195,8 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
     /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
     fn build_operator(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
 
-    /// For a federated learner, which emits only sums: the operator that appends the columns, with the published
-    /// versions.
+    /// Builds the operator that appends a federated learner's predictions, using its published model versions. Such a
+    /// learner cannot append them itself, because it emits only training statistics. None for other functions.
     fn build_federated_scoring_operator(&self, _args: &[usize]) -> Option<ef_proto::plan::Score> {
         None
     }
@@ -289,12 +289,10 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        // A stateful operator depends on all earlier rows, so no predicate may be pushed down past it.
-        let pushable_count = if self.operator_for_comparison().has_state() || self.shared.is_some() {
-            0
-        } else {
-            self.input.schema().fields().len()
-        };
+        // A stateful operator depends on all earlier rows, and a shared one also serves queries with other filters. So
+        // no predicate may be pushed down past either.
+        let needs_all_rows = self.operator_for_comparison().has_state() || self.shared.is_some();
+        let pushable_count = if needs_all_rows { 0 } else { self.input.schema().fields().len() };
         self.schema.fields().iter().skip(pushable_count).map(|f| f.name().clone()).collect()
     }
 

@@ -1,14 +1,13 @@
-//! Represents CAST, TRY_CAST, LIKE, STARTSWITH, NULLIF and OVERLAPS as calls of functions that DataFusion cannot
-//! evaluate; only lowering translates them.
+//! Hides CAST, TRY_CAST, LIKE, STARTSWITH, NULLIF and OVERLAPS from DataFusion, whose semantics differ from Flink's.
+//! Each becomes an opaque call: a call of a dummy function whose name encodes the operation. DataFusion leaves it
+//! unchanged, and lowering (the translation of the logical plan to operators) restores the operation.
 //!
-//! DataFusion's own versions differ from Flink's. It folds constants by Arrow's rules, which format timestamps,
-//! booleans and doubles differently. It compares `CAST(x AS INT) = 1` as `x = 1.00`, although the cast loses digits. It
-//! omits casts from column names, so that `SUM(i)` and `SUM(CAST(i AS BIGINT))` get the same name. Its LIKE has a
-//! default escape character, also where it is derived from `starts_with(s, 'a')`. Its `nullif(a, b)` has the common
-//! type of a and b, not the type of a. DataFusion leaves unknown functions unchanged, so an explicit cast is such a
-//! call from the syntax tree until lowering, where it becomes a cast again.
+//! DataFusion would fold constants by Arrow's rules, which format timestamps, booleans and doubles differently. It
+//! compares `CAST(x AS INT) = 1` as `x = 1.00`, although the cast loses digits. It gives `SUM(i)` and
+//! `SUM(CAST(i AS BIGINT))` the same column name. Its LIKE has a default escape character, also where it is derived
+//! from `starts_with(s, 'a')`. Its `nullif(a, b)` has the common type of a and b, not the type of a.
 //!
-//! Casts that DataFusion's type coercion inserts are not hidden: they only widen.
+//! Casts that DataFusion's type coercion inserts only widen, so they are hidden only if they depend on the time zone.
 
 use crate::text::build;
 use crate::text::error::{PlannerError, SqlSpan};
@@ -252,6 +251,7 @@ impl ScalarUDFImpl for OpaqueUdf {
     /// Accepts any argument types. The cast or comparison is checked later, when operators are generated, so that the
     /// error has a SQL position.
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        // Fail on Arrow types that have no SQL type.
         args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         Ok(match (&self.operation, args) {
             // In NULLIF, an untyped NULL takes the type of the other argument. If the second argument coerces to the

@@ -1,5 +1,8 @@
-//! Logical plan node for `MATCH_RECOGNIZE`. Its conditions and measures are expressions over items (the values read
-//! from matched rows), which have their own schema, so DataFusion's rules do not see them.
+//! The logical plan node of `MATCH_RECOGNIZE`.
+//!
+//! An item is a value that is read from the matched rows, such as `LAST(a.v)` or `SUM(b.v)`. The DEFINE conditions and
+//! the MEASURES are expressions over a separate schema with one column per item. DataFusion's optimizer does not see
+//! these expressions, only the input columns that the items read.
 
 use super::nodes::{self, TimeAttribute};
 use crate::text::error::SqlSpan;
@@ -29,6 +32,7 @@ pub struct LogicalPattern {
     /// The MEASURES, as expressions over the values read from the matched rows.
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
+    /// The index of the variable that AFTER MATCH SKIP TO FIRST or TO LAST names.
     pub skip_variable: Option<usize>,
     pub within_ms: Option<u64>,
 }
@@ -46,6 +50,7 @@ pub struct LogicalPatternVariable {
 /// A value that MATCH_RECOGNIZE reads from the matched rows, such as `LAST(a.v)`, with its column resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadItem {
+    /// The index of the pattern variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
     pub read: PatternNavigation,
     /// The column that is read. None for COUNT(*).
@@ -116,6 +121,7 @@ impl UserDefinedLogicalNodeCore for MatchNode {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<MatchNode> {
+        // The columns arrive in the order in which `expressions` lists them.
         let mut columns = nodes::expect_columns(exprs)?.into_iter();
         let (Some(time), Some(input)) = (columns.next(), inputs.into_iter().next()) else {
             return Err(DataFusionError::Internal(

@@ -1,9 +1,13 @@
-//! Casts a timestamp to a string with as many fractional digits as Flink's type for it has: `TIMESTAMP '2025-12-31
-//! 00:00:00'` is a TIMESTAMP(0), also after it has passed through a view.
+//! Makes `CAST(timestamp AS STRING)` print as many fractional digits as in Flink. For example,
+//! `TIMESTAMP '2025-12-31 00:00:00'` is a TIMESTAMP(0) and prints without `.000`, even after passing through a view.
 //!
-//! Our types have only three precisions, so the precision is traced from the cast back to a literal, cast or declared
-//! column. This must happen before the optimizer folds literals. Lowering handles the cases that it can see in one
-//! expression.
+//! Our timestamp types store 3, 6 or 9 digits. So the SQL precision is traced from the cast back to a literal, cast or
+//! declared column, before the optimizer folds literals. The string is then shortened with SUBSTRING.
+//!
+//! Lowering, the later translation of the plan to operators, also infers a precision, but only within one expression. A
+//! cast is corrected here only if that inference would be wrong.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::catalog::{ColumnKind, WHOLE_SECONDS, scanned_table};
 use super::opaque::{self, OpaqueOperation};
@@ -29,7 +33,7 @@ struct Precision {
     digits: usize,
     /// Whether lowering finds the same number by itself.
     is_known_to_lowering: bool,
-    /// Whether added milliseconds or a UNION have raised the number, which lowering cannot see.
+    /// Whether added milliseconds or a UNION have increased the number, so that lowering might print too few digits.
     is_raised: bool,
 }
 
@@ -52,8 +56,8 @@ pub fn mark_millisecond_interval(interval: Expr) -> Expr {
     }
 }
 
-/// Whether an interval may come from `TIMESTAMPADD(MILLISECOND, …)`. If `is_folded`, [`mark_millisecond_interval`] has
-/// left no trace.
+/// Whether an interval may come from `TIMESTAMPADD(MILLISECOND, …)`. If `is_folded`, constant folding has removed the
+/// cast of [`mark_millisecond_interval`], so any literal with a fraction of a second counts.
 fn is_millisecond_interval(interval: &Expr, is_folded: bool) -> bool {
     match interval {
         Expr::Cast(marked) => interval_literal_nanos(&marked.expr).is_some(),
@@ -127,7 +131,7 @@ impl CastCorrection {
         if self.precision.is_raised
             && let Expr::ScalarFunction(call) = &mut cast
         {
-            // Lowering does not look behind a cast, so it keeps all digits.
+            // Wrap the timestamp in a cast to its own type. Lowering does not look inside it, and so prints all digits.
             call.args[0] =
                 opaque::build_opaque_cast(call.args[0].clone(), from_arrow_type(&self.timestamp_type)?, false)?;
         }
@@ -169,6 +173,7 @@ impl PrecisionTracer {
             Expr::Column(column) => self.input_column_precision(column, node),
             Expr::Cast(cast) if !matches!(cast.field.data_type(), Arrow::Timestamp(..)) => None,
             Expr::Cast(cast) => match cast.expr.as_ref() {
+                // A TIMESTAMP literal is planned as a cast of its string.
                 Expr::Literal(ScalarValue::Utf8(Some(text)), _) => {
                     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
                     Some(Precision::from_digits(fraction.bytes().take_while(u8::is_ascii_digit).count()))
@@ -225,9 +230,9 @@ impl PrecisionTracer {
     fn input_column_precision(&mut self, column: &Column, node: &LogicalPlan) -> Option<Precision> {
         let (input, index) =
             node.inputs().into_iter().find_map(|input| Some((input, input.schema().maybe_index_of_column(column)?)))?;
-        let is_marked = is_whole_seconds_column(input, index);
+        let is_whole_seconds = is_whole_seconds_column(input, index);
         self.output_column_precision(input, index)
-            .map(|precision| Precision { is_known_to_lowering: is_marked && precision.digits == 0, ..precision })
+            .map(|precision| Precision { is_known_to_lowering: is_whole_seconds && precision.digits == 0, ..precision })
     }
 
     /// The precision of the output column `index` of a plan.
@@ -246,10 +251,10 @@ impl PrecisionTracer {
                 let greatest =
                     greatest_precision(union.inputs.iter().map(|input| self.output_column_precision(input, index)));
                 // Lowering takes the column for a TIMESTAMP(0) as soon as one input is.
-                let marked_inputs = union.inputs.iter().filter(|input| is_whole_seconds_column(input, index)).count();
-                if (1..union.inputs.len()).contains(&marked_inputs)
-                    && greatest.is_none_or(|greatest| greatest.digits > 0)
-                {
+                let whole_second_inputs =
+                    union.inputs.iter().filter(|input| is_whole_seconds_column(input, index)).count();
+                let has_mixed_inputs = (1..union.inputs.len()).contains(&whole_second_inputs);
+                if has_mixed_inputs && greatest.is_none_or(|greatest| greatest.digits > 0) {
                     return Some(Precision { is_raised: true, ..greatest.unwrap_or(Precision::from_digits(9)) });
                 }
                 greatest
@@ -284,6 +289,7 @@ fn mark_unknown_to_lowering(precision: Precision) -> Precision {
     Precision { is_known_to_lowering: false, ..precision }
 }
 
+/// The greatest of the precisions. None, which means all stored digits, is greater than any other.
 fn greatest_precision(mut precisions: impl Iterator<Item = Option<Precision>>) -> Option<Precision> {
     let first = precisions.next()??;
     precisions.try_fold(first, |greatest, other| {

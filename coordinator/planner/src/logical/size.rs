@@ -1,4 +1,10 @@
-//! Limits for the size of a plan: views, WITH, and expressions that repeat their arguments multiply it.
+//! Rejects queries that would become too large to plan.
+//!
+//! Short SQL can expand exponentially. Each reference to a view or WITH query copies its plan, and some expressions
+//! repeat an argument: `x BETWEEN a AND b` becomes `x >= a AND x <= b`. The size of an expression is its number of tree
+//! nodes, which the limits and error messages call parts.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::opaque::{self, OpaqueOperation};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -19,16 +25,19 @@ use std::collections::HashMap;
 /// the third planner edition, it leaves such conditions where they are.
 const INLINED_PARTS_MAX: usize = 50_000;
 
+/// An expression may always expand to this multiple of its written size, even beyond [`PARTS_MAX`] nodes.
+const GROWTH_FACTOR_MAX: usize = 16;
+
 /// Rejects an expression that expands to many more nodes than its `written` form has.
 pub fn check_expression_size(expr: &Expr, written: &Expr) -> Result<(), PlannerError> {
-    let nodes_max = PARTS_MAX.max(count_nodes(written).written.saturating_mul(16));
+    let nodes_max = PARTS_MAX.max(count_nodes(written).written.saturating_mul(GROWTH_FACTOR_MAX));
     if count_nodes(expr).expanded > nodes_max { Err(too_large_error(first_column_span(expr))) } else { Ok(()) }
 }
 
 /// The number of nodes of an expression.
 struct NodeCount {
     written: usize,
-    /// The number after lowering has duplicated arguments, as for COALESCE or BETWEEN.
+    /// The number after arguments have been duplicated, as for COALESCE or BETWEEN.
     expanded: usize,
 }
 
@@ -82,6 +91,13 @@ pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), Pla
         return Err(too_many_operators_error(statement));
     }
 
+    let mut added_nodes = 0;
+    check_type_and_expression_sizes(plan, statement)
+        .and_then(|()| check_size_after_merging(plan, &[], 0, &mut added_nodes))
+        .map_err(|error| error.with_fallback_span(statement))
+}
+
+fn check_type_and_expression_sizes(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> {
     let mut result = Ok(());
     let _ = plan.apply_with_subqueries(|node| {
         result = node
@@ -99,8 +115,6 @@ pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), Pla
         Ok(if result.is_ok() { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     });
     result
-        .and_then(|()| check_size_after_merging(plan, &[], 0, &mut 0))
-        .map_err(|error| error.with_fallback_span(statement))
 }
 
 /// The depth of an expression, or any greater number than `depth_max` if it is deeper.
@@ -115,20 +129,20 @@ pub fn capped_expression_depth(expr: &Expr, depth_max: usize) -> usize {
     deepest + 1
 }
 
-/// Rejects a plan whose expressions become too large when the optimizer merges projections, and replaces the columns in
-/// a condition by the expressions that compute them: each `a + a AS a` doubles a condition on `a`.
+/// Rejects a plan whose expressions become too large when the optimizer merges projections and pushes conditions down.
+/// A pushed condition gets a copy of a column's expression for each use: `a + a AS a` doubles a condition on `a`.
 ///
-/// `uses` has, for each output column, how often the conditions above `plan` read it; it is empty if there are none.
-/// `parent_depth` is the depth of the expressions above `plan`, and `added_nodes` counts the nodes that the conditions
-/// gain.
+/// `output_uses` has, for each output column, how often the downstream conditions use it; it is empty if there are
+/// none. `parent_depth` is the depth of the downstream expressions, and `added_nodes` counts the nodes that the
+/// conditions gain.
 fn check_size_after_merging(
     plan: &LogicalPlan,
-    uses: &[usize],
+    output_uses: &[usize],
     parent_depth: usize,
     added_nodes: &mut usize,
 ) -> Result<(), PlannerError> {
-    let mut reads: HashMap<&Column, usize> = HashMap::new();
-    let (outputs, conditions): (&[Expr], _) = match plan {
+    let is_aggregate = matches!(plan, LogicalPlan::Aggregate(_));
+    let (outputs, condition): (&[Expr], _) = match plan {
         LogicalPlan::Projection(projection) => (&projection.expr, None),
         LogicalPlan::Aggregate(aggregate) => (&aggregate.group_expr, None),
         LogicalPlan::Filter(filter) => (&[], Some(&filter.predicate)),
@@ -136,42 +150,57 @@ fn check_size_after_merging(
         _ => (&[], None),
     };
 
-    let copies = outputs.iter().zip(uses.iter().copied()).filter(|(_, uses)| *uses > 0);
-    for (expr, times) in copies.chain(conditions.map(|condition| (condition, 1))) {
-        *added_nodes = added_nodes.saturating_add((times - 1).saturating_mul(count_nodes(expr).written));
+    // Count how often the conditions use each input column once they are pushed past this node.
+    let mut uses_by_column: HashMap<&Column, usize> = HashMap::new();
+    let used_outputs = outputs.iter().zip(output_uses.iter().copied()).filter(|(_, uses)| *uses > 0);
+    for (expr, copies) in used_outputs.chain(condition.map(|condition| (condition, 1))) {
+        // Only the copies after the first count as growth.
+        *added_nodes = added_nodes.saturating_add((copies - 1).saturating_mul(count_nodes(expr).written));
         for (column, count) in expr.column_refs_counts() {
-            let reads = reads.entry(column).or_default();
-            *reads = reads.saturating_add(count.saturating_mul(times));
+            let uses = uses_by_column.entry(column).or_default();
+            *uses = uses.saturating_add(count.saturating_mul(copies));
         }
     }
 
     let node_depth =
-        outputs.iter().chain(conditions).map(|expr| capped_expression_depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
-    let parent_depth = if matches!(plan, LogicalPlan::Aggregate(_)) { node_depth } else { parent_depth + node_depth };
-    if *added_nodes > INLINED_PARTS_MAX && !is_edition_at_least(PlannerEdition::Third) {
+        outputs.iter().chain(condition).map(|expr| capped_expression_depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
+    // Projections are not merged across an aggregate.
+    let merged_depth = if is_aggregate { node_depth } else { parent_depth + node_depth };
+    check_merged_limits(*added_nodes, merged_depth)?;
+
+    // Nodes that compute no columns pass those of their inputs through, in order.
+    let mut forwarded_uses = if outputs.is_empty() && !is_aggregate { output_uses } else { &[] };
+    for input in plan.inputs() {
+        let mut input_uses = vec![0; input.schema().fields().len()];
+        input_uses.iter_mut().zip(forwarded_uses).for_each(|(uses, forwarded)| *uses = *forwarded);
+        if matches!(plan, LogicalPlan::Join(_)) {
+            // The right input's columns follow those of the left input.
+            forwarded_uses = forwarded_uses.get(input_uses.len()..).unwrap_or_default();
+        }
+        for (column, count) in &uses_by_column {
+            if let Some(index) = input.schema().maybe_index_of_column(column) {
+                input_uses[index] = count.saturating_add(input_uses[index]);
+            }
+        }
+        check_size_after_merging(input, &input_uses, merged_depth, added_nodes)?;
+    }
+
+    check_subqueries_after_merging(plan, added_nodes)
+}
+
+fn check_merged_limits(added_nodes: usize, merged_depth: usize) -> Result<(), PlannerError> {
+    if added_nodes > INLINED_PARTS_MAX && !is_edition_at_least(PlannerEdition::Third) {
         let error = PlannerError::new("a condition has too many parts once its columns are expanded", SqlSpan::UNKNOWN);
         return Err(error.hint("accepted: fewer views or subqueries that each use a computed column several times"));
     }
-    if parent_depth > MERGED_DEPTH_MAX {
+    if merged_depth > MERGED_DEPTH_MAX {
         return Err(too_deep_error(SqlSpan::UNKNOWN));
     }
+    Ok(())
+}
 
-    // Nodes that compute no columns pass those of their inputs through, in order.
-    let mut forwarded_uses = if outputs.is_empty() && !matches!(plan, LogicalPlan::Aggregate(_)) { uses } else { &[] };
-    for input in plan.inputs() {
-        let mut uses = vec![0; input.schema().fields().len()];
-        uses.iter_mut().zip(forwarded_uses).for_each(|(uses, forwarded_uses)| *uses = *forwarded_uses);
-        if matches!(plan, LogicalPlan::Join(_)) {
-            forwarded_uses = forwarded_uses.get(uses.len()..).unwrap_or_default();
-        }
-        for (column, count) in &reads {
-            if let Some(index) = input.schema().maybe_index_of_column(column) {
-                uses[index] = count.saturating_add(uses[index]);
-            }
-        }
-        check_size_after_merging(input, &uses, parent_depth, added_nodes)?;
-    }
-
+/// Checks each subquery of a node as a plan of its own, without downstream conditions.
+fn check_subqueries_after_merging(plan: &LogicalPlan, added_nodes: &mut usize) -> Result<(), PlannerError> {
     let mut result = Ok(());
     let _ = plan.apply_subqueries(|subquery| {
         let subquery_plan =

@@ -1,5 +1,7 @@
-//! Scalar subqueries. DataFusion turns one into a join if it knows that the subquery has at most one row. Otherwise the
-//! subquery is wrapped in an "only row" aggregate, which lowering translates to an operator that fails on a second row.
+//! Ensures that each scalar subquery has at most one row, which DataFusion requires to turn it into a join.
+//!
+//! If that is not certain, `(SELECT v FROM t)` becomes `(SELECT only_row(v) FROM t)`. This internal aggregate runs as
+//! an operator that fails on a second row.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::tree_node::{Transformed, TreeNode};

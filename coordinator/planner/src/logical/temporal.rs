@@ -1,5 +1,7 @@
 //! Temporal join, `JOIN t FOR SYSTEM_TIME AS OF o.ts AS v ON …` on a versioned table `t`. It is a separate plan node,
 //! because no predicate may be pushed down past it.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::nodes;
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -89,6 +91,7 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<TemporalNode> {
+        // The order is that of `expressions`: the version columns, the pairs of join keys, then the filter.
         let mut exprs = exprs.into_iter();
         let columns = nodes::expect_columns(exprs.by_ref().take(self.versions.columns().len()).collect())?;
         let versions = match (&self.versions, columns.as_slice()) {

@@ -1,5 +1,7 @@
-//! User-defined functions (`CREATE FUNCTION`): their module's declarations, as DataFusion's planner sees them. The
-//! workers run them, and find them by [`CatalogFunction::reference`].
+//! Loads user-defined functions (`CREATE FUNCTION`) from WebAssembly modules, and declares them to DataFusion.
+//!
+//! A module lists the names and SQL types of its functions. The planner only checks calls against these types. The
+//! workers run the functions, and find them by [`CatalogFunction::reference`].
 
 use crate::contract::inspector::ModelInspector;
 use crate::functions::names;
@@ -34,6 +36,7 @@ const PREFIX: &str = "__own ";
 pub struct CatalogFunction {
     /// The function's name in `CREATE FUNCTION`.
     pub name: String,
+    /// Whether it is a scalar, aggregate or table function.
     pub form: UdfKind,
     pub arguments: Vec<DataType>,
     /// The result type. For a table function it is an array of rows.
@@ -78,7 +81,8 @@ pub fn load_user_function(
         let message = format!("'{path}' declares `{}` with the {part} `{text}`: {error}", declaration.name);
         PlannerError::new(message, source.span)
     };
-    let arguments = parse_supported_type_list(&declaration.arguments, false)
+    let has_names = false;
+    let arguments = parse_supported_type_list(&declaration.arguments, has_names)
         .map_err(|error| signature_error("arguments", &declaration.arguments, error))?;
     let result = parse_result_type(&declaration.result, declaration.form)
         .map_err(|error| signature_error("result", &declaration.result, error))?;
@@ -164,6 +168,7 @@ fn find_by_internal_name<'a>(name: &str, functions: &'a UserFunctionMap) -> Opti
     functions.get(name.strip_prefix(PREFIX)?)
 }
 
+/// Also finds table functions, which are planned as scalar functions that return an array of rows.
 pub fn find_scalar_udf(name: &str, functions: &UserFunctionMap) -> Option<Arc<ScalarUDF>> {
     let function = find_by_internal_name(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
     Some(Arc::new(ScalarUDF::from(UserFunctionAdapter::new(name, function))))

@@ -3,6 +3,9 @@
 //! DataFusion plans the right side of a join on its own. So UNNEST first becomes the scan of a table that holds its
 //! expression. Then [`resolve_unnest_joins`] replaces the join over that scan by one node, which pairs each row of the
 //! left side with each item of its array.
+//!
+//! The same node has two more uses: it repeats rows ([`repeat_rows`]), and it aggregates the items of each row's array
+//! ([`ItemAggregation`]).
 
 use super::nodes::required_input_columns;
 use crate::text::diagnose::convert_datafusion_error;
@@ -59,11 +62,13 @@ pub fn build_unnest_placeholder_scan(array: Expr, with_ordinality: bool, span: S
     LogicalPlanBuilder::scan("UNNEST", Arc::new(UnnestSource { array, with_ordinality, schema, span }), None)?.build()
 }
 
-/// Projects `columns` and repeats each row `times` times.
+/// Projects `columns` and repeats each row `times` times. The node gets the count in place of an array.
 pub fn repeat_rows(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, None, span)?;
+    let outer = false;
+    let with_ordinality = false;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], outer, with_ordinality, None, span)?;
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
@@ -76,8 +81,12 @@ pub fn resolve_unnest_joins(plan: LogicalPlan) -> Result<LogicalPlan, PlannerErr
         other => Ok(Transformed::no(other)),
     });
     let plan = resolved.map_err(|error| convert_datafusion_error(error, SqlSpan::UNKNOWN))?.data;
-    let mut unjoined_span = None;
+    reject_unjoined_unnest(plan)
+}
 
+/// Fails if a placeholder scan remains, which means that its UNNEST was not the right side of a join.
+fn reject_unjoined_unnest(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
+    let mut unjoined_span = None;
     let search = plan.apply_with_subqueries(|plan| {
         if let LogicalPlan::TableScan(scan) = plan
             && let Some(source) = scan.source.downcast_ref::<UnnestSource>()
@@ -164,10 +173,11 @@ pub struct UnnestNode {
     pub span: SqlSpan,
 }
 
-/// The body of a scalar subquery over UNNEST.
+/// The body of a subquery such as `(SELECT MAX(i.v) FROM UNNEST(t.items) AS i WHERE i.v > t.low)`. The node's input
+/// then has the forwarded columns, the outer columns (here a copy of `t.low`), and the array, in this order.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct ItemAggregation {
-    /// How many input columns before the array hold values that the subquery reads from its row.
+    /// The number of outer columns, which the subquery reads from the enclosing query's row.
     pub outer_columns: usize,
     /// Those columns, and then the item's.
     pub schema: DFSchemaRef,
@@ -206,7 +216,8 @@ impl UnnestNode {
     }
 }
 
-/// Follows a change of the array's type. Columns of a UNION get their common type only after binding.
+/// Sets the types of the item columns from the array's current type. That type changes when the inputs of a UNION are
+/// cast to their common type.
 pub fn update_item_types(items: &mut [(Option<TableReference>, FieldRef)], array: &ArrowField) -> Result<()> {
     for ((_, field), item) in
         items.iter_mut().zip(Unnest::items(&from_arrow_type(array.data_type())?).unwrap_or_default())

@@ -1,8 +1,12 @@
-//! `USING` and `NATURAL` in a RIGHT or FULL JOIN: an unqualified common column has the value of the side that has a
-//! row, but DataFusion reads the left column.
+//! Corrects the common columns of a RIGHT or FULL JOIN with `USING` or `NATURAL`.
 //!
-//! A qualified common column still means the column of that table. The rewrite of the syntax tree marks qualified names
-//! by a call that only this module knows.
+//! In `a FULL JOIN b USING (k)`, a plain `k` means the merged column `COALESCE(a.k, b.k)`, but DataFusion reads `a.k`.
+//! So a projection after the join overwrites `a.k` with the merged value, and keeps the original as an unmerged copy.
+//!
+//! Where the user wrote `a.k`, the query must read that copy. DataFusion plans `k` and `a.k` alike, so qualified names
+//! are wrapped in a dummy function, the marker, before planning. This file replaces each marker by its column.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::build;
@@ -76,6 +80,7 @@ fn resolve_using_columns_in_node(node: LogicalPlan) -> Result<LogicalPlan> {
     {
         return project_merged_using_columns(join, &node);
     }
+    // Drop the columns that were added only for the sort.
     match original_columns {
         Some(columns) => LogicalPlanBuilder::from(node).project(columns)?.build(),
         None => Ok(node),
@@ -160,6 +165,7 @@ fn prefer_unmerged_column(column: &Column, schema: Option<&DFSchema>) -> Column 
     if schema.is_some_and(|schema| schema.has_column(&unmerged)) { unmerged } else { column.clone() }
 }
 
+/// Adds the projection that overwrites each left USING column with the merged value, and appends the unmerged copies.
 fn project_merged_using_columns(join: &Join, node: &LogicalPlan) -> Result<LogicalPlan> {
     let mut exprs = Vec::new();
     let mut unmerged_copies = Vec::new();
@@ -170,6 +176,7 @@ fn project_merged_using_columns(join: &Join, node: &LogicalPlan) -> Result<Logic
             continue;
         };
         let unmerged = unmerged_column(&column);
+        // In a chain of joins, an earlier join may already have made the copy.
         if !node.schema().has_column(&unmerged) {
             unmerged_copies.push(left.clone().alias(unmerged.name));
         }

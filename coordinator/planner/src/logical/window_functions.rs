@@ -41,8 +41,10 @@ impl WindowUDFImpl for WindowFunctionStub {
     }
 
     fn field(&self, args: WindowUDFFieldArgs<'_>) -> Result<FieldRef> {
-        // LAG has the type of its value, and is NULL for the first row.
+        // ROW_NUMBER has no argument, and is a BIGINT that is never NULL. The others have the type of their first
+        // argument, and may be NULL.
         let value_type = args.input_fields().first().map(|field| field.data_type().clone());
-        Ok(Arc::new(Field::new(args.name(), value_type.clone().unwrap_or(DataType::Int64), value_type.is_some())))
+        let is_nullable = value_type.is_some();
+        Ok(Arc::new(Field::new(args.name(), value_type.unwrap_or(DataType::Int64), is_nullable)))
     }
 }

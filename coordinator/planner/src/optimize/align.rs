@@ -1,6 +1,8 @@
 //! Casts dates mixed with timestamps to timestamps of the same precision, which is Flink's least common type.
 //! DataFusion would choose nanoseconds, which end in 2262 and differ from the types of sinks. Also casts decimals mixed
 //! with doubles to doubles, where DataFusion would choose a decimal, which lacks their range.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use arrow_schema::{DataType as Arrow, TimeUnit};
@@ -32,6 +34,7 @@ pub fn align_operand_types_in_expr(expr: Expr, schema: &DFSchema) -> Result<Expr
 fn cast_operands_to_common_type(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
         let mut has_changed = cast_mixed_decimals_to_double(comparison_operands(&mut expr), schema);
+        // Besides compared values, the alternative results of an expression need a common type.
         let mut operands: Vec<&mut Expr> = match &mut expr {
             Expr::Case(case) => {
                 let then = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
@@ -46,6 +49,7 @@ fn cast_operands_to_common_type(expr: Expr, schema: &DFSchema) -> Result<Transfo
         has_changed |=
             cast_mixed_decimals_to_double(operands.iter_mut().map(|operand| &mut **operand).collect(), schema);
         let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
+        // Dates become timestamps with the finest unit among the other operands.
         let finest = types.iter().flatten().filter_map(timestamp_unit).max();
         let Some(unit) = finest else { return Ok(Transformed::new_transformed(expr, has_changed)) };
         for (operand, ty) in operands.iter_mut().zip(&types) {
@@ -81,7 +85,7 @@ fn comparison_operands(expr: &mut Expr) -> Vec<&mut Expr> {
     }
 }
 
-/// If the operands mix decimals and floating-point numbers, casts the decimals and FLOATs to DOUBLE.
+/// If the operands mix decimals and floating-point numbers, casts the decimals and FLOATs to DOUBLE and returns true.
 fn cast_mixed_decimals_to_double(operands: Vec<&mut Expr>, schema: &DFSchema) -> bool {
     let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
     let has_decimal = types.iter().flatten().any(|ty| matches!(ty, Arrow::Decimal128(..)));

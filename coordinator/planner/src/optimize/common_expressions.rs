@@ -21,6 +21,7 @@ impl OptimizerRule for ShareCommonExpressions {
             return self.0.rewrite(plan, config);
         }
 
+        // Try the rule on a copy, and discard the result if it has moved an OVER call out of its window node.
         let shared = self.0.rewrite(plan.clone(), config)?;
         let has_moved_call = shared.data.exists(|node| {
             Ok(matches!(node, LogicalPlan::Window(window) if !window.window_expr.iter().all(is_over_call)))

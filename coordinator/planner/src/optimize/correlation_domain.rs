@@ -2,6 +2,9 @@
 //!
 //! The subquery's domain is the set of distinct values of the outer columns that it reads. The domain is joined with
 //! the subquery's input table, and every later operator forwards the domain's columns.
+//!
+//! For `(SELECT MAX(v) FROM u WHERE u.x < t.x)`, the domain `d` is `SELECT DISTINCT x FROM t`. The subquery becomes
+//! `SELECT MAX(v), d.x FROM u JOIN d ON u.x < d.x GROUP BY d.x`, and `t` is left joined with that on `x`.
 
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_impl_err};
@@ -24,7 +27,7 @@ impl CorrelationDomain {
     pub(super) fn from_outer_references(
         subquery: &LogicalPlan,
         outer: &LogicalPlan,
-        number: usize,
+        subquery_number: usize,
     ) -> Result<Option<CorrelationDomain>> {
         let mut columns: Vec<(Column, String)> = Vec::new();
         for expr in subquery.all_out_ref_exprs() {
@@ -32,7 +35,7 @@ impl CorrelationDomain {
                 && outer.schema().has_column(&column)
                 && columns.iter().all(|(known, _)| *known != column)
             {
-                let name = format!("__outer_{number}_{}", columns.len());
+                let name = format!("__outer_{subquery_number}_{}", columns.len());
                 columns.push((column, name));
             }
         }
@@ -53,7 +56,9 @@ impl CorrelationDomain {
         subquery: &LogicalPlan,
         value_name: &str,
     ) -> Result<LogicalPlan> {
-        let plan = self.decorrelate_plan(subquery, true)?;
+        // The left join fills in NULL for a missing row.
+        let may_omit_null_row = true;
+        let plan = self.decorrelate_plan(subquery, may_omit_null_row)?;
         let keys = self.alias_domain_columns(plan.schema(), "")?;
         let right = project_first_column_as(plan, value_name, keys)?;
 
@@ -68,7 +73,7 @@ impl CorrelationDomain {
             return not_impl_err!("a {} JOIN with LATERAL is not supported", join.join_type);
         }
 
-        let right = self.decorrelate_plan(&join.right, false)?;
+        let right = self.decorrelate_keeping_all_rows(&join.right)?;
         let mut conditions = Vec::new();
         for (key, (outer_column, _)) in self.find_domain_columns(right.schema())?.into_iter().zip(&self.columns) {
             conditions.push(null_safe_equal(Expr::Column(outer_column.clone()), key));
@@ -128,10 +133,16 @@ impl CorrelationDomain {
             .collect()
     }
 
+    fn decorrelate_keeping_all_rows(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+        let may_omit_null_row = false;
+        self.decorrelate_plan(plan, may_omit_null_row)
+    }
+
     /// Decorrelates a subquery plan: rewrites it to produce its rows for each distinct combination of the outer values
     /// that it reads, with those values appended as columns. `may_omit_null_row` means that a missing row is equivalent
     /// to a row of NULLs.
     fn decorrelate_plan(&self, plan: &LogicalPlan, may_omit_null_row: bool) -> Result<LogicalPlan> {
+        // An uncorrelated plan has the same rows for each row of the domain.
         if !self.is_referenced_by(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
         }
@@ -148,8 +159,9 @@ impl CorrelationDomain {
                 LogicalPlanBuilder::from(input).filter(condition)?.build()
             }
             LogicalPlan::Projection(projection) => {
-                let keeps_nulls = may_omit_null_row && projection.expr.iter().all(is_plain_column);
-                let input = self.decorrelate_plan(&projection.input, keeps_nulls)?;
+                // A computed column, such as `COALESCE(v, 0)`, could turn a row of NULLs into values.
+                let input_may_omit_null_row = may_omit_null_row && projection.expr.iter().all(is_plain_column);
+                let input = self.decorrelate_plan(&projection.input, input_may_omit_null_row)?;
                 let mut exprs = self.resolve_keeping_names(&projection.expr, plan, input.schema())?;
                 exprs.extend(self.find_domain_columns(input.schema())?);
                 LogicalPlanBuilder::from(input).project(exprs)?.build()
@@ -160,10 +172,10 @@ impl CorrelationDomain {
             }
             LogicalPlan::Subquery(subquery) => self.decorrelate_plan(&subquery.subquery, may_omit_null_row),
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                LogicalPlanBuilder::from(self.decorrelate_plan(input, false)?).distinct()?.build()
+                LogicalPlanBuilder::from(self.decorrelate_keeping_all_rows(input)?).distinct()?.build()
             }
             LogicalPlan::Union(union) => {
-                let mut inputs = union.inputs.iter().map(|input| self.decorrelate_plan(input, false));
+                let mut inputs = union.inputs.iter().map(|input| self.decorrelate_keeping_all_rows(input));
                 let Some(first) = inputs.next() else {
                     return not_impl_err!("a UNION in a correlated subquery has no inputs");
                 };
@@ -171,7 +183,7 @@ impl CorrelationDomain {
             }
             LogicalPlan::Join(join) => self.decorrelate_join(join, plan),
             LogicalPlan::Aggregate(aggregate) => {
-                let input = self.decorrelate_plan(&aggregate.input, false)?;
+                let input = self.decorrelate_keeping_all_rows(&aggregate.input)?;
                 let mut groups = self.find_domain_columns(input.schema())?;
                 groups.extend(self.resolve_keeping_names(&aggregate.group_expr, plan, input.schema())?);
                 let calls = self.resolve_keeping_names(&aggregate.aggr_expr, plan, input.schema())?;
@@ -214,6 +226,8 @@ impl CorrelationDomain {
             return LogicalPlanBuilder::from(grouped).project(results)?.build();
         }
 
+        // Left join the domain with the groups, to restore the outer values that have no group. The suffix
+        // distinguishes the two copies of the domain's columns.
         results.extend(self.alias_domain_columns(grouped.schema(), "_found")?);
         let right = LogicalPlanBuilder::from(grouped).project(results)?.build()?;
         let conditions =
@@ -237,11 +251,17 @@ impl CorrelationDomain {
     }
 
     fn decorrelate_join(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
-        let keeps_left = !matches!(join.join_type, JoinType::Right | JoinType::Full);
-        let keeps_right = matches!(join.join_type, JoinType::Inner | JoinType::Right);
+        // It is enough to add the domain to one input, if the other is uncorrelated and the join never pads the
+        // domain's columns with NULLs.
+        let left_can_carry_domain = !matches!(join.join_type, JoinType::Right | JoinType::Full);
+        let right_can_carry_domain = matches!(join.join_type, JoinType::Inner | JoinType::Right);
         let (left, right) = match (self.is_referenced_by(&join.left), self.is_referenced_by(&join.right)) {
-            (_, false) if keeps_left => (self.decorrelate_plan(&join.left, false)?, join.right.as_ref().clone()),
-            (false, true) if keeps_right => (join.left.as_ref().clone(), self.decorrelate_plan(&join.right, false)?),
+            (_, false) if left_can_carry_domain => {
+                (self.decorrelate_keeping_all_rows(&join.left)?, join.right.as_ref().clone())
+            }
+            (false, true) if right_can_carry_domain => {
+                (join.left.as_ref().clone(), self.decorrelate_keeping_all_rows(&join.right)?)
+            }
             _ => return self.decorrelate_both_join_inputs(join, plan),
         };
 
@@ -261,9 +281,10 @@ impl CorrelationDomain {
             );
         }
 
+        // `LEFT JOIN … ON TRUE` itself turns a missing right row into a row of NULLs.
         let is_unconditional = join.on.is_empty() && join.filter.iter().all(|condition| *condition == lit(true));
         let may_omit_null_row = join.join_type == JoinType::Left && is_unconditional;
-        let left = self.decorrelate_plan(&join.left, false)?;
+        let left = self.decorrelate_keeping_all_rows(&join.left)?;
         let right = self.decorrelate_plan(&join.right, may_omit_null_row)?;
 
         let keys = self.alias_domain_columns(right.schema(), "_right")?;

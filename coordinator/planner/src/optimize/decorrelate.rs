@@ -6,6 +6,8 @@
 //! The domain is joined with the subquery's input table, every later operator forwards the domain's columns, and the
 //! outer query is joined with the result on these columns. [`subquery_predicates`] has already rewritten all other
 //! subqueries to scalar ones. A `LATERAL` table is handled the same way, but all of its rows are joined.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::correlation_domain::{CorrelationDomain, project_first_column_as};
 use super::subquery_predicates;
@@ -131,6 +133,7 @@ impl NodeDecorrelator<'_> {
         } else if matches!(self.node, LogicalPlan::Aggregate(_)) {
             self.precomputed_values.push(Expr::ScalarSubquery(subquery).alias(&name));
         } else {
+            // DataFusion's rules handle an uncorrelated subquery.
             return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
         }
         Ok(Transformed::yes(ident(name)))
@@ -185,12 +188,15 @@ pub fn is_fully_decorrelated(before: &LogicalPlan, after: &LogicalPlan) -> Resul
     after.apply_with_subqueries(|node| {
         is_decorrelated &= match node {
             LogicalPlan::Join(join) => {
+                // A mark join, which appends whether each row has a match, has no streaming operator.
                 let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-                let lacks_rows = join.null_aware
+                // DataFusion plans NOT IN as a null-aware anti join. That considers all rows of the subquery, whereas a
+                // correlated NOT IN must consider only those for the current outer row.
+                let is_wrong_not_in = join.null_aware
                     && has_correlated_not_in
                     && !joins_windowed_inputs(join)
                     && is_edition_at_least(PlannerEdition::Second);
-                !is_mark_join && !lacks_rows
+                !is_mark_join && !is_wrong_not_in
             }
             _ => true,
         };
@@ -201,8 +207,8 @@ pub fn is_fully_decorrelated(before: &LogicalPlan, after: &LogicalPlan) -> Resul
     Ok(is_decorrelated)
 }
 
-/// Whether this is a NOT IN between windowed inputs. Lowering removes the window bounds from its keys and joins window
-/// by window.
+/// Whether this is a NOT IN between windowed inputs, whose keys are the two window bounds and the compared value. It
+/// runs window by window, so a correlation by the bounds is handled correctly.
 fn joins_windowed_inputs(join: &Join) -> bool {
     join.on.len() > 2 && contains_window_tvf(&join.left) && contains_window_tvf(&join.right)
 }

@@ -1,5 +1,8 @@
 //! Keeps `x / (SELECT COUNT(*) FROM t)` from failing the job. The count is 0 until the first row of `t` arrives, which
 //! may be after the first `x`, so a division by such a 0 gives NULL, which a later update corrects.
+//!
+//! The count may reach the divisor through projections, joins and subqueries, so each column is traced to its origin. A
+//! divisor `d` that depends on a count is guarded: it becomes `CASE WHEN d <> 0 THEN d END`.
 
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, Result, ScalarValue};
@@ -26,7 +29,8 @@ struct TracedInput {
     is_from_count: Vec<bool>,
 }
 
-/// `outer`: the inputs of the queries around `plan`, if that is a subquery.
+/// Guards the divisions in a plan and its subqueries. If `plan` is itself a subquery, `outer` has the inputs of the
+/// enclosing queries, innermost first.
 fn guard_divisions_in_plan(
     plan: LogicalPlan,
     count_columns: &HashSet<String>,
@@ -36,6 +40,7 @@ fn guard_divisions_in_plan(
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let original = node.clone();
+        // Tracing walks all upstream nodes, so it runs only if this node has a division or a subquery.
         let inputs = LazyCell::new(|| trace_counts_in_inputs(&original, count_columns, outer));
         let node = node.map_subqueries(|subquery| {
             guard_divisions_in_plan(subquery, count_columns, &[&inputs[..], outer].concat())
@@ -107,6 +112,7 @@ fn flag_columns_derived_from_counts(
                 LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
                     inputs.iter().any(|input| input.is_from_count[index])
                 }
+                // Other nodes forward an input column, or append one that is named after its expression.
                 _ => is_column_derived_from_count(&inputs, &column).unwrap_or_else(|| {
                     exprs.iter().any(|expr| expr.qualified_name().1 == column.name && is_from_count(expr))
                 }),

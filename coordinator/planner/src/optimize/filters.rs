@@ -2,6 +2,8 @@
 //!
 //! Below a projection, a condition repeats the expression of each column that it reads. Over views that each use a
 //! computed column twice, it would double with every view.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use datafusion_common::Result;

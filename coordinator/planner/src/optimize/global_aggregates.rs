@@ -3,6 +3,10 @@
 //! In SQL such an aggregate always has a row: `(SELECT COUNT(*) + 1 FROM empty)` is 1. On a stream, the operator emits
 //! nothing before its first input. So the outer query is left joined with the bare aggregate, a missing COUNT is
 //! replaced by 0, and the subquery's SELECT list and HAVING are evaluated after the join.
+//!
+//! The example becomes `COALESCE(g.n, 0) + 1` over `… LEFT JOIN (SELECT COUNT(*) AS n FROM empty) AS g ON TRUE`.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::divisors;
 use super::subquery_predicates::{self, negate_if};
@@ -30,9 +34,9 @@ pub fn join_global_aggregate_subqueries(plan: LogicalPlan) -> Result<LogicalPlan
 /// An optimizer rule that does the same for subqueries that simplification has made uncorrelated, as in `u.k = t.k AND
 /// 1 = 0`.
 #[derive(Debug)]
-pub struct JoinSimplified;
+pub struct JoinGlobalAggregates;
 
-impl OptimizerRule for JoinSimplified {
+impl OptimizerRule for JoinGlobalAggregates {
     fn name(&self) -> &str {
         "join_simplified_global_aggregates"
     }
@@ -81,6 +85,7 @@ fn join_aggregates_with_prefix(plan: LogicalPlan, prefix: &str) -> Result<Transf
             .map_children(|input| outer.join_pending_aggregates(input).map(Transformed::yes))?
             .data
             .recompute_schema()?;
+        // Filters and joins forward all input columns, so only they need a projection that drops the joined ones.
         if !matches!(node, Filter(_) | Join(_)) {
             return Ok(Transformed::yes(node));
         }
@@ -102,6 +107,7 @@ struct GlobalSubquery {
 }
 
 impl GlobalSubquery {
+    /// Splits a subquery into its aggregate and expressions over that. None if the subquery has another form.
     fn from_plan(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
         let mut chain = Vec::new();
         let mut node = subquery;
@@ -122,6 +128,7 @@ impl GlobalSubquery {
         let mut value = Expr::Column(first);
         let mut condition = None::<Expr>;
 
+        // Walk from the subquery's output to the aggregate, and restate `value` and `condition` over each node's input.
         for node in chain {
             let exprs = match node {
                 LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
@@ -136,7 +143,7 @@ impl GlobalSubquery {
                 condition = condition.into_iter().chain([filter.predicate.clone().is_true()]).reduce(Expr::and);
             }
 
-            // Each `a + a AS a` doubles the expressions.
+            // Each `a + a AS a` doubles the expressions. With a literal as the written form, the fixed limit applies.
             if let Err(error) =
                 condition.iter().chain([&value]).try_for_each(|expr| size::check_expression_size(expr, &lit(1)))
             {
@@ -266,6 +273,7 @@ impl OuterQuery<'_> {
             };
 
             let Some(global) = GlobalSubquery::from_plan(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
+            // DataFusion's own left join gives NULL for a missing row, which is right for such a subquery.
             let equals_missing_row = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
             if equals_missing_row || !is_edition_at_least(PlannerEdition::Third) {
                 return Ok(Transformed::no(expr));
@@ -277,17 +285,19 @@ impl OuterQuery<'_> {
             let has_row = condition
                 .map(|condition| self.move_expr_to_outer_query(condition, &aggregate, &columns))
                 .transpose()?;
-            let for_any_row = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
+            let and_has_row = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
 
             Ok(Transformed::yes(match expr {
-                Expr::Exists(Exists { negated, .. }) => negate_if(negated, for_any_row(lit(true))),
+                Expr::Exists(Exists { negated, .. }) => negate_if(negated, and_has_row(lit(true))),
                 Expr::InSubquery(InSubquery { expr, negated, .. }) => {
-                    negate_if(negated, for_any_row((*expr).eq(value)))
+                    negate_if(negated, and_has_row((*expr).eq(value)))
                 }
                 Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
+                    // ALL is true unless there is a row that fails the comparison.
                     let is_all = quantifier == SetQuantifier::All;
-                    negate_if(is_all, for_any_row(negate_if(is_all, binary_expr(*expr, op, value))))
+                    negate_if(is_all, and_has_row(negate_if(is_all, binary_expr(*expr, op, value))))
                 }
+                // A scalar subquery is NULL if its HAVING removes the row.
                 _ => match &has_row {
                     Some(has_row) => when(has_row.clone(), value).end()?,
                     None => value,
@@ -296,7 +306,8 @@ impl OuterQuery<'_> {
         })
     }
 
-    /// The expressions for the columns of a subquery's aggregate after the join.
+    /// Queues a subquery's aggregate for the join, unless an equal one is queued. Returns the expressions that read its
+    /// columns after the join, with 0 for a missing count.
     fn register_aggregate_columns(&mut self, global: &GlobalSubquery) -> Result<Vec<Expr>> {
         let existing = self.aggregates.iter().position(|known| *known == global.aggregate);
         let aggregate_index = existing.unwrap_or(self.aggregates.len());

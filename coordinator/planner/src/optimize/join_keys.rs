@@ -3,6 +3,8 @@
 //! DataFusion's rule for this also decides, once for all keys of a join, whether NULL equals NULL. Other rules later
 //! add keys and reorder joins, so that `=` would match NULLs, or `IS NOT DISTINCT FROM` would not. Therefore `IS NOT
 //! DISTINCT FROM` keys are extracted last, after all other rules have run.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use datafusion_common::tree_node::Transformed;
@@ -14,9 +16,9 @@ use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
 
 /// An optimizer rule that extracts join keys only from `=` conditions.
 #[derive(Debug, Default)]
-pub struct ExtractEqual(ExtractEquijoinPredicate);
+pub struct ExtractEqualityKeys(ExtractEquijoinPredicate);
 
-impl OptimizerRule for ExtractEqual {
+impl OptimizerRule for ExtractEqualityKeys {
     fn name(&self) -> &str {
         "extract_equal"
     }
@@ -36,6 +38,7 @@ impl OptimizerRule for ExtractEqual {
             LogicalPlan::Join(join) => join.null_equality == NullEquality::NullEqualsNull,
             _ => false,
         };
+        // The rule has chosen `IS NOT DISTINCT FROM` keys. Leave those to `extract_null_safe_join_keys`.
         if extracted.transformed && matches_nulls && is_edition_at_least(PlannerEdition::Second) {
             return Ok(Transformed::no(plan));
         }

@@ -39,8 +39,9 @@ pub fn analyze(plan: LogicalPlan) -> Result<LogicalPlan> {
     Analyzer::new().execute_and_check(align::align_operand_types_in_plan(plan)?, &OPTIONS, |_, _| {})
 }
 
-/// Optimises the plan for lowering. If DataFusion's rules leave a subquery, [`decorrelate`] replaces it by joins first.
-/// If the session's time zone is not UTC, DataFusion must not evaluate casts between local times and instants.
+/// Optimizes a logical plan. If DataFusion's rules cannot remove its subqueries correctly, starts again and lets
+/// [`decorrelate`] replace them by joins first. If the session's time zone is not UTC, DataFusion must not evaluate
+/// casts between local times and instants.
 pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<LogicalPlan> {
     // Only a plan with subqueries may have to be optimised a second time, so clone only such a plan: shared ownership
     // would make the rules copy every node.
@@ -56,6 +57,8 @@ pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<Logica
         return optimized;
     }
 
+    // The first attempt leaves simple EXISTS and IN to DataFusion's semi joins; the second replaces them too. If both
+    // fail, DataFusion's own result is returned.
     for includes_semi_joins in [false, true] {
         let decorrelated = match decorrelate::decorrelate_subqueries(plan.clone(), includes_semi_joins) {
             Err(too_large @ DataFusionError::External(_)) => return Err(too_large),
@@ -81,7 +84,7 @@ fn apply_optimizer_rules(plan: LogicalPlan, has_session_time_zone: bool) -> Resu
         Arc::new(ReplaceDistinctWithAggregate::new()),
         Arc::new(DecorrelatePredicateSubquery::new()),
         Arc::new(ScalarSubqueryToJoin::new()),
-        Arc::new(join_keys::ExtractEqual::default()),
+        Arc::new(join_keys::ExtractEqualityKeys::default()),
         Arc::new(EliminateDuplicatedExpr::new()),
         Arc::new(EliminateCrossJoin::new()),
         Arc::new(EliminateOuterJoin::new()),
@@ -91,7 +94,7 @@ fn apply_optimizer_rules(plan: LogicalPlan, has_session_time_zone: bool) -> Resu
     ];
     if has_subquery {
         // It must follow `SimplifyExpressions`, and precede the rules that turn subqueries into joins.
-        rules.insert(2, Arc::new(global_aggregates::JoinSimplified));
+        rules.insert(2, Arc::new(global_aggregates::JoinGlobalAggregates));
     }
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
     let optimizer = Optimizer::with_rules(rules);

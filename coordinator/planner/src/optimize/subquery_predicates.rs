@@ -1,4 +1,9 @@
 //! Rewrites `EXISTS`, `IN`, `ANY` and `ALL` to scalar subqueries, with SQL's three-valued logic.
+//!
+//! `EXISTS (q)` becomes `(SELECT MAX(1) FROM q) IS NOT NULL`. `x IN (q)` applies the same test to the rows of `q` where
+//! `x = item`; an item is a value of the subquery's only column. `outer` is the schema of the enclosing query.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::LIBRARY;
@@ -57,7 +62,8 @@ pub fn rewrite_subqueries_in_condition(expr: Expr, outer: &DFSchema, is_scalar_o
     if is_scalar_only {
         rewrite_to_scalar_subqueries(expr, outer)
     } else {
-        rewrite_subqueries_in_operand(expr, outer, true)
+        let is_conjunct = true;
+        rewrite_subqueries_in_operand(expr, outer, is_conjunct)
     }
 }
 
@@ -75,11 +81,11 @@ fn rewrite_subqueries_in_operand(expr: Expr, outer: &DFSchema, is_conjunct: bool
         Expr::Not(inner) if is_conjunct => match *inner {
             Expr::InSubquery(predicate) => {
                 let negated = !predicate.negated;
-                rewrite_subqueries_in_operand(Expr::InSubquery(InSubquery { negated, ..predicate }), outer, true)
+                rewrite_subqueries_in_operand(Expr::InSubquery(InSubquery { negated, ..predicate }), outer, is_conjunct)
             }
             Expr::Exists(predicate) => {
                 let negated = !predicate.negated;
-                rewrite_subqueries_in_operand(Expr::Exists(Exists { negated, ..predicate }), outer, true)
+                rewrite_subqueries_in_operand(Expr::Exists(Exists { negated, ..predicate }), outer, is_conjunct)
             }
             other => rewrite_to_scalar_subqueries(not(other), outer),
         },
@@ -91,6 +97,8 @@ fn rewrite_subqueries_in_operand(expr: Expr, outer: &DFSchema, is_conjunct: bool
         {
             Ok(supported)
         }
+        // NULL acts like FALSE here, so one test is enough: IN needs an equal item, and NOT IN fails on any item whose
+        // comparison is TRUE or NULL.
         Expr::InSubquery(InSubquery { expr, subquery, negated }) if is_conjunct || !negated => {
             let items = alias_subquery_as_items(&subquery.subquery)?;
             let comparison = compare_with_subquery_item(&expr, Operator::Eq, outer)?;
@@ -101,6 +109,7 @@ fn rewrite_subqueries_in_operand(expr: Expr, outer: &DFSchema, is_conjunct: bool
         Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) if is_conjunct => {
             let items = alias_subquery_as_items(&subquery.subquery)?;
             let comparison = compare_with_subquery_item(&expr, op, outer)?;
+            // ANY needs an item that passes the comparison. ALL needs the absence of items that do not pass it.
             let is_all = quantifier == SetQuantifier::All;
             let rows = filter_subquery(&items, if is_all { comparison.is_not_true() } else { comparison })?;
             // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
@@ -125,6 +134,7 @@ pub fn rewrite_to_scalar_subqueries(expr: Expr, outer: &DFSchema) -> Result<Expr
             }
             Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
                 SetQuantifier::Any => (build_any_comparison(&expr, &subquery.subquery, op, outer)?, false),
+                // `x < ALL (q)` is `NOT (x >= ANY (q))`.
                 SetQuantifier::All => {
                     (build_any_comparison(&expr, &subquery.subquery, negate_comparison(op)?, outer)?, true)
                 }
@@ -154,8 +164,8 @@ pub fn negate_if(is_negated: bool, expr: Expr) -> Expr {
 
 /// A never-NULL expression for whether the subquery has a row.
 fn build_has_rows_test(subquery: &LogicalPlan) -> Result<Expr> {
-    let one = LIBRARY.aggregates["max"].call(vec![lit(1)]).alias("__row");
-    let plan = LogicalPlanBuilder::from(subquery.clone()).aggregate(Vec::<Expr>::new(), vec![one])?.build()?;
+    let max_of_one = LIBRARY.aggregates["max"].call(vec![lit(1)]).alias("__row");
+    let plan = LogicalPlanBuilder::from(subquery.clone()).aggregate(Vec::<Expr>::new(), vec![max_of_one])?.build()?;
     Ok(Expr::ScalarSubquery(as_subquery(plan)).is_not_null())
 }
 

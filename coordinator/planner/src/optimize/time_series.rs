@@ -1,5 +1,10 @@
-//! Keeps the time-series aggregates that no outer query reads. They can give a window without rows a result, so
-//! removing one as an unused column would remove rows.
+//! Keeps the optimizer from pruning gap-filling aggregates that no outer query reads.
+//!
+//! A gap-filling aggregate, such as a time-weighted mean, has a result even for a window without rows. Removing it as
+//! an unused column would also remove the results of these windows. If the optimizer has done so, it runs again with
+//! each such aggregation pinned: wrapped in an [`AllColumns`] node, which is removed afterwards.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::time_series::as_time_series_call;
@@ -52,6 +57,7 @@ fn count_gap_filling_calls_in_plan(plan: &LogicalPlan) -> Result<usize> {
 fn count_gap_filling_calls(node: &LogicalPlan) -> usize {
     let LogicalPlan::Aggregate(aggregate) = node else { return 0 };
     let calls = aggregate.aggr_expr.iter().filter_map(as_time_series_call);
+    // Gaps are filled by the functions that hold a value until the next reading, and by a counter's increase and rate.
     calls.filter(|(call, _)| call.measure.holds() || call.measure.is_counter()).count()
 }
 

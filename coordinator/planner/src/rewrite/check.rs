@@ -37,6 +37,7 @@ pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), Pl
         return Err(unsupported("this LIMIT", limit.span(), "accepted: LIMIT n, LIMIT n OFFSET m"));
     }
 
+    // `replace_fetch_with_limit` has already removed the supported form.
     if query.fetch.is_some() {
         return Err(unsupported("this FETCH", span, "accepted: FETCH FIRST n ROWS ONLY, without a LIMIT"));
     }
@@ -145,13 +146,14 @@ const WINDOWED: [&str; 4] = ["ROW_NUMBER", "RANK", "DENSE_RANK", "LAG"];
 const OVER_HINT: &str =
     "accepted: aggregates, LAG, ROW_NUMBER, RANK and DENSE_RANK with OVER (PARTITION BY k ORDER BY ts)";
 
-/// Checks a call before its arguments are rewritten. `is_user_defined` is whether the file declares a function of this
-/// name.
+/// Checks a call before its arguments are rewritten. `scalar_only` forbids aggregates, as in a column definition.
+/// `is_user_defined` is whether the SQL file declares a function of this name.
 pub fn check_call_supported(function: &Function, scalar_only: bool, is_user_defined: bool) -> Result<(), PlannerError> {
     let span = function.span();
     let name = function.name.to_string().to_uppercase();
     match &function.over {
         Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. })) if supports_over_clause(&name) => {}
+        // All defined windows have been inlined, so a remaining name is unknown.
         Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
             return Err(unknown_window_error(name));
         }

@@ -1,5 +1,8 @@
-//! Rewrites the tables of a FROM clause. Table functions, MATCH_RECOGNIZE and inputs with a STATE_TTL hint become
-//! placeholders for [`TableCall`]s.
+//! Rewrites the tables of a FROM clause.
+//!
+//! DataFusion cannot plan table functions, MATCH_RECOGNIZE, or inputs with a STATE_TTL hint. Each of these is moved
+//! into a [`TableCall`], which is planned separately, and a placeholder table takes its place. For example,
+//! `FROM TABLE(TUMBLE(…)) AS w` becomes `FROM __ef_table_call_0 AS w`.
 
 use super::rewriter::{QueryRewriter, try_visit};
 use super::table_call::{ArgumentValue, TableCall, TableCallArgument};
@@ -34,7 +37,8 @@ impl QueryRewriter<'_> {
         };
 
         let Some(user_call) = user_call else { return Ok(false) };
-        *factor = build_unnest(vec![user_call], alias.take(), false);
+        let with_ordinality = false;
+        *factor = build_unnest(vec![user_call], alias.take(), with_ordinality);
         Ok(true)
     }
 
@@ -130,6 +134,7 @@ impl QueryRewriter<'_> {
 
     /// Applies the STATE_TTL hints of a SELECT to the inputs that they name.
     pub(super) fn apply_state_ttl_hints(&mut self, select: &mut Select) -> Result<(), PlannerError> {
+        // The hints are stored under the position of their SELECT keyword.
         let position = select.select_token.0.span.start;
         for ttl in self.ttls.remove(&(position.line, position.column)).unwrap_or_default() {
             let (factor, alias) = ttl::find_hinted_input(select, &ttl)?;
@@ -141,6 +146,7 @@ impl QueryRewriter<'_> {
                 return Err(error.hint("accepted: inputs whose rows are kept in state"));
             }
 
+            // The alias moves from the input to its placeholder.
             let mut input = factor.clone();
             if let TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } = &mut input {
                 *alias = None;

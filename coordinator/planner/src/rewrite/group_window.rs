@@ -1,5 +1,8 @@
 //! Replaces the older `GROUP BY TUMBLE(ts, INTERVAL …)`, with `TUMBLE_START(…)` in the SELECT, by the window function
 //! in FROM.
+//!
+//! `SELECT TUMBLE_START(ts, i) FROM t GROUP BY TUMBLE(ts, i)` becomes
+//! `SELECT window_start FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), i))`, grouped by the three window columns.
 
 use crate::statement::tokens::TABLE_ARGUMENT;
 use crate::text::build::{build_call, unnamed_arguments};
@@ -47,6 +50,7 @@ pub fn move_group_window_to_from(select: &mut Select) -> Result<(), PlannerError
     }
 
     let descriptor = build_call(Ident::new("DESCRIPTOR"), vec![strip_table_qualifier(time)]);
+    // The syntax tree represents `TABLE t PARTITION BY k` as the call `TABLE_ARGUMENT(t, k)`.
     let args = [vec![build_call(Ident::new(TABLE_ARGUMENT), table_and_keys), descriptor], intervals.to_vec()].concat();
     let expr = build_call(Ident::with_span(window_call.span(), name), args);
     from.relation = TableFactor::TableFunction { expr, alias };

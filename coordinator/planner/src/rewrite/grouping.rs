@@ -1,5 +1,10 @@
-//! GROUPING SETS, ROLLUP and CUBE: a SELECT for each set of columns, joined by UNION ALL. Columns that a set lacks are
-//! NULL there.
+//! Expands GROUPING SETS, ROLLUP and CUBE to a UNION ALL with one SELECT per grouping set. In each SELECT, the keys
+//! that only other sets group by become NULL.
+//!
+//! `SELECT a, SUM(v) FROM t GROUP BY ROLLUP (a)` becomes `SELECT a, SUM(v) FROM t GROUP BY a UNION ALL SELECT NULL AS
+//! a, SUM(v) FROM t`.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::normalizer::ExprNormalizer;
 use super::scope::{FromTables, RelationScope};
@@ -208,6 +213,7 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
         ControlFlow::Continue(())
     }
 
+    /// Returning early leaves the expression's children open to replacement. Reaching the end protects them.
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         match classify_call(expr) {
             // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own
@@ -225,6 +231,7 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
             }
             Some(ProtectedCall::Aggregate) => self.has_aggregate = true,
             Some(ProtectedCall::Grouping) => *expr = bigint_literal(self.evaluate_grouping_call(expr)),
+            // Each level inside a protected expression is counted, because `post_visit_expr` subtracts one for each.
             None if self.protected_depth > 0 => {}
             None if self.is_grouped_only_by_other_sets(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
             None if self.keys_of_this_set.contains(&self.normalizer.normalize(expr)) => {}
@@ -236,6 +243,7 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
     }
 
     fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<()> {
+        // An unprotected expression did not raise the depth, which is then already 0.
         self.protected_depth = self.protected_depth.saturating_sub(1);
         ControlFlow::Continue(())
     }
@@ -248,6 +256,8 @@ impl UngroupedToNull<'_, '_> {
         if self.subquery_depth == 0 {
             return is_missing;
         }
+        // In a subquery, only the outer query's columns may become NULL. Earlier editions compared just the spelling.
+        // The edition is checked only if the results differ, because the check marks the plan as depending on it.
         let legacy_result = self.other_keys_as_written.contains(expr);
         let result = is_missing && self.reads_only_outer_columns(expr);
         if legacy_result == result || is_edition_at_least(PlannerEdition::Third) { result } else { legacy_result }

@@ -62,6 +62,7 @@ pub fn rewrite_query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<Tab
 pub fn replace_unresolved_pi_with_call(query: &mut Query, error: &PlannerError) -> bool {
     let mut is_replaced = false;
     let _: ControlFlow<()> = visit_expressions_mut(query, |expr| {
+        // Only the identifier at the error's position is replaced: elsewhere, `PI` may be a real column.
         if let Expr::Identifier(name) = expr
             && name.quote_style.is_none()
             && name.value.eq_ignore_ascii_case("PI")
@@ -103,7 +104,8 @@ impl VisitorMut for QueryRewriter<'_> {
             order.iter_mut().for_each(call::sort_nulls_lowest_by_default);
         }
         check::replace_fetch_with_limit(query);
-        let is_top_level = !std::mem::replace(&mut self.is_inside_query, true);
+        let is_top_level = !self.is_inside_query;
+        self.is_inside_query = true;
         if is_top_level && let Some(order) = &query.order_by {
             self.name_spans.order = to_sql_span(order.span());
         }
@@ -127,6 +129,7 @@ impl VisitorMut for QueryRewriter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
         break_on_error(check_and_desugar_select(select))?;
+        // The names depend on the expressions as written. `post_visit_select` applies them to the rewritten ones.
         self.output_names.push(output_column_names(&select.projection));
         break_on_error(self.apply_state_ttl_hints(select))
     }
@@ -210,7 +213,8 @@ fn reject_string_aliases(select: &Select) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// Hides explicit casts and LIKE from DataFusion. Casts that only give a literal its type stay visible.
+/// Replaces an explicit cast or a LIKE by an opaque call, a dummy function that DataFusion cannot evaluate by its own
+/// rules. Casts that only give a literal its type stay visible.
 fn make_cast_or_like_opaque(expr: &mut Expr) -> Result<(), PlannerError> {
     let span = to_sql_span(expr.span());
     let (operation, args, span) = match expr {
@@ -251,7 +255,7 @@ fn make_cast_or_like_opaque(expr: &mut Expr) -> Result<(), PlannerError> {
 }
 
 /// Flink's names for the columns of a SELECT: the last part of a compound name, EXPR$n for an expression, and a number
-/// after a duplicate name.
+/// after a duplicate name. None means that the item needs no new alias.
 fn output_column_names(items: &[SelectItem]) -> Vec<Option<String>> {
     let has_wildcard =
         items.iter().any(|item| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)));
@@ -356,6 +360,7 @@ impl QueryRewriter<'_> {
         access_chain: &mut [AccessExpr],
         span: TokenSpan,
     ) -> Result<(), PlannerError> {
+        // Before the first subscript, as in `t.a[1]`, a dot may separate a table from its column, so such names stay.
         let mut is_dotted_name = matches!(root, Expr::Identifier(_));
         for access in access_chain {
             match access {

@@ -17,8 +17,10 @@ pub struct MatchRecognizeClause {
     pub ties: Vec<ParsedTieBreak>,
     pub variables: Vec<ParsedPatternVariable>,
     pub items: Vec<ParsedPatternItem>,
+    /// The expression and the output name of each measure.
     pub measures: Vec<(Expr, Ident)>,
     pub skip: MatchSkipStrategy,
+    /// The index of the variable that AFTER MATCH SKIP TO FIRST or TO LAST names.
     pub skip_variable: Option<usize>,
     pub within_ms: Option<u64>,
 }

@@ -1,4 +1,6 @@
 //! Replaces the values that MATCH_RECOGNIZE reads from the matched rows, such as `LAST(a.v)`, by placeholder columns.
+//!
+//! Such a value is called an item. `a.v > LAST(a.v, 1)` becomes `item_0 > item_1`, which DataFusion can plan.
 
 use super::pattern::{ITEM, ParsedPatternItem};
 use crate::functions::LIBRARY;
@@ -47,7 +49,8 @@ impl PatternItemCollector<'_> {
         Expr::Identifier(Ident::with_span(span, format!("{ITEM}{number}")))
     }
 
-    /// Strips the pattern variable from the column names in an expression and returns it. Only one variable is allowed.
+    /// Strips the pattern variable from the column names in an expression, and returns its index. None means that the
+    /// expression reads all rows of the match. Only one variable is allowed.
     fn strip_pattern_variable(&self, expr: &mut Expr) -> Result<Option<usize>, PlannerError> {
         let span = expr.span();
         // Rewrite `a.v` to `v` and record each column's variable; `None` for an unqualified column.
@@ -81,11 +84,13 @@ impl PatternItemCollector<'_> {
         }
     }
 
+    /// Returns the replacement for `expr`, or None if it stays and only its children may be items.
     fn replace_with_item_placeholder(&mut self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let span = expr.span();
         let function = match expr {
             Expr::Identifier(ident) if ident.value.starts_with(ITEM) => return Ok(None),
             Expr::Identifier(_) if std::mem::take(&mut self.expects_time_unit) => return Ok(None),
+            // A plain `a.v` means `LAST(a.v)`.
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
                 let mut column = expr.clone();
                 let variable = self.strip_pattern_variable(&mut column)?;

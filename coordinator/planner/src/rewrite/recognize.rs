@@ -1,6 +1,7 @@
-//! Rewrites `MATCH_RECOGNIZE`. The values that conditions and measures read from a match become items. For example,
-//! `LAST(a.v, 1) + 1` becomes the item "second to last value of `v` among the rows of `a`", plus an expression over a
-//! column that represents the item.
+//! Checks a `MATCH_RECOGNIZE` clause, and converts its syntax tree to a [`MatchRecognizeClause`].
+//!
+//! Each value that DEFINE or MEASURES reads from the matched rows is extracted as an item, and replaced by a
+//! placeholder column. For example, `LAST(a.v, 1) + 1` becomes `item_0 + 1`, which DataFusion can plan.
 
 use super::call::sort_nulls_lowest_by_default;
 use super::pattern::{MatchRecognizeClause, ParsedPatternVariable, ParsedTieBreak};
@@ -67,6 +68,8 @@ pub fn parse_match_recognize(
     let mut within_ms = None;
     let mut table = *table;
 
+    // Besides the user's conditions, DEFINE may have two synthetic entries. They were added before parsing, to carry
+    // the input subquery (`INPUT`) and the WITHIN clause through sqlparser.
     for definition in symbols {
         let mut condition = definition.definition;
         if let (INPUT, Expr::Subquery(subquery)) = (definition.symbol.value.as_str(), &condition) {
@@ -195,13 +198,17 @@ fn collect_pattern_variables(
 ) -> Result<(), PlannerError> {
     use MatchRecognizePattern::{Alternation, Concat, Exclude, Group, Permute, Repetition, Symbol};
     match pattern {
-        Symbol(symbol) => add_variable(symbol, 1, Some(1), false, span, variables),
+        Symbol(symbol) => {
+            // Without a quantifier, a variable matches exactly one row.
+            let greedy = false;
+            add_variable(symbol, 1, Some(1), greedy, span, variables)
+        }
         Concat(parts) => parts.iter().try_for_each(|part| collect_pattern_variables(part, span, variables)),
         Group(part) => collect_pattern_variables(part, span, variables),
         Repetition(part, quantifier) => {
             let (symbol, (min_rows, max_rows), greedy) = match (part.as_ref(), quantifier) {
                 (Symbol(symbol), quantifier) => (symbol, repetition_bounds(quantifier), true),
-                // A reluctant quantifier such as `a+?` matches as few rows as possible.
+                // sqlparser reads `a+?`, which matches as few rows as possible, as `?` applied to `a+`.
                 (Repetition(inner, quantifier), RepetitionQuantifier::AtMostOne)
                     if let Symbol(symbol) = inner.as_ref() =>
                 {

@@ -1,4 +1,5 @@
-//! The state of the rewrite of one query.
+//! The state that is kept while one query is rewritten from Flink's dialect to DataFusion's. The parent module
+//! implements the visitor's callbacks.
 
 use super::name_spans::NameSpans;
 use super::scope::RelationScope;
@@ -10,9 +11,13 @@ use crate::text::limits;
 use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{Expr, Spanned, TableAlias, TableFactor, VisitMut, VisitorMut};
 
+/// A rewritten call may gain this many nodes of its own before its growth counts as repeated arguments.
+const CALL_OVERHEAD_NODES: usize = 16;
+
 /// The visitor that rewrites one query's syntax tree from Flink's dialect to what DataFusion accepts.
 #[derive(Default)]
 pub struct QueryRewriter<'a> {
+    /// The table function calls that were replaced by placeholder tables, to be planned separately.
     pub calls: Vec<TableCall>,
     pub name_spans: NameSpans,
     /// Whether subqueries and aggregates are rejected, as in a column definition.
@@ -25,17 +30,17 @@ pub struct QueryRewriter<'a> {
     pub output_names: Vec<Vec<Option<String>>>,
     pub scope: RelationScope<'a>,
     /// The number of expression nodes that rewriting has added by repeating arguments.
-    pub repeated_parts: usize,
+    pub repeated_nodes: usize,
     /// The number of aggregate calls around the visited expression.
     pub aggregate_depth: usize,
 }
 
 impl QueryRewriter<'_> {
-    /// Counts the growth of an expression that had `nodes_before`. Nested calls such as RANK double it at each level.
+    /// Adds the growth of a rewritten expression to the query's total, and fails if that is too large. Some rewrites
+    /// repeat their arguments, so nested calls such as RANK double the size at each level.
     pub fn check_expression_growth(&mut self, nodes_before: usize, rewritten: &Expr) -> Result<(), PlannerError> {
-        // A few nodes are the rewritten call itself, not a repetition.
-        self.repeated_parts += limits::count_nodes(rewritten).saturating_sub(nodes_before + 16);
-        if self.repeated_parts > 2 * limits::PARTS_MAX {
+        self.repeated_nodes += limits::count_nodes(rewritten).saturating_sub(nodes_before + CALL_OVERHEAD_NODES);
+        if self.repeated_nodes > 2 * limits::PARTS_MAX {
             Err(limits::too_large_error(to_sql_span(rewritten.span())))
         } else {
             Ok(())

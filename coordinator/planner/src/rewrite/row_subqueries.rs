@@ -1,5 +1,7 @@
 //! Rewrites `(a, b) IN (SELECT x, y …)` in a WHERE or HAVING to EXISTS with one comparison per value, because
 //! DataFusion's IN takes only one value.
+//!
+//! The result has the form `EXISTS (SELECT 1 FROM (SELECT x, y …) AS r (v0, v1) WHERE a = v0 AND b = v1)`.
 
 use crate::functions::names::is_aggregate;
 use crate::statement::dialect::FlinkDialect;
@@ -40,6 +42,7 @@ fn rewrite_row_in_to_exists(expr: &mut Expr) -> Result<(), PlannerError> {
             rewrite_row_in_to_exists(right)
         }
         Expr::Nested(inner) => rewrite_row_in_to_exists(inner),
+        // `NOT (row IN …)` is treated as `row NOT IN …`.
         Expr::UnaryOp { op: UnaryOperator::Not, expr: inner } => {
             let mut inner = inner.as_mut();
             while let Expr::Nested(nested) = inner {

@@ -30,6 +30,7 @@ impl FromTables {
         self.0.iter().any(|(table, columns)| match columns {
             _ if parts.len() > 1 && table.as_ref() == Some(first) => true,
             Some(columns) => columns.contains(first),
+            // A table whose columns are unknown may have any unqualified name.
             None => parts.len() == 1,
         })
     }
@@ -148,6 +149,7 @@ impl<'a> RelationScope<'a> {
                 _ => continue,
             };
 
+            // Only `*` and `t.*` reach this point. They select all columns of the matching tables.
             let FromTables(tables) = tables.get_or_insert_with(|| self.resolve_from_tables(select));
             for (_, table_columns) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
                 columns.extend(table_columns.clone()?);

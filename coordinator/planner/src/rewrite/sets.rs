@@ -1,5 +1,8 @@
-//! Rewrites `EXCEPT ALL` and `INTERSECT ALL` to table calls over two queries. DataFusion would plan them as joins,
-//! which do not count duplicates.
+//! Extracts `EXCEPT ALL` and `INTERSECT ALL` from a query. DataFusion would plan them as joins, which do not count
+//! duplicates.
+//!
+//! `left EXCEPT ALL right` becomes `SELECT * FROM placeholder`. The placeholder table refers to a [`TableCall`] that
+//! holds both operands, and that is planned separately.
 
 use super::rewriter::{QueryRewriter, try_visit};
 use super::table_call::TableCall;

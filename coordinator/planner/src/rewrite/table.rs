@@ -12,6 +12,9 @@ use datafusion_sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned, TableFactor,
 };
 
+/// The index of CONFIG among the parameters of `ML_LEARN`, after the table, the model, the label and the inputs.
+const ML_LEARN_CONFIG_SLOT: usize = 4;
+
 impl QueryRewriter<'_> {
     /// Parses `f(TABLE t, …)` with positional or named arguments.
     pub fn parse_table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
@@ -32,6 +35,7 @@ impl QueryRewriter<'_> {
         };
 
         let slots = match_arguments_to_parameters(signature, &list.args, span)?;
+        // The input is a nameless table until the loop reaches the table argument.
         let mut call = TableCall::new(&name, table_factor_from_name(ObjectName(vec![]), None), span);
         for ((parameter, kind), slot) in signature.parameters.iter().zip(slots) {
             let Some((value, value_span)) = slot else {
@@ -83,9 +87,9 @@ fn match_arguments_to_parameters<'a>(
             }
             // A learner without a label has one DESCRIPTOR less before its CONFIG.
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
-                if name == "ML_LEARN" && position == 3 && parse_string_map(value).is_some() =>
+                if name == "ML_LEARN" && position == ML_LEARN_CONFIG_SLOT - 1 && parse_string_map(value).is_some() =>
             {
-                (4, value)
+                (ML_LEARN_CONFIG_SLOT, value)
             }
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
             other => {

@@ -1,4 +1,4 @@
-//! The inputs that a STATE_TTL hint names.
+//! Finds the table or subquery in FROM that a hint such as `STATE_TTL('orders' = '1d')` refers to.
 
 use crate::statement::ttl::StateTtlHint;
 use crate::text::error::PlannerError;

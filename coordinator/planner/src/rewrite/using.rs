@@ -1,6 +1,9 @@
-//! Rewrites the names of common columns in joins with `USING` and `NATURAL`. In a RIGHT or FULL JOIN, qualified names
-//! are wrapped in a marker call. In a join of three or more tables, unqualified names are qualified with the first
-//! table.
+//! Rewrites the names of common columns in joins with `USING` and `NATURAL`, to work around two limits of DataFusion.
+//!
+//! In `a FULL JOIN b USING (k)`, or a RIGHT JOIN, `k` is the merged column `COALESCE(a.k, b.k)`, but DataFusion plans
+//! `k` and `a.k` alike. So `a.k` is wrapped in a dummy function, the marker, which is resolved after planning.
+//!
+//! In `a JOIN b USING (k) JOIN c USING (k)`, DataFusion cannot resolve `k`, so it is rewritten to `a.k`.
 
 use crate::logical::using;
 use datafusion_sql::sqlparser::ast::{

@@ -1,4 +1,7 @@
-//! `FOR SYSTEM_TIME AS OF`: checks its position, and adds its time to the condition of the join.
+//! Checks where `FOR SYSTEM_TIME AS OF` appears, and preserves its time, which DataFusion's planner would ignore.
+//!
+//! `JOIN t FOR SYSTEM_TIME AS OF o.ts ON c` gets the condition `marker(o.ts) AND (c)`. The marker is a dummy function
+//! that [`lookup`] removes after planning. sqlparser calls the clause the table's `version`.
 
 use super::using::as_nested_join;
 use crate::logical::lookup;

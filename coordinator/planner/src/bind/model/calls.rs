@@ -1,5 +1,9 @@
-//! Calls of `ML_PREDICT`, `ML_LEARN`, `ML_EVALUATE`, `ML_DRIFT` and `ML_CHANGE`: their arguments become an
-//! [`OperatorNode`].
+//! Plans calls of `ML_PREDICT`, `ML_LEARN`, `ML_EVALUATE`, `ML_DRIFT` and `ML_CHANGE`: checks their arguments against
+//! the declared model, and builds an [`OperatorNode`].
+//!
+//! A declared model has `scoring` if its versions come from the model registry rather than from a file, and also
+//! `training` if the job can train it. The operators built here are templates: their column positions are 0 or empty
+//! until the plan has been optimized.
 
 mod learn;
 
@@ -52,6 +56,7 @@ pub fn plan_model_function_call(
     let mut model_call =
         ModelFunctionCall { call, input, descriptors: Vec::new(), text: None, config: &[], config_span: call.span };
     let mut model = None;
+    // Only `ML_DRIFT` has a window size, in milliseconds.
     let mut window_size = (0, call.span);
     for arg in &call.args {
         match &arg.value {
@@ -74,6 +79,7 @@ pub fn plan_model_function_call(
         (MlFunction::Drift, Some(model)) => {
             measures::plan_drift_metrics(model_call.plan_drift_binning(&model)?, window_size, zone, call.span)
         }
+        // `ML_CHANGE` is the only function without a required MODEL argument.
         (MlFunction::Change, _) | (_, None) => model_call.plan_ml_change(),
     }
 }
@@ -97,6 +103,7 @@ fn find_model_version(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, 
 
     let reference = &mut scoring.score.reference;
     *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
+    // A fixed version cannot be trained.
     Ok(CatalogModel { training: None, ..model })
 }
 
@@ -215,6 +222,8 @@ impl ModelFunctionCall<'_> {
         }
 
         let mut arguments = self.bind_model_inputs(&declared.model)?;
+        // During a rollout, the split keys decide which model version gets a row. A model file has no versions, so its
+        // keys are only checked.
         let [split_keys] = self.read_config_values(["split-key"])?;
         for key in split_keys.into_iter().flat_map(|split_keys| split_keys.split(',')) {
             let column = find_column(&self.input, &Ident::new(key.trim()))
@@ -243,7 +252,7 @@ impl ModelFunctionCall<'_> {
             }
         };
 
-        // The prediction is the first output that is not METADATA.
+        // The prediction is the first output that is not METADATA, that is, whose METADATA key is empty.
         let metadata = declared.scoring.iter().flat_map(|scoring| &scoring.score.metadata);
         let prediction_index = self.input.schema().fields().len() + metadata.take_while(|key| !key.is_empty()).count();
         let scored = self.plan_ml_predict(declared)?;
@@ -252,6 +261,7 @@ impl ModelFunctionCall<'_> {
             .map_err(|error| convert_datafusion_error(error, self.call.span))
     }
 
+    /// Plans the first step of `ML_DRIFT`, which assigns each input value to a histogram bin of the training data.
     fn plan_drift_binning(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let model = &declared.model;
         let has_numeric_inputs = model.inputs.fields.iter().all(|input| input.ty.is_numeric());

@@ -1,4 +1,12 @@
-//! Reads the options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
+//! Reads the options of a learner: a model with `'provider' = 'learn'`, which the job trains itself.
+//!
+//! Reading an option consumes it, and the caller rejects those that remain, so each algorithm reads only its own. `get`
+//! falls back to the default, which `or` overrides; `given` returns None instead; `peek` does not consume.
+//!
+//! An anomaly detector learns its baseline (what is normal) from its first rows, the warm-up. A monitor
+//! ('control-chart' or 'novelty') is a detector that compares each row with the earlier rows of its key. A federated
+//! model is trained from statistics that edge sites send instead of rows. An encoded row is the inputs as numbers, with
+//! categories and arrays expanded to several columns.
 
 #[cfg(test)]
 pub use super::learner_options::OPTIONS;
@@ -43,7 +51,8 @@ pub fn parse_training_spec(
     let algorithm = ALGORITHM.choice(options, LearningAlgorithm::ALL)?;
     let mut learner = LearnerConfig { algorithm, positive_weight: 1.0, ..LearnerConfig::default() };
     if algorithm == PatchMemory {
-        let publish = Some(publishing::read_publish_policy(options, &learner, false)?);
+        let is_federated = false;
+        let publish = Some(publishing::read_publish_policy(options, &learner, is_federated)?);
         let model = super::patch_memory::bind_patch_memory_model(inspector, model, options)?;
         return Ok(TrainingSpec { learner, model, publish, federated_rows: None });
     }
@@ -66,6 +75,7 @@ pub fn parse_training_spec(
         read_monitor_options(&mut learner, model, options)?;
         check_encoded_row_size(&learner, model, is_federated).map_err(|message| options.error("", message))?;
     } else {
+        // The gate validates a new version on labelled rows before it is promoted.
         learner.skips_gate = algorithm.needs_label() && !PUBLISH_GATE.flag(options)?;
         learner.encodings = learner_inputs::read_input_encodings(model, options)?;
         read_training_window_options(&mut learner, model, federated_rows, options)?;
@@ -139,7 +149,9 @@ fn read_training_window_options(
     }
 
     let values_max = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
+    // Each row takes one more value, for its label.
     let rows_max = values_max / (learner.columns(model.inputs.len()) as u64 + 1);
+    // An explicit size that is too large is an error, whereas the default is reduced to fit.
     let is_given = WINDOW_ROWS.peek(options).is_some();
     let rows = WINDOW_ROWS.get(options, parse_positive_count)?;
     if is_given && rows > rows_max {
@@ -236,6 +248,7 @@ fn read_anomaly_settings(
         _ => THRESHOLD.get(options, number_parser(|n| n > 0.0))?,
     };
 
+    // With a training window, each version is fitted to recent rows: there is no warm-up, and it always adapts.
     if learner.has_window() {
         return Ok(AnomalySettings { threshold, warm_up_rows: 0, adapt: Always });
     }
@@ -334,7 +347,9 @@ fn check_encoded_row_size(learner: &LearnerConfig, model: &ModelSpec, is_federat
     let columns_max = match learner.algorithm {
         Mahalanobis => COVARIANCE_COLUMNS_MAX,
         Linear | Logistic if is_federated => COVARIANCE_COLUMNS_MAX,
+        // Plain numeric inputs are not expanded, so they need no limit.
         _ if learner.encodings.is_empty() => columns,
+        // The constant is the limit for two classes.
         NaiveBayes => BAYES_COLUMNS_MAX * 2 / learner.classes.len(),
         _ => COLUMNS_MAX,
     };
@@ -346,6 +361,7 @@ fn check_encoded_row_size(learner: &LearnerConfig, model: &ModelSpec, is_federat
         ));
     }
 
+    // A covariance matrix needs more rows than columns. 0 rows means that the model has no warm-up.
     if learner.algorithm == Mahalanobis
         && let Some(AnomalySettings { warm_up_rows, .. }) = learner.anomalies
         && (1..=columns as u64).contains(&warm_up_rows)

@@ -1,4 +1,7 @@
-//! The options that describe the INPUT columns of a learner: categories, lengths of arrays, and ranges of integers.
+//! Reads the options that describe the INPUT columns of a model that the job trains.
+//!
+//! Training needs a fixed number of numeric values per row. So a STRING input must list its categories, and an ARRAY
+//! input needs a length. Q-learning has a table entry for each combination of inputs, so it needs their ranges.
 
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::plan::{InputEncoding, ModelSpec};
@@ -28,6 +31,7 @@ pub const OPTIONS: &[&OptionSpec] = &[&CATEGORIES, &LENGTH, &RANGE];
 
 /// Parses a list of `count_min` to `count_max` different values.
 pub fn parse_distinct_values(text: &str, count_min: usize, count_max: usize) -> Option<Vec<String>> {
+    // One value beyond the maximum is enough to reject the list.
     let values: Vec<&str> = text.split(',').map(str::trim).take(count_max + 1).collect();
     let distinct: BTreeSet<&str> = values.iter().copied().filter(|value| !value.is_empty()).collect();
     let is_accepted = distinct.len() == values.len() && (count_min..=count_max).contains(&values.len());
@@ -37,6 +41,7 @@ pub fn parse_distinct_values(text: &str, count_min: usize, count_max: usize) -> 
 /// The encoding of each input, or none if all are numbers.
 pub fn read_input_encodings(model: &ModelSpec, options: &mut TableOptions) -> Result<Vec<InputEncoding>, OptionError> {
     let mut encodings = Vec::new();
+    // All arrays share one length. Reading an option consumes it, so it is read at the first array; 0 means not yet.
     let mut length = 0;
     for Field { name, ty, .. } in &model.inputs.fields {
         encodings.push(match ty {

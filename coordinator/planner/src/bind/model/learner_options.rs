@@ -1,4 +1,8 @@
-//! The names, defaults and descriptions of the options of `'provider' = 'learn'`.
+//! The options of `CREATE MODEL … WITH ('provider' = 'learn')`, which declares a model that the job trains itself.
+//!
+//! Each option has a name, a description of its accepted values, and a help text; `.or(…)` sets its default. A baseline
+//! is what an anomaly detector has learned as normal. A fit is one training run over a window of rows. In federated
+//! learning, edge sites send sums over their rows instead of the rows.
 
 use ef_proto::connector::OptionSpec;
 

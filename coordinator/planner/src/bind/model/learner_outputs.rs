@@ -1,4 +1,7 @@
 //! Binds the OUTPUT columns of a model with `'provider' = 'learn'` to the outputs of its algorithm, by their types.
+//!
+//! Each algorithm has a fixed set of named outputs, and the user's column names do not matter. For an anomaly detector,
+//! `OUTPUT (alarm BOOLEAN, level DOUBLE)` is bound to the outputs `unusual` and `score`.
 
 use ef_proto::plan::{LearnerConfig, LearningAlgorithm, ModelSpec};
 use ef_proto::schema::{DataType, Field};
@@ -33,6 +36,7 @@ pub fn bind_output_columns(model: &ModelSpec, learner: &LearnerConfig) -> Result
 
 fn unsupervised_output_for_type(learner: &LearnerConfig, ty: &DataType) -> Option<&'static str> {
     use {DataType::*, LearningAlgorithm::*};
+    // A BOOLEAN can represent only two actions (of Q-learning's policy) or two clusters (the classes of k-means).
     let is_binary = learner.policy.as_ref().map_or(learner.classes.len(), |policy| policy.actions as usize) == 2;
     match (learner.algorithm, ty) {
         (Mahalanobis | IsolationForest | ControlChart | Novelty, Boolean) => Some("unusual"),
@@ -50,6 +54,7 @@ fn unsupervised_output_for_type(learner: &LearnerConfig, ty: &DataType) -> Optio
 
 fn bind_supervised_outputs(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
     let fields = &model.outputs.fields;
+    // A classifier has these two outputs. A regression has only one.
     let [label, probabilities] = *learner.graph_outputs() else {
         return match &fields[..] {
             [field] if is_float(&field.ty) => Ok(vec![learner.graph_outputs()[0].into()]),

@@ -1,4 +1,9 @@
-//! The aggregates of `ML_EVALUATE` and `ML_DRIFT`, over scored or binned rows.
+//! Builds the aggregations that compute the metrics of `ML_EVALUATE` and `ML_DRIFT`.
+//!
+//! `ML_EVALUATE` compares labels with predictions; its input is scored, which means that it has a prediction column.
+//! `ML_DRIFT` compares the distribution of each model input (feature) with that in the training data; its input is
+//! binned, with one row per feature value and that value's histogram bin. The aggregate `ml_counts` counts the rows in
+//! each bin, or in each cell of a confusion matrix.
 
 use crate::functions::{LIBRARY, call_builtin};
 use crate::logical::nodes::{TimeAttribute, WINDOW_COLUMNS, WindowTvf};
@@ -38,6 +43,7 @@ pub fn plan_evaluation_metrics(
 ) -> Result<LogicalPlan> {
     let label = Expr::Column(label);
     let mut prediction = Expr::Column(prediction);
+    // A classifier's floating-point output is taken as the probability of the positive class.
     if !is_regression && prediction.get_type(scored.schema())?.is_floating() {
         prediction = prediction.gt(lit(0.5));
     }
@@ -156,14 +162,17 @@ fn assign_tumbling_windows(
 
 fn aggregate_drift_metrics(windowed: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();
+    // `shares` holds each bin's share of the training data. The skipped column is the input's time attribute.
     let [feature, version, shares, bin, _, start, end, time] = std::array::from_fn(|index| inputs[index].clone());
     let keys = vec![start, end, time, feature, version, shares];
     let (plan, columns) = group_and_aggregate(windowed, keys, vec![call_aggregate("ml_counts", bin)])?;
 
     let key_names = WINDOW_COLUMNS.into_iter().chain(["feature", "version"]);
     let named_keys = columns.iter().zip(key_names).map(|(column, name)| column.clone().alias(name));
+    // The last of the six keys, and the aggregate that follows them.
     let shares = &columns[5];
     let bin_counts = &columns[6];
+    // PSI is the population stability index.
     let metrics = ["psi", "missing"]
         .map(|name| call_builtin(Builtin::MlDrift, vec![lit(name), bin_counts.clone(), shares.clone()]).alias(name));
     plan.project(named_keys.chain(metrics))?.build()

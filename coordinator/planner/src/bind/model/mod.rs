@@ -1,4 +1,10 @@
-//! `CREATE MODEL`, and the table functions that take a model.
+//! Checks `CREATE MODEL`, and builds the model's catalog entry. The submodules also plan the `ML_` table functions.
+//!
+//! The provider is 'onnx' for a fixed file, 'registry' for a versioned model in the model registry, or 'learn' for a
+//! registry model that the job trains itself. A model's steps are its options for pre- and post-processing, such as
+//! resizing an image. Its bindings name the output of the ONNX graph that fills each OUTPUT column.
+//!
+//! Reading an option consumes it, and `finish` rejects those that remain.
 
 pub mod calls;
 pub mod learner;
@@ -48,7 +54,7 @@ const NULL_INPUTS: OptionSpec = OptionSpec::new(
     "Whether a row with a NULL input is skipped, or the NULL is passed to the model as a missing value.",
 )
 .or("skip");
-const SLOW: OptionSpec = OptionSpec::new(
+const GUARD_LATENCY: OptionSpec = OptionSpec::new(
     "guard.latency",
     OptionSpec::DURATION,
     "If an inference call takes longer, the `latency` guard counts its rows as bad.",
@@ -58,7 +64,7 @@ const SLOW: OptionSpec = OptionSpec::new(
 /// The options of models, except those for training.
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] =
-    &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &SLOW, &ef_proto::model_steps::SHAPE];
+    &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &GUARD_LATENCY, &ef_proto::model_steps::SHAPE];
 
 pub fn bind_create_model(
     inspector: &dyn ModelInspector,
@@ -83,6 +89,7 @@ fn option_span(statement: &CreateModel, key: &str) -> SqlSpan {
 }
 
 fn convert_option_error(error: OptionError, statement: &CreateModel) -> PlannerError {
+    // The option parser is shared with CREATE TABLE, and words its errors for tables.
     let message = error.message.replacen("table", "model", 1).replacen("this table", "this model", 1);
     PlannerError::new(message, option_span(statement, &error.key))
 }
@@ -113,8 +120,8 @@ fn bind_file_model(inspector: &dyn ModelInspector, statement: &CreateModel) -> R
     Ok(CatalogModel { model, scoring: None, training: None })
 }
 
-/// Checks the options of a model in a file, and returns [`ModelSpec::null_is_missing`] and the steps. The inspector
-/// applies the others.
+/// Checks the options of a model file, and returns [`ModelSpec::null_is_missing`] and the steps. The other options are
+/// only consumed here: the inspector, which opens the file, applies them.
 fn read_file_model_options(
     inspector: &dyn ModelInspector,
     statement: &CreateModel,
@@ -193,9 +200,10 @@ fn bind_registry_model(
         );
     }
 
+    // The METADATA key of each OUTPUT column, or an empty string if the model computes the column.
     let metadata =
         statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default()).collect();
-    let slow_ms = SLOW.duration_ms(&mut options)?;
+    let slow_ms = GUARD_LATENCY.duration_ms(&mut options)?;
     let mut score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
     let outputs = statement.outputs.iter().map(|(field, _)| to_nullable(field)).collect();
     let training =
@@ -232,7 +240,9 @@ fn read_model_reference(
     Ok(ModelReference {
         model,
         alias: if version.is_some() { String::new() } else { alias },
+        // Version 0 means that the alias selects the version.
         version: version.unwrap_or(0),
+        // A job that trains the model may start before any version exists.
         optional: provider == "learn" && version.is_none(),
     })
 }

@@ -1,4 +1,8 @@
-//! The declaration of a model with `'algorithm' = 'patch-memory'`.
+//! Checks the declaration of a model with `'algorithm' = 'patch-memory'`, which finds defects in images.
+//!
+//! A pretrained network, the backbone, computes features for each patch of an image. The model remembers the patches of
+//! normal images, and outputs an anomaly score with its position. Its steps are the options for the processing around
+//! the backbone, such as how an image is resized (`FIT`), or a named set of such options (`PRESET`).
 
 use crate::contract::inspector::ModelInspector;
 use ef_proto::connector::{OptionError, TableOptions};
@@ -15,11 +19,12 @@ pub fn bind_patch_memory_model(
     let outputs = &model.outputs.fields;
     let names = ["score", "x", "y"];
     let are_floats = outputs.iter().all(|output| matches!(output.ty, DataType::Float32 | DataType::Float64));
+    // Outputs are bound by position and may have any name, but `(x, y, score)` would silently get the wrong values.
     let has_misplaced_name = outputs
         .iter()
         .zip(names)
         .any(|(output, expected)| names.contains(&output.name.as_str()) && output.name != expected);
-    if !model.takes_image() || !are_floats || outputs.len() > 3 || has_misplaced_name {
+    if !model.takes_image() || !are_floats || outputs.len() > names.len() || has_misplaced_name {
         return Err(options
             .error("", "'patch-memory' needs INPUT (image BYTES) OUTPUT (score FLOAT [, x FLOAT, y FLOAT])".into()));
     }
@@ -28,7 +33,8 @@ pub fn bind_patch_memory_model(
     }
 
     let mut steps = ModelSteps::take(options, &[GRAPH_OPTIONS, &PatchMemorySettings::OPTIONS].concat())?;
-    if *steps.entry(FIT.name.into()).or_insert_with(|| "stretch".into()) != "stretch" {
+    let image_fit = steps.entry(FIT.name.into()).or_insert_with(|| "stretch".into());
+    if *image_fit != "stretch" {
         return Err(FIT.error(options, "'patch-memory' inspects the whole image, so 'image.fit' must be 'stretch'"));
     }
 

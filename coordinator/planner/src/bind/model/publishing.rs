@@ -1,4 +1,8 @@
-//! The options of a learner that decide when it publishes a version, and what then happens to it.
+//! Reads the options that decide when a learner (a model that the job trains) publishes a version to the model
+//! registry, and whether that version is used at once ('promote'), gradually ('rollout') or only stored ('register').
+//!
+//! Two kinds of learner support only the timer: 'patch-memory', which finds defects in images, and federated ones,
+//! which are trained from statistics that edge sites send. `.or(…)` sets an option's default.
 
 use crate::bind::settings::{parse_positive_count, parse_positive_duration_ms};
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
@@ -52,7 +56,7 @@ pub fn read_publish_policy(
     }
 
     let min_rows = if is_patch_memory {
-        // One image has hundreds of patches, so few make a first version.
+        // Each row is an image with hundreds of patches to learn from, so a few rows are enough for a version.
         MIN_ROWS.or("20")
     } else if every_ms.is_some() || is_federated {
         MIN_ROWS.or("100")
@@ -71,7 +75,8 @@ pub fn read_publish_policy(
         );
     }
 
-    // Such a baseline learns no further rows to wait for.
+    // An anomaly detector that never adapts stops learning after its warm-up rows, so it would never reach a higher
+    // minimum.
     if let Some(baseline) = learner.anomalies
         && baseline.adapt == BaselineAdaptation::Never
     {
@@ -96,6 +101,7 @@ fn read_triggers_and_action(options: &mut TableOptions, min_rows: &OptionSpec) -
         );
     }
 
+    // The plan is built only to validate the options.
     rollout::plan(&rollout).map_err(|message| ACTION.error(options, message))?;
     let interval_ms = INTERVAL.get(options, parse_duration_ms)?;
     let min_rows = min_rows.get(options, parse_positive_count)?;

@@ -1,4 +1,8 @@
-//! Calls of `ML_RECOMMEND`.
+//! Plans `ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item))`, which appends an array of recommended
+//! items to each row.
+//!
+//! The operator counts how often two items are clicked by the same customer, which makes them neighbours. It recommends
+//! `count` neighbours of the customer's last `history` items, but none of the last `remember` items.
 
 use crate::bind::columns::{find_column, ident_span};
 use crate::bind::settings::{read_setting, reject_unknown_settings};
@@ -69,7 +73,7 @@ fn read_recommender_settings(call: &TableCall) -> Result<RecommenderSettings, Pl
         count: read_integer_setting(call, "count", 1..=1000)?.unwrap_or(10),
         max_neighbours: read_integer_setting(call, "max-neighbours", 1..=10_000)?.unwrap_or(256),
         max_items: read_integer_setting(call, "max-items", 1..=10_000_000)?.unwrap_or(100_000),
-        // Halving visits all counts, so it must be rare.
+        // The operator halves all its counts after this many clicks. That is slow, so the minimum is high.
         half_life: read_integer_setting(call, "half-life", 1000..=10_000_000)?.unwrap_or(10_000_000),
         remember: read_integer_setting(call, "remember", 1..=100_000)?.unwrap_or(1000).max(history),
     })

@@ -1,7 +1,10 @@
 //! Plans an `ML_PREDICT`, `ML_LEARN`, `ML_RECOMMEND` or `TRACK` that a job reads in several places as one operator.
 //!
-//! Each query is optimised by itself, so each copy of the call would get its own filters and columns, and thus its own
-//! operator. The guards would then count each row once per copy, and two learners would publish the same model.
+//! Each query is optimized by itself, so each copy of the call would get its own filters and columns, and thus its own
+//! operator. A model's quality checks would then count each row once per copy, and two learners would publish the same
+//! model. So the copies are marked as shared, which keeps them identical, and identical nodes become one operator.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::bind::bound::BoundInsert;
 use crate::contract::edition::{self, PlannerEdition};

@@ -1,5 +1,8 @@
-//! The options of `CREATE MODEL` for the pre- and post-processing steps around an ONNX graph, and the file with a
-//! detector's labels.
+//! Reads a model's steps: the options of `CREATE MODEL` for the pre- and post-processing around an ONNX graph.
+//!
+//! `GRAPH_OPTIONS` describe the graph itself, such as its image size and class labels. `JOB_OPTIONS` are a job's own
+//! choices, such as the minimum score of a detection. A model file takes both kinds from the SQL. A model in the
+//! registry stores its graph options with each version, so the SQL may set only job options.
 
 use crate::contract::inspector::ModelInspector;
 use ef_proto::connector::{OptionError, TableOptions};
@@ -72,6 +75,7 @@ fn check_image_options_match_inputs(
     if has_image && inputs.len() > 1 {
         return Err(options.error("", "an INPUT of type BYTES is an image, and must be the only one".into()));
     }
+    // The steps for images are the preset and those with a dotted name, such as 'image.fit'.
     match steps.keys().find(|name| !has_image && (name.contains('.') || *name == PRESET.name)) {
         Some(name) => {
             Err(options.error(name, format!("option '{name}' is for a model whose INPUT is an image, of type BYTES")))

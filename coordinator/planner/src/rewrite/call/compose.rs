@@ -1,6 +1,9 @@
 //! Functions that are composed of others: JSON_ARRAYAGG formats the result of ARRAY_AGG, PERCENTILE searches the counts
 //! of COLLECT, and BITMAP_OR_CARDINALITY_AGG counts the bits of BITMAP_OR_AGG. So they support state, partial results
 //! and retractions wherever the inner functions do.
+//!
+//! Names with spaces, such as `JSON_OBJECT VALUE`, come from our parser. It turns the keyword syntax of the JSON
+//! functions into plain calls, whose first argument is the ON NULL mode: 'NULL' or 'ABSENT'.
 
 use crate::text::build::{as_integer_literal, call_builtin, call_by_name, cast_to, number_literal, string_literal};
 use crate::text::error::PlannerError;
@@ -50,6 +53,8 @@ pub fn expand_composed_call(
             let weighted = call_builtin(Builtin::Weighted, vec![value.clone(), frequency.clone()], span);
             call_builtin(Builtin::Percentile, vec![build_aggregate("collect", weighted)?, fraction.clone()], span)
         }
+        // These aggregates take both arguments as one ROW. The resulting call with one argument passes through this
+        // function again, so the error cases must not match it.
         ("MAX_BY" | "MIN_BY", [_, _]) => {
             build_aggregate(&name.to_lowercase(), call_builtin(Builtin::MakeRow, args.to_vec(), span))?
         }
@@ -77,6 +82,8 @@ pub fn expand_composed_call(
     }))
 }
 
+/// Expands the aggregates that measure a model's quality. They either average a loss per row, or count the rows in each
+/// cell (a combination of label and prediction) and derive the metric from these counts.
 fn expand_model_metric_call(
     name: &str,
     args: &[Expr],
@@ -137,6 +144,7 @@ pub fn build_feature_hash_arguments(args: &[Expr], span: TokenSpan) -> Result<Ve
     };
 
     let mut expanded = vec![number_literal(length)];
+    // Error messages count arguments from 1, and the first is the length.
     for (position, column) in (2..).zip(&args[1..]) {
         let name = match column {
             Expr::Identifier(name) => Some(name),

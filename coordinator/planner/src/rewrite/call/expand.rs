@@ -1,4 +1,8 @@
 //! Expands the scalar functions of Flink that stand for other expressions, such as IF for a CASE.
+//!
+//! An opaque call is a dummy function that hides an operation from DataFusion, whose semantics differ from Flink's.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use super::compose;
 use super::compose::wrong_arguments_error;
@@ -27,7 +31,8 @@ fn build_hex_digest(span: TokenSpan, algorithm: &str, text: &Expr) -> Expr {
 /// Expands a call of a date or time function to other functions. Returns None if the call needs no expansion.
 pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) -> Result<Option<Expr>, PlannerError> {
     Ok(Some(match (name, args) {
-        // A constant pattern without a time zone reads a local time, which is then converted to an instant.
+        // A constant pattern without a zone offset (the letter `X`) and with at most milliseconds reads a local time.
+        // That is then converted to an instant in the optional `zone`.
         ("TO_TIMESTAMP_LTZ", [text, pattern, zone @ ..])
             if let Some(letters) = as_string_literal(pattern)
                 && zone.len() < 2
@@ -62,6 +67,7 @@ pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) 
         ),
         ("TIMESTAMPDIFF", _) => return Err(wrong_arguments_error(name, "TIMESTAMPDIFF(SECOND, time, time)", span)),
         ("TIMESTAMPADD", [Expr::Identifier(field), amount, time]) => {
+            // A literal amount becomes `INTERVAL 'n' unit`, and any other becomes `INTERVAL '1' unit * amount`.
             let literal_amount = as_integer_literal(amount);
             let Some(step) = interval::build_interval(literal_amount.unwrap_or(1), &field.value) else {
                 return Err(wrong_arguments_error(name, "TIMESTAMPADD(SECOND, 10, time)", span));
@@ -71,6 +77,8 @@ pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) 
             } else {
                 parenthesize(binary_op(&step, BinaryOperator::Multiply, amount))
             };
+            // Unlike a plain `+`, adding hours or smaller units turns a DATE into a TIMESTAMP. Types are not known yet,
+            // so a custom operator records the difference.
             let plus = match field.value.to_uppercase().as_str() {
                 "HOUR" | "MINUTE" | "SECOND" => BinaryOperator::Custom(ADD_TIME.into()),
                 "MILLISECOND" => BinaryOperator::Custom(ADD_MILLIS.into()),
@@ -110,6 +118,7 @@ pub(super) fn expand_scalar_call(name: &str, args: &[Expr], span: TokenSpan) -> 
             else_result: Some(Box::new(if_false.clone())),
         },
         ("IF", _) => return Err(wrong_arguments_error(name, "IF(condition, value, value)", span)),
+        // The search string may be empty. Flink then finds it around every character, which needs our own REPLACE.
         ("REPLACE", [_, old, _])
             if as_string_literal(old).is_none_or(str::is_empty) && is_edition_at_least(PlannerEdition::Third) =>
         {

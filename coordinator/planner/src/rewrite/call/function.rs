@@ -1,4 +1,7 @@
-//! Translates a call by its function's name: user-defined, composed, window, aggregate or scalar.
+//! Translates a call of a Flink function to one that DataFusion's planner can resolve.
+//!
+//! The kinds of function are tried in this order: user-defined, time-series aggregate, composed (built from other
+//! functions, as PERCENTILE is from COLLECT), OVER window, aggregate and scalar. Most calls are only renamed.
 
 use super::compose::wrong_arguments_error;
 use super::expand::{expand_date_time_call, expand_scalar_call};
@@ -68,13 +71,14 @@ pub(super) fn rewrite_function_call(
         return Ok(None);
     }
 
+    // A user-defined function that already has its internal prefix, with or without quotes, has been rewritten before.
     if written_name.starts_with(&udf::to_internal_name(""))
         || written_name.starts_with(&format!("`{}", udf::to_internal_name("")))
     {
         return Ok(None);
     }
-    if let Some(measure) = TimeSeriesFunction::by_sql(&name) {
-        return time_series::rewrite_time_series_call(measure, function, span).map(Some);
+    if let Some(kind) = TimeSeriesFunction::by_sql(&name) {
+        return time_series::rewrite_time_series_call(kind, function, span).map(Some);
     }
 
     if let Some(args) = &args

@@ -1,5 +1,7 @@
 //! Rewrites calls and literals with Flink's names and types, bottom-up: the arguments of a call are rewritten before
 //! the call itself.
+//!
+//! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 pub mod compose;
 mod expand;
@@ -29,7 +31,7 @@ use function::rewrite_function_call;
 pub use over::sort_nulls_lowest_by_default;
 
 /// The magnitude of the smallest INT, which as a positive literal does not fit into INT.
-const INT_MIN: i64 = 2_147_483_648;
+const INT_MIN_MAGNITUDE: i64 = 2_147_483_648;
 
 /// Rewrites an expression whose children have already been rewritten.
 pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -> Result<(), PlannerError> {
@@ -47,7 +49,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
             }
         }
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: number }
-            if as_integer_literal(number) == Some(INT_MIN) && is_edition_at_least(PlannerEdition::Second) =>
+            if as_integer_literal(number) == Some(INT_MIN_MAGNITUDE) && is_edition_at_least(PlannerEdition::Second) =>
         {
             cast_to(expr.clone(), &DataType::Int32)
         }
@@ -57,6 +59,8 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
         Expr::TypedString(literal) => {
             cast_to(Expr::Value(literal.value.clone()), &date_time_literal_type(literal, span)?)
         }
+        // DataFusion's types cannot express a precision such as TIMESTAMP(1), so the cast becomes an opaque call: a
+        // dummy function that DataFusion leaves unchanged.
         Expr::Cast { kind, expr: time, data_type, .. } if let Some(digits) = types::fractional_digits(data_type) => {
             let Some(to) = types::from_sql_type(data_type) else { return Ok(()) };
             let safe = *kind == CastKind::TryCast;

@@ -50,8 +50,8 @@ fn unsupported_frame_error(construct: &str, span: TokenSpan) -> PlannerError {
 const FRAMES: &str = "accepted: ROWS BETWEEN 5 PRECEDING AND CURRENT ROW, RANGE BETWEEN INTERVAL '1' HOUR PRECEDING \
                       AND CURRENT ROW, and UNBOUNDED PRECEDING";
 
-/// Rewrites RANK and DENSE_RANK to counts. RANK is the number of rows up to this row's time, minus those with the same
-/// time, plus one. DENSE_RANK counts the distinct times.
+/// Rewrites RANK and DENSE_RANK to counts. The window is ordered by time, and a row's peers are the rows with the same
+/// time. RANK is the number of rows up to that time, minus the peers, plus one. DENSE_RANK counts the distinct times.
 pub(super) fn rewrite_rank_as_counts(function: &Function, name: &str, span: TokenSpan) -> Result<Expr, PlannerError> {
     let Some(WindowType::WindowSpec(over)) = &function.over else {
         return Err(unsupported(format!("{name} without OVER (…)"), span, FRAMES));

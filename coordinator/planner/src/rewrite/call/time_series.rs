@@ -1,4 +1,8 @@
-//! Rewrites calls of time-series aggregates: their positional or named options, and their units.
+//! Rewrites calls of time-series aggregates, which depend on the time order of a key's readings: for example a
+//! counter's increase or rate, a time-weighted mean, or the time spent in a state.
+//!
+//! They all become one internal aggregate, `TIME_SERIES_UDAF(value, ts, options)`. The last argument is a JSON string
+//! with the kind of aggregate and its optional arguments.
 
 use crate::functions::time_series::TIME_SERIES_UDAF;
 use crate::text::build::{binary_op, build_call, cast_to, number_literal, parenthesize, string_literal};
@@ -13,8 +17,8 @@ use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction};
 use ef_proto::schema::DataType;
 
 /// The parameter names and the usage string of a function.
-fn parameter_names_and_usage(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
-    match measure {
+fn parameter_names_and_usage(kind: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
+    match kind {
         TimeSeriesFunction::Increase | TimeSeriesFunction::Rate => {
             (&["value", "ts", "rollover", "max_step"], "(value, ts [, rollover => 65536] [, max_step => 100])")
         }
@@ -31,26 +35,27 @@ fn parameter_names_and_usage(measure: TimeSeriesFunction) -> (&'static [&'static
 
 /// Rewrites the call to a call of [`TIME_SERIES_UDAF`]. Its arguments are already rewritten.
 pub fn rewrite_time_series_call(
-    measure: TimeSeriesFunction,
+    kind: TimeSeriesFunction,
     function: &Function,
     span: TokenSpan,
 ) -> Result<Expr, PlannerError> {
-    build_udaf_call(measure, function, span).map_err(|problem| {
-        let name = measure.sql();
-        let (_, usage) = parameter_names_and_usage(measure);
+    build_udaf_call(kind, function, span).map_err(|problem| {
+        let name = kind.sql();
+        let (_, usage) = parameter_names_and_usage(kind);
         PlannerError::new(format!("{name}: {problem}"), to_sql_span(span)).hint(format!("accepted: {name}{usage}"))
     })
 }
 
-fn build_udaf_call(measure: TimeSeriesFunction, function: &Function, span: TokenSpan) -> Result<Expr, String> {
-    let (names, _) = parameter_names_and_usage(measure);
+fn build_udaf_call(kind: TimeSeriesFunction, function: &Function, span: TokenSpan) -> Result<Expr, String> {
+    let (names, _) = parameter_names_and_usage(kind);
     let args = CallArguments::match_to_parameters(function, names)?;
     let (Some(value), Some(time)) = (args.values[0], args.values[1]) else {
         return Err(format!("{} or ts is missing", names[0]));
     };
 
     let options = TimeSeriesCall {
-        measure,
+        measure: kind,
+        // The position of the value column is filled in when the operator is built.
         value: 0,
         rollover: args.parse_positive_number("rollover")?,
         max_step: args.parse_positive_number("max_step")?,
@@ -63,8 +68,9 @@ fn build_udaf_call(measure: TimeSeriesFunction, function: &Function, span: Token
         aggregate.filter.clone_from(&function.filter);
     }
 
-    // The aggregate's unit of time is the millisecond.
-    let (operator, unit_ms) = match measure {
+    // The internal aggregate measures time in milliseconds. SQL returns a rate per second, a duration in seconds, and
+    // an integral in the given unit.
+    let (operator, unit_ms) = match kind {
         TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => return Ok(aggregate),
         TimeSeriesFunction::Changes => return Ok(cast_to(aggregate, &DataType::Int64)),
         TimeSeriesFunction::Rate => (BinaryOperator::Multiply, 1000),

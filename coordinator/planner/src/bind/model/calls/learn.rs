@@ -1,4 +1,11 @@
-//! Calls of `ML_LEARN`.
+//! Plans calls of `ML_LEARN`, which trains a model on a stream and appends its prediction to each row.
+//!
+//! Besides the model's inputs, a call may have four special columns: the training label; the event time; `reset`, which
+//! makes an anomaly detector repeat its warm-up (the initial rows from which it learns what is normal); and `site`,
+//! which names the edge site of each row, so that outlying sites can be skipped.
+//!
+//! With PARTITION BY, each key has its own model in state. Without it, the single model can be published to the model
+//! registry as versions. A federated model is trained from statistics that the sites send instead of rows.
 
 use super::{ColumnArgument, ModelFunctionCall, Result};
 use crate::logical::models::{CatalogModel, LearnTableFunction, TrainingSpec};
@@ -9,9 +16,10 @@ use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
+/// The keys of the call's CONFIG map. The value of each is the name of a column.
 const SETTINGS: [&str; 2] = ["reset", "site"];
 
-/// Records only whether the call has the column. Lowering fills in its position.
+/// Records only whether the call has the column. The 0 is replaced by its position after optimization.
 fn placeholder_position(column: &Option<ColumnArgument>) -> Option<usize> {
     column.is_some().then_some(0)
 }
@@ -42,6 +50,7 @@ impl ModelFunctionCall<'_> {
         let needs_event_time =
             learner.window_ms.is_some() || publish.as_ref().is_some_and(|policy| policy.every_ms.is_some());
         let time = if needs_event_time { Some(self.find_event_time_column()?) } else { None };
+        // `merges` and `site` are set later, when the learner is split into a half at the sites and a merging half.
         let federation = federated_rows.map(|min_rows| Federation {
             merges: false,
             site: String::new(),
@@ -68,6 +77,7 @@ impl ModelFunctionCall<'_> {
     }
 
     fn find_label_column(&self, TrainingSpec { learner, model, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
+        // The last DESCRIPTOR lists the inputs. If another precedes it, that is the label.
         let has_label = self.descriptors.len() == 2;
         if has_label != learner.algorithm.needs_label() {
             let name = learner.algorithm.name();
@@ -86,13 +96,16 @@ impl ModelFunctionCall<'_> {
 
         let (ident, column, ty) = self.first_descriptor_column("label")?;
         let is_text = ty == DataType::String;
-        if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
+        let has_string_classes = learner.numbered_classes().is_none();
+        let has_no_classes = learner.classes.is_empty();
+        if (has_string_classes && !is_text) || (has_no_classes && is_text) {
             return self.reject_call(
                 format!("the label `{}` is {ty}, which model `{}` does not predict", ident.value, model.name),
                 "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
             );
         }
-        Ok(Some((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64))))
+        let cast_type = matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64);
+        Ok(Some((column, cast_type)))
     }
 
     fn find_reset_column(
@@ -152,8 +165,7 @@ impl ModelFunctionCall<'_> {
         self.reject_call(format!("ML_LEARN of {feature} with PARTITION BY is not supported"), hint)
     }
 
-    /// The column by which the input is sorted when the call is lowered. DataFusion would remove a sort that is added
-    /// here.
+    /// Finds the input's event time. The sort by it is added after optimization, because DataFusion would remove it.
     fn find_event_time_column(&self) -> Result<ColumnArgument> {
         let mut columns = self.input.schema().columns().into_iter().enumerate();
         let Some((_, time)) =
