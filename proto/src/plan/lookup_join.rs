@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// The operator for a lookup join, which joins each row with the rows that an external table currently has for its key.
-/// It emits the input's columns, then the lookup table's. It has a cache, but no state.
+/// It emits the input's columns, then the lookup table's. It has a cache, and state only if its input is a changelog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupJoin {
     pub table: String,
