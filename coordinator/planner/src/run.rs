@@ -1,4 +1,7 @@
-//! Runs the planner's phases in order.
+//! Runs the planner's phases in order: `bind` turns SQL into optimized logical plans, and `lower` turns those into the
+//! graph of operators that workers run.
+//!
+//! A job may be divided among tiers, from edge sites up to the cloud. Each of them plans its own part of the same SQL.
 
 use crate::bind::bind;
 use crate::contract::edition;
@@ -17,9 +20,9 @@ pub fn plan(
     sql: &str,
     vars: &BTreeMap<String, String>,
     options: PlanOptions,
-    models: &dyn ModelInspector,
+    inspector: &dyn ModelInspector,
 ) -> Result<Plan, PlannerError> {
-    plan_with_notices(sql, vars, options, models).map(|(plan, _)| plan)
+    plan_with_notices(sql, vars, options, inspector).map(|(plan, _)| plan)
 }
 
 /// Plans a SQL file, and returns the plan with a warning for each piece of the SQL that is ignored.
@@ -27,9 +30,9 @@ pub fn plan_with_notices(
     sql: &str,
     vars: &BTreeMap<String, String>,
     options: PlanOptions,
-    models: &dyn ModelInspector,
+    inspector: &dyn ModelInspector,
 ) -> Result<(Plan, Vec<String>), PlannerError> {
-    plan_part(sql, vars, options, models).map(|planned| (planned.plan, planned.notices))
+    plan_part(sql, vars, options, inspector).map(|planned| (planned.plan, planned.notices))
 }
 
 /// Plans a SQL file for the tier and site in [`PlanOptions::cut`], or as a whole if the job is not divided among tiers.
@@ -37,7 +40,7 @@ pub fn plan_part(
     sql: &str,
     vars: &BTreeMap<String, String>,
     options: PlanOptions,
-    models: &dyn ModelInspector,
+    inspector: &dyn ModelInspector,
 ) -> Result<PlannedJob, PlannerError> {
     // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
@@ -45,8 +48,9 @@ pub fn plan_part(
     let sql = &if sql.trim_end().contains('\n') { sql.to_owned() } else { end_lines_with_lf(sql) };
 
     limits::run_on_large_stack(|| {
+        // The edition (version of the planning rules) is thread-local, so it must be set on the planner's thread.
         edition::set_current_edition(options.edition);
-        let bound = bind(sql, vars, models)?;
+        let bound = bind(sql, vars, inspector)?;
 
         let mut notices = config::list_unknown_key_notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
@@ -64,6 +68,7 @@ pub fn plan_part(
         notices.extend(plan_notices);
         notices.extend(config::list_disabled_checkpoint_notices(&plan));
 
+        // The delivery guarantee, such as exactly-once, of each path from a source to a sink.
         let guarantees =
             ef_connectors::guarantee::list_paths(&plan, &|table| lossy_tables.iter().any(|name| name == table));
         Ok(PlannedJob {

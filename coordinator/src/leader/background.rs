@@ -1,5 +1,7 @@
 //! Requests that need the planner or the checkpoint store. They run in background tasks, outside the leader's loop,
 //! on copies of the data they need.
+//!
+//! `submit`, `replace`, `rescale`, `explain` and `describe` each serve one request. The other modules are their steps.
 
 mod describe;
 mod explain;

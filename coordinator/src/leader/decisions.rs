@@ -1,4 +1,7 @@
-//! The leader's typed interface to its log: decisions and snapshots as values. A persistent log stores them as JSON.
+//! The leader's typed interface to its decision log.
+//!
+//! A decision is a command that changes the cluster's metadata, such as "deploy this job". It takes effect only once
+//! the log has committed it. A persistent log (a file, or Raft) holds bytes, so entries and snapshots become JSON here.
 
 use crate::audit::AuditAuthor;
 use crate::log::{DecisionLog, LogOutput, ReplicatedLog};
@@ -11,6 +14,7 @@ use tokio::sync::mpsc;
 /// An entry of the leader's decision log: a command, and the ids that match it to the request that waits for it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecisionEntry {
+    /// The proposal's id, by which the leader recognizes the entry when it is committed.
     pub id: u64,
     /// A random id of the process that proposed this log entry. The entry's `id` is only meaningful in that process.
     pub by: u64,
@@ -117,7 +121,8 @@ pub(super) fn decode_log_output(output: LogOutput) -> Result<DecisionLogOutput, 
     })
 }
 
-/// Rebuilds the replicated state from a stopped log's snapshot and entries, and completes the audit log.
+/// Rebuilds the cluster's metadata from a stopped log's snapshot and entries. Also writes the audit log lines of those
+/// entries, which a crash may have lost.
 #[cfg(feature = "cluster")]
 pub fn replay(outputs: Vec<LogOutput>, audit: &mut crate::audit::AuditLog) -> Result<ClusterMetadata, Error> {
     let mut meta = ClusterMetadata::default();
@@ -126,7 +131,8 @@ pub fn replay(outputs: Vec<LogOutput>, audit: &mut crate::audit::AuditLog) -> Re
             LogOutput::Restored { data, .. } => meta = *data,
             LogOutput::Applied { index, data: entry, .. } => {
                 if let Some(author) = &entry.author {
-                    audit.write(index, &meta.audit.extend(index, author, &entry.command))?;
+                    let audit_line = meta.audit.extend(index, author, &entry.command);
+                    audit.write(index, &audit_line)?;
                 }
                 meta.apply(entry.command);
             }

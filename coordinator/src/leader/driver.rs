@@ -1,5 +1,9 @@
 //! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the decision
 //! log, the workers, the store and the callers. Slow work runs in background tasks and returns its result as an event.
+//!
+//! The decision log makes each change of the cluster's metadata durable before it takes effect. The same loop runs in a
+//! cluster, under `efctl run` (one job in one process), and on devices. The build constant `CLUSTER` is false for
+//! devices, which removes the code that coordinates with peers.
 
 mod answers;
 mod checkpoint_dirs;
@@ -36,6 +40,9 @@ const MAILBOX_CAPACITY: usize = 8192;
 /// run at a time.
 const RESULTS_CAPACITY: usize = 1024;
 
+/// The feature level (version of the log's commands) that introduced several coordinators and stored responses.
+const REPLICATION_FEATURE_LEVEL: u32 = 1;
+
 /// A monotonic clock, in milliseconds since the Unix epoch.
 pub type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
@@ -57,10 +64,10 @@ const EXIT_COLLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 struct PendingCall {
     caller: Arc<ApiCaller>,
     reply: oneshot::Sender<Result<LeaderResponse, Error>>,
-    /// The request has caused a proposal or a deletion.
+    /// The request has caused a proposal or a deletion, so its outcome is unknown if leadership is lost now.
     may_have_effect: bool,
     /// A background task plans the request, and answers the caller itself if that fails.
-    is_planned: bool,
+    has_planning_task: bool,
 }
 
 /// The caller whose request has caused an effect, and the time of that.
@@ -87,7 +94,9 @@ pub struct LeaderLoop {
     /// The new checkpoint directory of each job whose checkpoints were moved, until the log has recorded the move.
     moved_state_roots: HashMap<JobId, String>,
     options: LeaderOptions,
+    /// The index of the last log entry that was applied.
     applied_index: u64,
+    /// The index of the last log entry that the latest snapshot covers.
     compacted_index: u64,
     /// Set only under `efctl run`: its single job, and the channel that publishes the job's progress.
     single_job: Option<(JobId, watch::Sender<JobProgress>)>,
@@ -96,7 +105,9 @@ pub struct LeaderLoop {
     planner: PlannerBackend,
     /// The Raft term in which this process is the leader.
     term: Option<u64>,
+    /// The requests that wait until a majority of coordinators confirms that this process still leads.
     confirmations: replication::Confirmations,
+    /// Publishes changes of leadership and membership to the rest of this process. None without subscribers.
     view: Option<watch::Sender<ReplicaView>>,
 }
 
@@ -183,14 +194,15 @@ impl LeaderLoop {
                 self.handle_event(event)?;
             }
 
+            // Other events may bring the next tick forward, but must never postpone it.
             let next_tick = Instant::now() + self.tick_interval();
             if has_ticked || next_tick < tick.deadline() {
                 tick.as_mut().reset(next_tick);
             }
         }
 
-        if self.core.supports(1) {
-            // After a downgrade, the older version may not know the commands in the log.
+        if self.core.supports(REPLICATION_FEATURE_LEVEL) {
+            // Leave only a snapshot behind: after a downgrade, the older version may not know the commands in the log.
             self.compact_log(self.applied_index);
         }
 
@@ -202,7 +214,8 @@ impl LeaderLoop {
         Ok(())
     }
 
-    /// An error ends the loop.
+    /// Passes an event to the state machine. In a cluster, a request first waits until leadership is confirmed. An
+    /// error ends the loop.
     fn handle_event(&mut self, event: LeaderEvent) -> Result<(), Error> {
         match event {
             request @ LeaderEvent::Request { .. } if CLUSTER => {
@@ -210,11 +223,12 @@ impl LeaderLoop {
             }
             LeaderEvent::Tick if CLUSTER => {
                 // Forget the calls whose planning has failed: the background task has answered them.
-                self.pending_calls.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
+                self.pending_calls.retain(|_, call| !(call.has_planning_task && call.reply.is_closed()));
                 self.advance_leadership_confirmation((self.options.clock)());
                 self.step(LeaderEvent::Tick);
             }
-            // Aborting the checkpoint would make sinks discard rows that the restored cluster may have to commit.
+            // Another cluster has been restored from the same store and has fenced this one out. Exit without aborting
+            // the checkpoint, which would make sinks discard rows that the restored cluster may have to commit.
             LeaderEvent::Stored { result: Err(error), .. } if error.kind == Some(ErrorKind::Expelled) => {
                 return Err(error);
             }
@@ -223,7 +237,8 @@ impl LeaderLoop {
         Ok(())
     }
 
-    /// Only `efctl run` and standalone binaries, which may run on a battery, tick less often while their jobs just run.
+    /// A cluster ticks at a fixed rate. `efctl run` and devices may run on a battery, so they tick less often while
+    /// there is nothing to coordinate.
     fn tick_interval(&self) -> Duration {
         let may_sleep = self.single_job.is_some() || !CLUSTER;
         Duration::from_millis(if may_sleep { self.core.tick_interval_ms((self.options.clock)()) } else { TICK_MS })
@@ -275,11 +290,12 @@ impl LeaderLoop {
             LeaderMessage::Request { request, caller, reply } => {
                 self.last_request_id += 1;
                 let id = RequestId(self.last_request_id);
-                self.pending_calls.insert(id, PendingCall { caller, reply, may_have_effect: false, is_planned: false });
+                self.pending_calls
+                    .insert(id, PendingCall { caller, reply, may_have_effect: false, has_planning_task: false });
                 LeaderEvent::Request { id, request }
             }
-            LeaderMessage::Connected { session, hello, orders } => {
-                self.sessions.insert(session, orders);
+            LeaderMessage::Connected { session, hello, orders: command_sender } => {
+                self.sessions.insert(session, command_sender);
                 LeaderEvent::Connected { session, hello }
             }
             LeaderMessage::Report { worker, session, report } => LeaderEvent::Report { worker, session, report },

@@ -125,11 +125,12 @@ impl LeaderResponse {
     /// Returns the error for a response that does not match its request, which indicates a bug in the coordinator.
     #[cold]
     fn into_mismatch_error(self) -> Error {
-        // The `Debug` code of all responses is too large for the device runtime.
+        // A device build (`CLUSTER` is false) omits the details: the `Debug` code of all responses is too large for it.
         if !CLUSTER {
             return Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
         }
 
+        // The first word of the `Debug` output is the variant's name.
         let kind: String = format!("{self:?}").chars().take_while(|c| c.is_alphanumeric()).collect();
         let message = format!("the coordinator's response is of the kind `{kind}`, which does not match the request");
         Error::new(ErrorCode::Internal, message)

@@ -1,4 +1,7 @@
 //! Where the leader's SQL is planned: in this process or, for a device, by its parent.
+//!
+//! A device's binary may be built without the planner (the feature `sql`) to keep it small. Its parent is the
+//! coordinator that it connects to and gets its jobs from.
 
 use crate::planner::PlannedJob;
 use ef_proto::error::Error;
@@ -21,8 +24,10 @@ pub type RemotePlanFn =
 /// Where SQL is planned: in this process or, for a device, by its parent coordinator.
 #[derive(Clone, Default)]
 pub enum PlannerBackend {
+    /// In this process.
     #[default]
     Here,
+    /// At the parent coordinator.
     Above(RemotePlanFn),
 }
 

@@ -50,7 +50,8 @@ pub struct SingleJob {
     pub last_epoch: Epoch,
 }
 
-/// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
+/// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress. `nonce` is a
+/// random id of this process.
 pub fn create_leader(
     job: SingleJob,
     config: LeaderConfig,
@@ -65,7 +66,9 @@ pub fn create_leader(
     let mut meta = Box::new(ClusterMetadata::default());
     meta.apply(MetaCommand::Submit(Box::new(submitted)));
     let record = meta.jobs.get_mut(&job_id).expect("just submitted");
+    // The first deployment adds 1, and so arrives at the incarnation that this process has already claimed.
     record.incarnation = Incarnation(incarnation.0 - 1);
+    // New checkpoints get ids (epochs) after the reserved ones, so no id of an earlier run is reused.
     record.reserved = last_epoch;
 
     // Ignore checkpoints newer than the restored one: restoring an older checkpoint abandons them.
@@ -93,6 +96,7 @@ pub fn create_leader(
     (leader, handle, progress)
 }
 
+/// The record of a checkpoint from an earlier run. Its times and sizes are unknown, and left at 0.
 fn restored_checkpoint_record(epoch: Epoch) -> CheckpointRecord {
     CheckpointRecord {
         epoch,

@@ -1,5 +1,9 @@
 //! The leader's access to the object store: manifests, garbage collection and savepoints. Keeps each job's root
 //! directory in the store open.
+//!
+//! A manifest lists the files of one checkpoint, and an epoch is a checkpoint's id. A cluster that has lost its
+//! coordinators can be restored from the store, which starts a new generation of it. The restore writes a marker, the
+//! fence, after which a surviving leader of an older generation must neither complete nor delete checkpoints.
 
 use crate::manifests::ManifestStore;
 use crate::manifests::savepoint::{self, SavepointMetadata};
@@ -121,7 +125,9 @@ impl CheckpointStores {
 
     pub fn for_single_job(manifests: Arc<ManifestStore>, single_job: SingleJobStart) -> CheckpointStores {
         let jobs = Mutex::new(HashMap::from([(manifests.job().clone(), manifests)]));
-        CheckpointStores { open_stores: jobs, single_job: Some(single_job), ..CheckpointStores::new(0) }
+        // The nonce only serves to check the location of a newly submitted job.
+        let unused_nonce = 0;
+        CheckpointStores { open_stores: jobs, single_job: Some(single_job), ..CheckpointStores::new(unused_nonce) }
     }
 
     pub fn with_generation(self, generation: u64) -> CheckpointStores {
@@ -143,20 +149,24 @@ impl CheckpointStores {
         self.check_not_fenced(&manifests).await
     }
 
-    /// Marks the manifests after `recorded` and up to `upto`. The job may restart without them only if this succeeds.
+    /// Marks the manifests after `last_completed` and up to `last_abandoned` as never to be completed, so that a
+    /// restore of the cluster does not choose one of them. The job may restart without them only if this succeeds.
     pub async fn abandon_manifests(
         &self,
         job: &JobId,
         location: CheckpointLocation,
-        recorded: Epoch,
-        upto: Epoch,
+        last_completed: Epoch,
+        last_abandoned: Epoch,
     ) -> Result<()> {
+        // No restore could choose these manifests if this process is never restored, or if the directory is gone.
         if self.generation.is_none() || !location.may_hold_job(job) {
             return Ok(());
         }
 
         let manifests = self.open_job_store(job, location).await?;
-        for epoch in manifests.list().await?.into_iter().filter(|epoch| recorded < *epoch && *epoch <= upto) {
+        for epoch in
+            manifests.list().await?.into_iter().filter(|epoch| last_completed < *epoch && *epoch <= last_abandoned)
+        {
             manifests.mark_abandoned(epoch).await?;
         }
         self.check_not_fenced(&manifests).await
@@ -219,7 +229,7 @@ impl CheckpointStores {
     }
 
     /// Deletes the files that no retained checkpoint needs, and returns their number. Only one such garbage collection
-    /// per job runs at a time; a second one fails and is retried later.
+    /// per job runs at a time; a second one fails and is retried later. `last_completed` is None if the job has ended.
     pub async fn collect_garbage(
         &self,
         job: &JobId,
@@ -272,6 +282,7 @@ impl CheckpointStores {
         Ok(deleted.manifests.len() + deleted.files.len())
     }
 
+    /// Copies checkpoint `epoch` to `path` as a savepoint, and returns its size in bytes.
     pub async fn copy_savepoint(
         &self,
         job: &JobId,

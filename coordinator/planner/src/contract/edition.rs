@@ -1,4 +1,6 @@
-//! Planner editions. When a bug in the planner's translation is fixed, the affected operator gets a different id and
+//! Planner editions: versions of the rules that translate SQL to operators.
+//!
+//! When a bug in the planner's translation is fixed, the affected operator gets a different id and
 //! incompatible state: the keys, sums and rows stored by the old expression differ from those of the corrected one. So
 //! a job that resumes from state is planned in the newest edition whose operators can restore all of that state.
 //!
@@ -54,8 +56,7 @@ pub enum PlannerEdition {
     /// - A window aggregate whose calls share an expression still assigns the rows to slices itself.
     /// - A GROUP BY above a temporal join or an UNNEST has exactly the written keys, also if it reads another GROUP BY.
     /// - Images in any format stay in their tier, and so does whatever depends on their content. A patch memory over
-    /// them
-    ///   learns at the sites, and they are deduplicated there.
+    ///   them learns at the sites, and they are deduplicated there.
     #[default]
     Fourth,
 }

@@ -24,7 +24,7 @@ pub trait ModelInspector: Sync {
         Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }
 
-    /// The descriptor of a protobuf message from the file at `path`, in the form of `protobuf::prune`.
+    /// The descriptor of a protobuf message from the file at `path`, reduced to the types that the message uses.
     fn read_protobuf_descriptor(&self, path: &str, _message: &str) -> Result<String, String> {
         Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }

@@ -1,4 +1,8 @@
 //! Options that the caller passes to the planner.
+//!
+//! A job may be divided among tiers, ordered from the edge (lowest) to the cloud. The operators of a lower tier run
+//! either at sites, which are installations with their own coordinator, or on remote workers of the top coordinator.
+//! Each coordinator plans the same SQL, and selects its own part with a [`JobPartSpec`].
 
 use crate::contract::edition::PlannerEdition;
 use crate::replace::meaning::ColumnNames;
@@ -30,13 +34,14 @@ pub struct PlanOptions {
 impl PlanOptions {
     /// Whether sites run the operators of this tier.
     pub fn has_sites(&self, tier: Tier) -> bool {
-        self.cut.as_ref().and_then(|cut| cut.tiers.split_last()).is_some_and(|(_, lower)| lower.contains(&tier))
+        let Some(part) = &self.cut else { return false };
+        part.tiers.split_last().is_some_and(|(_top_tier, site_tiers)| site_tiers.contains(&tier))
     }
 
     /// Whether workers run the operators of this tier for a coordinator in a higher one.
     pub fn has_remote_workers(&self, tier: Tier) -> bool {
-        let top = self.cut.as_ref().and_then(|cut| cut.tiers.last()).unwrap_or(&Tier::Cloud);
-        self.is_for_cluster && tier < *top && !self.has_sites(tier)
+        let top_tier = self.cut.as_ref().and_then(|part| part.tiers.last()).unwrap_or(&Tier::Cloud);
+        self.is_for_cluster && tier < *top_tier && !self.has_sites(tier)
     }
 
     /// Whether the errors of this tier's operators reach a higher tier.

@@ -1,4 +1,7 @@
 //! The result of planning, and its encoding in standalone binaries and in messages to devices.
+//!
+//! A job may be divided among tiers, from edge sites up to the cloud, each of which plans its own part. Standalone
+//! binaries and devices have no planner, so they get the result in encoded form.
 
 use crate::replace::bridges::PlannedBridges;
 use crate::replace::meaning::{self, StateMeanings};
@@ -24,7 +27,7 @@ pub struct PlannedJob {
     pub is_corrected: bool,
     /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
-    /// The delivery guarantee of each path of `plan`.
+    /// The delivery guarantee of each path from a source to a sink of `plan`.
     pub guarantees: Vec<control::PathGuarantee>,
 }
 
@@ -56,13 +59,15 @@ impl PlannedJob {
     }
 }
 
-/// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
+/// When a job's SQL changes from `old` to `new`, lists the operators that do not simply restore the state under their
+/// own id: they inherit changed or other state, or must start empty.
 pub fn list_state_inheritances(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::list_inheritances(&old.plan, &old.meanings, &new.plan, &new.meanings, StateOrigin::is_inheritance)
 }
 
-/// Like [`list_state_inheritances`], but with the operators whose stored rows or keys are migrated too. A plan's list
-/// of inheritances cannot describe that, so it only predicts what a site decides from its checkpoint.
+/// Like [`list_state_inheritances`], but also lists operators whose stored rows lose columns or whose keys are
+/// reordered. A [`StateInheritance`] cannot describe those migrations, so the result must not be put into a plan. It
+/// only predicts what a site will decide from its own checkpoint.
 pub fn predict_state_inheritances(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::list_inheritances(&old.plan, &old.meanings, &new.plan, &new.meanings, |_| true)
 }

@@ -32,6 +32,8 @@ impl ScalarUDFImpl for BoundedReplace {
             && let Some(new) = constant_string_argument(&args, 2)
         {
             let added_bytes = text.matches(old).count().saturating_mul(new.len().saturating_sub(old.len()));
+            // Growth by at most one copy of `new` is harmless: the result is no longer than the arguments together.
+            // An error makes the optimizer keep the call instead of folding it.
             if added_bytes > new.len() && text.len().saturating_add(added_bytes) > BYTES_MAX {
                 return not_impl_err!("a long result of REPLACE is computed by the worker, not by the planner");
             }

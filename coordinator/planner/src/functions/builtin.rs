@@ -1,4 +1,7 @@
-//! The argument types of built-in functions.
+//! Decides the implicit casts of the arguments of built-in functions.
+//!
+//! Each parameter of a [`Builtin`] has a kind: a bit set of the flags in [`kinds`], which describe the values that it
+//! accepts. For example, an INT that is passed to a parameter of the kind `DOUBLE` is cast to DOUBLE.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::DataFusionError;
@@ -16,6 +19,8 @@ pub struct BuiltinUdf {
 }
 
 /// The common supertype of the arguments. For arrays and maps it is built from the supertypes of their elements.
+/// `parameter_kind` requires arguments of one type (`SAME`), or arrays or maps of one type (`SAME_ARRAYS`,
+/// `SAME_MAPS`). The keys of maps count as their items.
 fn common_supertype(parameter_kind: u32, args: &[DataType]) -> Option<DataType> {
     let mut item_types = Vec::new();
     let mut map_value_types = Vec::new();
@@ -26,13 +31,13 @@ fn common_supertype(parameter_kind: u32, args: &[DataType]) -> Option<DataType> 
                 item_types.push(key.to_arrow());
                 map_value_types.push(value.to_arrow());
             }
-            single if parameter_kind & kinds::SAME != 0 => item_types.push(single.to_arrow()),
+            whole_type if parameter_kind & kinds::SAME != 0 => item_types.push(whole_type.to_arrow()),
             _ => return None,
         }
     }
 
     Some(match unify_types(&item_types)? {
-        single if parameter_kind & kinds::SAME != 0 => *single,
+        whole_type if parameter_kind & kinds::SAME != 0 => *whole_type,
         item if map_value_types.is_empty() => DataType::Array(item),
         key => DataType::Map(key, unify_types(&map_value_types)?),
     })
@@ -45,8 +50,10 @@ fn unify_types(types: &[Arrow]) -> Option<Box<DataType>> {
 impl BuiltinUdf {
     pub fn new(builtin: Builtin) -> BuiltinUdf {
         let volatility = if builtin.is(VOLATILE) { Volatility::Volatile } else { Volatility::Immutable };
-        let takes_none = builtin.kind(0) == 0;
-        let signature = if takes_none { Signature::nullary(volatility) } else { Signature::user_defined(volatility) };
+        // A parameter that does not exist has no flags.
+        let has_no_parameters = builtin.kind(0) == 0;
+        let signature =
+            if has_no_parameters { Signature::nullary(volatility) } else { Signature::user_defined(volatility) };
         BuiltinUdf { builtin, signature }
     }
 
@@ -68,6 +75,7 @@ impl BuiltinUdf {
             };
         }
 
+        // The second argument may have to match the items or keys of the first, as in ARRAY_CONTAINS(array, item).
         let takes_item = self.parameter_has_kind(1, kinds::ITEM);
         let takes_key = self.parameter_has_kind(1, kinds::KEY);
         match args.as_slice() {
@@ -91,16 +99,20 @@ impl BuiltinUdf {
     fn coerce_argument_type(&self, index: usize, ty: &DataType, has_decimal: bool) -> DataType {
         let has_kind = |kinds| self.parameter_has_kind(index, kinds);
         match ty {
+            // Parameters that take strings: `WORDS` converts any scalar, and `DIGITS` only numbers.
             _ if has_kind(kinds::WORDS) && *ty != DataType::Null && !ty.is_nested() => DataType::String,
             _ if has_kind(kinds::DIGITS) && ty.is_numeric() => DataType::String,
             DataType::Array(_) if has_kind(kinds::TEXTS) => DataType::Array(Box::new(DataType::String)),
+            // `SHARES` takes a DOUBLE or an array of them, such as the fractions of PERCENTILE.
             DataType::Array(item) if has_kind(kinds::SHARES) && item.is_numeric() => {
                 DataType::Array(Box::new(DataType::Float64))
             }
+            // `WAVEFORM` takes an array of FLOAT or DOUBLE samples.
             DataType::Array(item) if has_kind(kinds::WAVEFORM) && item.is_numeric() && **item != DataType::Float32 => {
                 DataType::Array(Box::new(DataType::Float64))
             }
             _ if has_kind(kinds::SHARES | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
+            // Beside a decimal, an `EXACT` integer becomes a decimal with as many digits as its type holds.
             _ => match decimal::digits(ty) {
                 Some((precision, scale)) if has_decimal && has_kind(kinds::EXACT) => {
                     DataType::Decimal { precision, scale }

@@ -92,6 +92,7 @@ impl ScalarUDFImpl for BuiltinUdf {
         }
         let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
         let coerced = self.coerce_argument_types(args.clone());
+        // Computing the result type checks the arguments.
         self.builtin.result(&coerced).map_err(|expected| self.argument_type_error(&expected, &args))?;
         Ok(coerced.iter().map(DataType::to_arrow).collect())
     }
@@ -114,6 +115,7 @@ impl ScalarUDFImpl for BuiltinUdf {
         }
 
         let types: Vec<Arrow> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+        // ROUND(x) means ROUND(x, 0).
         let digits = match args.scalar_arguments {
             [_] => Some(0),
             [_, Some(ScalarValue::Int64(digits))] => *digits,
@@ -127,13 +129,14 @@ impl ScalarUDFImpl for BuiltinUdf {
             (Builtin::ToTimestampLtz, ..)
                 if let [_, Some(ScalarValue::Utf8(Some(pattern))), ..] = args.scalar_arguments =>
             {
+                // This call only checks the argument types. The pattern decides the result's precision.
                 self.return_type(&types)?;
                 DataType::TimestampLtz(date_patterns::timestamp_unit_for_pattern(pattern)).to_arrow()
             }
             _ => self.return_type(&types)?,
         };
-        Ok(Arc::new(static_results::with_type_metadata(Field::new(self.name(), ty, true), |marks| {
-            self.builtin.is(marks)
+        Ok(Arc::new(static_results::with_type_metadata(Field::new(self.name(), ty, true), |flag| {
+            self.builtin.is(flag)
         })))
     }
 
@@ -183,6 +186,7 @@ impl AggregateUDFImpl for FlinkAggregate {
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
         let args = args.iter().map(from_arrow_type).collect::<Result<Vec<_>>>()?;
+        // Computing the result type checks the arguments.
         self.result_type(&args)?;
         Ok(args.iter().map(DataType::to_arrow).collect())
     }

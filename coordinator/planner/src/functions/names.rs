@@ -85,8 +85,9 @@ pub fn datafusion_function_name(flink_name: &str) -> Option<&'static str> {
     DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == flink_name).map(|(_, datafusion)| *datafusion)
 }
 
-/// Aggregates that are rewritten to expressions over other aggregates, by their names in the syntax tree.
-const COMPOSED: &[&str] = &[
+/// Aggregates that are rewritten to expressions over other aggregates, by their names in the syntax tree. The
+/// parser gives the names with spaces to calls with keywords, such as `JSON_OBJECTAGG(k VALUE v)`.
+const COMPOSED_AGGREGATES: &[&str] = &[
     "LISTAGG",
     "PERCENTILE",
     "BITMAP_BUILD_CARDINALITY_AGG",
@@ -111,16 +112,17 @@ const COMPOSED: &[&str] = &[
 pub fn is_aggregate(name: &str) -> bool {
     let name = name.to_uppercase();
     let is_time_series = TimeSeriesFunction::by_sql(&name).is_some() || name.eq_ignore_ascii_case(TIME_SERIES_UDAF);
-    AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_time_series
+    AggregateFunction::by_sql(&name).is_some() || COMPOSED_AGGREGATES.contains(&name.as_str()) || is_time_series
 }
 
 /// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins added
-/// in later releases, so that existing jobs keep working.
+/// in later releases, so that existing jobs keep working: those with the flag `LATER`, all time-series aggregates, and
+/// all composed aggregates except LISTAGG.
 pub fn can_be_shadowed_by_udf(name: &str) -> bool {
     Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
         || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))
         || TimeSeriesFunction::by_sql(name).is_some()
-        || COMPOSED.contains(&name) && name != "LISTAGG"
+        || COMPOSED_AGGREGATES.contains(&name) && name != "LISTAGG"
 }
 
 /// All callable function names, for "did you mean" suggestions.
@@ -128,7 +130,7 @@ pub fn known_function_names() -> BTreeSet<String> {
     let builtins = Builtin::ALL.iter().flat_map(|function| function.sql_names());
     let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());
     let datafusion = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);
-    let composed = COMPOSED.iter().filter(|name| !name.contains(' '));
+    let composed = COMPOSED_AGGREGATES.iter().filter(|name| !name.contains(' '));
     let names = builtins.chain(aggregates).chain(datafusion).chain(REWRITTEN).chain(composed).copied();
     names.chain(TimeSeriesFunction::ALL.map(TimeSeriesFunction::sql)).map(str::to_string).collect()
 }

@@ -41,6 +41,7 @@ pub fn argument_dependent_result_field(udf: &BuiltinUdf, args: &ReturnFieldArgs)
     let name = udf.builtin.name();
     let field = match udf.builtin {
         Builtin::ElementAt => match args.arg_fields.first() {
+            // A subscript on a string is allowed only if it holds JSON, which is how a VARIANT is stored.
             Some(text) if *text.data_type() == Arrow::Utf8 => {
                 if !text.metadata().contains_key(JSON_TEXT) {
                     return reject_arguments(udf, args, "(array, position), (map, key) or (variant, key or position)");
@@ -105,6 +106,8 @@ pub fn aggregate_result_field(function: AggregateFunction, result: Field, args: 
     }
 }
 
+/// Replaces TYPEOF by its result, and records in calls of JSON functions which values are already JSON. Only the
+/// planner knows that, from the metadata of the fields.
 pub fn simplify_builtin_call(
     udf: &BuiltinUdf,
     mut args: Vec<Expr>,
@@ -128,7 +131,8 @@ pub fn simplify_builtin_call(
         (Builtin::JsonObject | Builtin::JsonArray, [Expr::Literal(ScalarValue::Utf8(Some(mode)), _), values @ ..])
             if !mode.contains(' ') =>
         {
-            // Append one sign per value to the ON NULL mode: `+` if the value is already JSON.
+            // Append one sign per value to the ON NULL mode: `+` if the value is already JSON, as in 'NULL +-'. A mode
+            // with a space already has its signs. In JSON_OBJECT, keys and values alternate, so skip the keys.
             let step = if udf.builtin == Builtin::JsonObject { 2 } else { 1 };
             let values = values.iter().skip(step - 1).step_by(step);
             let signs = values

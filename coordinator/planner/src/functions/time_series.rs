@@ -1,4 +1,7 @@
 //! The single DataFusion aggregate that represents all time-series aggregates in a logical plan.
+//!
+//! A time-series aggregate, such as a time-weighted average, depends on the time of each value. DataFusion never
+//! evaluates one, so a placeholder carries the actual call through its planner and optimizer.
 
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{DataFusionError, Result};
@@ -46,7 +49,8 @@ pub fn as_time_series_call(call: &Expr) -> Option<(TimeSeriesCall, &AggregateFun
     match call {
         Expr::Alias(alias) => as_time_series_call(&alias.expr),
         Expr::AggregateFunction(call) if call.func.name() == TIME_SERIES_UDAF => {
-            let text = call.params.args.get(2)?.as_literal()?.try_as_str()??;
+            const CALL_JSON_ARGUMENT: usize = 2;
+            let text = call.params.args.get(CALL_JSON_ARGUMENT)?.as_literal()?.try_as_str()??;
             Some((serde_json::from_str(text).ok()?, &call.params))
         }
         _ => None,

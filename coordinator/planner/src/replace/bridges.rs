@@ -1,5 +1,11 @@
-//! The bridges of a job that is divided among tiers: the streams that carry its rows from one tier to another. All
-//! coordinators plan the same bridges.
+//! Matches the bridges of two revisions of a job's SQL, so that buffered rows survive a replacement.
+//!
+//! A job may be divided among tiers, from edge sites up to the cloud. A bridge is a stream of rows from one tier to a
+//! higher one; all coordinators plan the same bridges. Sites buffer unsent rows under the bridge's id, which may change
+//! with the SQL. So bridges are matched by their two ends: the origins of the rows (`from`), and the sink `tables` that
+//! they reach. Two bridges overlap if they have the same origins and a sink table in common.
+//!
+//! For example, the old bridge `readings → {alerts}` is continued by the new bridge `readings → {alerts, archive}`.
 
 use ef_proto::connector::crossing;
 use ef_proto::ids::OperatorId;
@@ -19,7 +25,7 @@ pub struct PlannedBridge {
     /// The columns sent over this stream between tiers. A column is NOT NULL if the job would fail on rows that were
     /// buffered without it by an earlier revision.
     pub columns: Schema,
-    /// The origins of the rows in this stream between tiers, each with the target tier.
+    /// Descriptions of where the rows originate, each with the target tier. They may contain operator ids.
     pub from: BTreeSet<String>,
     /// The sink tables that the rows of this stream between tiers reach.
     pub tables: BTreeSet<String>,
@@ -32,7 +38,7 @@ pub struct PlannedBridge {
 }
 
 /// A hash of the ids and columns of a job's bridges (streams between tiers), to check that parent and site agree on
-/// what is sent. Never 0.
+/// what is sent. Never 0, which stands for an unknown fingerprint.
 pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
     let mut lines = Vec::new();
     for (id, bridge) in bridges {
@@ -52,7 +58,7 @@ fn is_continued_by(
     all_new: &PlannedBridges,
     new: &PlannedBridge,
 ) -> bool {
-    if !shares_origins_and_a_table(old, new) {
+    if !are_overlapping(old, new) {
         return false;
     }
 
@@ -60,13 +66,12 @@ fn is_continued_by(
         || (count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1)
 }
 
-/// Two such bridges are called overlapping.
-fn shares_origins_and_a_table(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {
+fn are_overlapping(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {
     bridge.from == other.from && !bridge.tables.is_disjoint(&other.tables)
 }
 
 fn count_overlapping_bridges(bridges: &PlannedBridges, bridge: &PlannedBridge) -> usize {
-    bridges.values().filter(|other| shares_origins_and_a_table(other, bridge)).count()
+    bridges.values().filter(|other| are_overlapping(other, bridge)).count()
 }
 
 /// The bridges (streams between tiers) of the job's old revision, with operator ids replaced by those of the new
@@ -103,14 +108,15 @@ fn find_predecessor_id(
     new_id: OperatorId,
     new_bridge: &PlannedBridge,
 ) -> Option<OperatorId> {
-    // A bridge whose producing operator has a new id still matches the old bridge, if no other one has the same source
-    // and sink tables.
+    // The ends are the same, and only the id differs: exactly one bridge with these ends has vanished, and this is the
+    // only one that has appeared.
     if let Some(old_id) = find_sole_bridge_with_same_ends(old, new, new_bridge)
         && find_sole_bridge_with_same_ends(new, old, new_bridge) == Some(new_id)
     {
         return Some(old_id);
     }
 
+    // Otherwise, look for an old bridge whose sink tables have changed.
     let (old_id, _) = old.iter().find(|(_, old_bridge)| {
         old_bridge.tables != new_bridge.tables && is_continued_by(old, old_bridge, new, new_bridge)
     })?;
@@ -173,10 +179,12 @@ fn pair_overlapping_bridges(
 }
 
 fn overlaps_another_bridge(bridges: &PlannedBridges, bridge: &PlannedBridge) -> bool {
+    // The count includes `bridge` itself.
     count_overlapping_bridges(bridges, bridge) > 1
 }
 
-/// The expressions that compute a bridge's columns.
+/// The expressions that compute a bridge's columns. [`crossing`] splits a column's name into its expression and the
+/// sink columns that it is written to.
 fn list_column_expressions(bridge: &PlannedBridge) -> Vec<&str> {
     bridge.columns.fields.iter().map(|column| crossing(&column.name).0).collect()
 }

@@ -1,6 +1,11 @@
-//! Compares the plans of two revisions of a job, for those who cannot compare a checkpoint with a plan: a parent that
-//! checks its sites, and jobs whose checkpoints have no state description. The rules are in
+//! Finds which operators of a job's new SQL inherit the state of which operators of its old SQL.
+//!
+//! Operator ids change with the SQL, so operators are matched by their meaning ([`StateMeaning`]): a description of
+//! what their state holds, such as its keys and aggregates (`parts`). A match is a [`StateOrigin`]. The rules are in
 //! [`ef_proto::state_transfer`].
+//!
+//! Usually a checkpoint describes its own state. This file compares two plans instead, for a coordinator that checks
+//! its edge sites, whose checkpoints it cannot read, and for checkpoints without such a description.
 
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
@@ -13,7 +18,8 @@ pub use ef_proto::state_transfer::{StateMeaning, StateMeanings};
 /// The output column names of operators, by operator id.
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
-/// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
+/// Lists the operators of `new_plan` that do not simply restore the state under their own id: they inherit changed or
+/// other state, or must start empty.
 /// Only the origins that `is_usable` accepts count.
 pub fn list_inheritances(
     old_plan: &Plan,
@@ -34,6 +40,7 @@ pub fn list_inheritances(
             continue;
         }
 
+        // No old state matches this operator. If some is stored under its id anyway, it must be ignored.
         let has_stale_state = old_plan.operator(operator.id).is_some()
             && old_meanings.get(&operator.id).is_some_and(|meaning| !meaning.is_sink);
         if has_stale_state {
@@ -52,13 +59,16 @@ pub fn inherit_state(
     new: &StateMeanings,
     names: &ColumnNames,
 ) -> (Vec<StateInheritance>, ColumnNames) {
+    // Only changed operators matter, and sources (which have no inputs) do not.
     let mut origins = match_states(old, new);
     origins.retain(|origin| !origin.is_unchanged() && !new[&origin.inheritance.new].inputs.is_empty());
     let inheritances: Vec<StateInheritance> = origins.iter().map(|origin| origin.inheritance.clone()).collect();
 
+    // Operators that continue unchanged keep the names that they already have.
     let mut names_by_operator: ColumnNames = names.clone();
     names_by_operator
         .retain(|id, _| new.contains_key(id) && inheritances.iter().all(|inheritance| inheritance.new != *id));
+    // Each inheriting operator derives its names from those of the old one.
     for StateOrigin { inheritance, key_order, .. } in &origins {
         let old_meaning = &old[&inheritance.old];
         let new_meaning = &new[&inheritance.new];
@@ -68,6 +78,7 @@ pub fn inherit_state(
         } else {
             inherit_names_by_lineage(inheritance, old_meaning, new_meaning, &old_names)
         };
+        // If the grouping keys were reordered, each name moves with its key.
         for (name, old_key) in new_names.iter_mut().zip(key_order) {
             name.clone_from(&old_names[*old_key]);
         }
@@ -83,6 +94,7 @@ fn default_column_names(meaning: &StateMeaning) -> Vec<String> {
     (0..meaning.columns).map(|column| format!("c{column}")).collect()
 }
 
+/// Names the columns of an operator whose output is its keys, then its aggregates, then any further columns.
 fn inherit_names_by_position(
     inheritance: &StateInheritance,
     old: &StateMeaning,
@@ -90,8 +102,10 @@ fn inherit_names_by_position(
     old_names: &[String],
 ) -> Vec<String> {
     let mut names = old_names[..old.keys].to_vec();
-    for (index, (aggregate, old_number)) in new.parts.iter().zip(&inheritance.from).enumerate() {
-        match old_number.checked_sub(1) {
+    // For each new aggregate, its position among the old ones, counted from 1. It is 0 for an added aggregate.
+    let old_positions = &inheritance.from;
+    for (index, (aggregate, old_position)) in new.parts.iter().zip(old_positions).enumerate() {
+        match old_position.checked_sub(1) {
             Some(old_index) => names.extend_from_slice(&old_names[aggregate_column_range(old, old_index)]),
             None => names.extend(
                 (0..count_aggregate_columns(new, aggregate))
@@ -99,10 +113,12 @@ fn inherit_names_by_position(
             ),
         }
     }
-    names.extend_from_slice(&old_names[aggregate_column_range(old, old.parts.len()).start..]);
+    let end_of_aggregates = aggregate_column_range(old, old.parts.len()).start;
+    names.extend_from_slice(&old_names[end_of_aggregates..]);
     names
 }
 
+/// Gives each column the name of an old column with the same lineage: a hash of how its value is derived.
 fn inherit_names_by_lineage(
     inheritance: &StateInheritance,
     old: &StateMeaning,
@@ -123,6 +139,7 @@ fn inherit_names_by_lineage(
     names
 }
 
+/// A partial aggregate emits its accumulator, such as the sum and count of an AVG. A final one emits one value.
 fn count_aggregate_columns(meaning: &StateMeaning, aggregate: &AggregateMeaning) -> usize {
     if meaning.is_partial { aggregate.call.state_types().len() } else { 1 }
 }

@@ -1,4 +1,5 @@
-//! Flink's lexical rules, and the expressions that only Flink has.
+//! Teaches sqlparser Flink's lexical rules, and the expressions that only Flink has. The dialect's hooks also limit the
+//! parser's work, so that deeply nested SQL fails quickly.
 
 use super::{expression, json};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -151,6 +152,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     let expr = parser.parse_expr()?;
     parser.expect_keyword_is(Keyword::AS)?;
 
+    // NULL needs no truncation or padding, so the length of its type is ignored.
     let is_null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
     let (ty, constraint, digits) = if is_null {
         (types::parse_type(parser)?.0, LengthConstraint::Any, None)
@@ -159,6 +161,8 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     };
     parser.expect_token(&Token::RParen)?;
 
+    // The first edition (version of the planning rules) ignored the fractional digits, and its jobs must keep their
+    // plans. Asking for the edition marks the plan as dependent on it, so ask only if there are digits.
     let digits = if digits.is_some() && is_edition_at_least(PlannerEdition::Second) { digits } else { None };
     let data_type = types::explicit_cast_type(&ty, digits, span);
     let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };

@@ -38,6 +38,7 @@ struct Size {
     depth: usize,
     /// The sum of the depths of the deepest expressions along a chain of SELECTs, which the optimizer may merge.
     nesting: usize,
+    /// The output columns. While a SELECT is being visited: the columns of its inputs, which `*` stands for.
     columns: usize,
 }
 
@@ -64,6 +65,7 @@ pub fn check_expanded_size(statements: &[ParsedStatement]) -> Result<(), Planner
         match &statement.kind {
             StatementKind::CreateTable(table) => {
                 let mut size = estimator.estimate_table(table);
+                // CREATE TABLE … AS SELECT is an INSERT, and a plain table with the query's columns.
                 if let Some(query) = &table.query {
                     let query_size = estimator.estimate_query(query);
                     inserts.add_input(query_size);
@@ -164,8 +166,9 @@ fn count_grouping_sets(group_by: &GroupByExpr) -> usize {
     let GroupByExpr::Expressions(exprs, _) = group_by else { return 1 };
     let set_counts = exprs.iter().map(|expr| match expr {
         Expr::GroupingSets(sets) => sets.len(),
-        Expr::Rollup(parts) => parts.len() + 1,
-        Expr::Cube(parts) => 1 << parts.len().min(8),
+        Expr::Rollup(keys) => keys.len() + 1,
+        // The exponent is capped so that the shift cannot overflow.
+        Expr::Cube(keys) => 1 << keys.len().min(8),
         _ => 1,
     });
     set_counts.fold(1, usize::saturating_mul).clamp(1, limits::GROUPING_SETS_MAX)
@@ -179,6 +182,7 @@ fn count_set_operations(body: &SetExpr) -> usize {
 
 impl Estimator {
     fn estimate_query(&mut self, query: &Query) -> Size {
+        // A query adds its size to the enclosing one, so open an empty one to receive it.
         self.open_queries.push(OpenQuery::default());
         let _ = query.visit(self);
         self.pop_query().size
@@ -233,17 +237,19 @@ impl Visitor for Estimator {
 
     fn post_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
         let OpenQuery { mut size, alias_sizes: aliases, .. } = self.pop_query();
+        // This query's WITH names go out of scope.
         for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
             self.with_queries.get_mut(&cte.alias.name.value).and_then(Vec::pop);
         }
 
-        let operations = count_set_operations(&query.body);
-        size.operators = size.operators.saturating_add(operations);
-        size.depth += operations.min(1);
+        let set_operations = count_set_operations(&query.body);
+        size.operators = size.operators.saturating_add(set_operations);
+        // All set operations of a query count as one level.
+        size.depth += set_operations.min(1);
         size.parts = size.parts.saturating_add(count_expanded_nodes(&query.order_by, &aliases));
 
         // Each operand of a set operation has added the same columns.
-        size.columns /= operations + 1;
+        size.columns /= set_operations + 1;
         self.largest = Size {
             operators: self.largest.operators.max(size.operators),
             parts: self.largest.parts.max(size.parts),
@@ -254,6 +260,7 @@ impl Visitor for Estimator {
 
         let outer = self.innermost_query();
         if let Some(name) = outer.pending_with_names.pop() {
+            // This query defines a WITH name. It counts wherever that name is used.
             self.with_queries.entry(name).or_default().push(size);
         } else if outer.expression_depth > 0 {
             // The optimizer's work doubles with each level of subqueries inside expressions.
@@ -276,7 +283,7 @@ impl Visitor for Estimator {
         let mut aliases = HashMap::new();
         let mut columns = 0usize;
         let no_aliases = HashMap::new();
-        let has_references = select.having.is_some() || select.group_by != GroupByExpr::Expressions(vec![], vec![]);
+        let is_grouped = select.having.is_some() || select.group_by != GroupByExpr::Expressions(vec![], vec![]);
 
         for item in &select.projection {
             columns = columns.saturating_add(match item {
@@ -291,7 +298,8 @@ impl Visitor for Estimator {
             }
         }
 
-        let referenced_parts = if has_references {
+        // GROUP BY and HAVING may name an alias, which repeats its expression.
+        let grouping_parts = if is_grouped {
             count_expanded_nodes(&select.group_by, &aliases)
                 .saturating_add(count_expanded_nodes(&select.having, &aliases))
         } else {
@@ -302,13 +310,15 @@ impl Visitor for Estimator {
         let largest_window =
             select.named_window.iter().map(|window| count_expanded_nodes(window, &no_aliases)).max().unwrap_or(0);
         let copied_window_parts = largest_window.saturating_mul(over_calls + select.named_window.len());
-        size.parts =
-            [columns, referenced_parts, copied_window_parts].into_iter().fold(size.parts, usize::saturating_add);
-        size = size.with_operators_on_top(1 + usize::from(select.selection.is_some()) + usize::from(has_references));
+        size.parts = [columns, grouping_parts, copied_window_parts].into_iter().fold(size.parts, usize::saturating_add);
+        // One projection, a filter for WHERE, and an aggregation.
+        size = size.with_operators_on_top(1 + usize::from(select.selection.is_some()) + usize::from(is_grouped));
 
-        let sets = count_grouping_sets(&select.group_by);
-        size.operators = size.operators.saturating_add(count_from_tables(select) - 1).saturating_mul(sets);
-        size.parts = size.parts.saturating_mul(sets);
+        // Each grouping set is a copy of the whole SELECT, with its joins.
+        let joins = count_from_tables(select) - 1;
+        let grouping_sets = count_grouping_sets(&select.group_by);
+        size.operators = size.operators.saturating_add(joins).saturating_mul(grouping_sets);
+        size.parts = size.parts.saturating_mul(grouping_sets);
         let query = self.innermost_query();
         query.size.add_input(size);
         query.size.columns = query.size.columns.saturating_add(columns);
@@ -340,6 +350,7 @@ impl Visitor for Estimator {
 
         if let Expr::Function(function) = expr {
             query.over_calls += usize::from(function.over.is_some());
+            // The argument `TABLE t` of a table function has been rewritten to a call, and is a use of `t`.
             if function.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == TABLE_ARGUMENT)
                 && let FunctionArguments::List(list) = &function.args
                 && let Some(Expr::Identifier(table)) = list.args.first().and_then(as_unnamed_argument)

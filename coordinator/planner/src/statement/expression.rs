@@ -1,5 +1,7 @@
 //! Flink expressions that sqlparser cannot parse: the clauses after the path in a JSON function, `IS JSON` and `BETWEEN
 //! SYMMETRIC`. They become calls with plain arguments.
+//!
+//! For example, `JSON_EXISTS(doc, '$.a' TRUE ON ERROR)` becomes `JSON_EXISTS(doc, '$.a', 'TRUE')`.
 
 use crate::text::build::{build_call, negate_if, null_literal, string_literal};
 use crate::text::token::{consume_phrase, consume_word, expect_word, fail_on_next_token, to_sql_span};
@@ -14,6 +16,7 @@ use ef_proto::schema::DataType;
 pub type Result<T> = std::result::Result<T, ParserError>;
 
 /// JSON functions that take clauses, such as `NULL ON ERROR`, after their last argument.
+#[deprecated(note = "RENAME WITH_CLAUSES JSON_FUNCTIONS_WITH_CLAUSES")]
 pub const WITH_CLAUSES: [&str; 3] = ["JSON_VALUE", "JSON_QUERY", "JSON_EXISTS"];
 
 /// Parses a call of JSON_VALUE, JSON_QUERY or JSON_EXISTS with its trailing clauses, starting at its name.
@@ -44,6 +47,8 @@ pub fn parse_json_function(parser: &mut Parser) -> Result<Expr> {
     let is_query = function == "JSON_QUERY";
     let result = build_call(Ident::with_span(name.span, function), args);
     Ok(match returning {
+        // JSON_QUERY returns a string. For RETURNING ARRAY<…>, split it into items, and cast those unless they stay
+        // strings.
         Some((ty @ DataType::Array(_), _)) if is_query => {
             let items = build_call(Ident::with_span(name.span, Builtin::JsonItems.name()), vec![result]);
             if ty == DataType::Array(Box::new(DataType::String)) {

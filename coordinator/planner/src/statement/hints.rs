@@ -67,6 +67,8 @@ impl SqlHints {
             let _ = parser.consume_token(&Token::Comma);
         }
 
+        // An OPTIONS hint applies to the table name before the comment. The positions of its keys are relative to the
+        // comment, so errors point at the whole comment instead.
         let Some(WithOptions { values, .. }) = table_options else { return Ok(()) };
         let key_spans = values.keys().map(|key| (key.clone(), span)).collect();
         match previous_token {
@@ -102,7 +104,9 @@ impl SqlHints {
         let copy_name = self.choose_copy_name(&table.value, &options);
         *table = Word { value: copy_name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
 
-        let empty = CreateTable::new(SpannedName { text: copy_name, span }, true);
+        // The same hint may occur several times, and then declares the same copy again.
+        let if_not_exists = true;
+        let empty = CreateTable::new(SpannedName { text: copy_name, span }, if_not_exists);
         self.tables.push(CreateTable { options, like: Some(LikeClause::including_all(original)), ..empty });
     }
 

@@ -1,6 +1,9 @@
 //! `JSON_OBJECT(KEY k VALUE v, … NULL ON NULL)` and similar functions. A call with such keywords gets an internal name
 //! and plain arguments: NULL or ABSENT, then keys and values. A call without them is not changed, because it may be a
 //! user-defined function.
+//!
+//! For example, `JSON_OBJECT('a' VALUE x ABSENT ON NULL)` becomes a call of the function named `JSON_OBJECT VALUE` with
+//! the arguments `'ABSENT', 'a', x`.
 
 use super::expression::Result;
 use crate::text::build::{build_call, string_literal};
@@ -49,7 +52,8 @@ fn parse_constructor_call(
         if !args.is_empty() {
             parser.expect_token(&Token::Comma)?;
         }
-        if internal_name.ends_with("VALUE") {
+        let builds_object = internal_name.ends_with("VALUE");
+        if builds_object {
             has_keywords |= parse_key_and_value(parser, &mut args, colon_precedence)?;
         } else {
             args.push(parser.parse_expr()?);

@@ -35,6 +35,7 @@ impl LookupHint {
         let mut retry_option_count = 0;
 
         for (key, value) in options.values {
+            // A key either sets an option of the table, or is only checked against its allowed values.
             let (table_option, allowed_values) = match key.as_str() {
                 "table" => {
                     table = Some(value);
@@ -66,7 +67,8 @@ impl LookupHint {
         }
 
         let Some(table) = table else { return reject("'table' is missing".into()) };
-        if !matches!(retry_option_count, 0 | 4) {
+        let has_all_or_no_retry_options = matches!(retry_option_count, 0 | 4);
+        if !has_all_or_no_retry_options {
             return reject(
                 "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' must be given together".into(),
             );
@@ -79,6 +81,7 @@ impl LookupHint {
         let select = tokens.iter().position(|token| token.span.start == self.select).unwrap_or(0);
         let mut depth = 0;
         let mut lookup_tables = Vec::new();
+        // Scan to the end of the hint's SELECT, and skip whatever is in parentheses, such as subqueries.
         for (index, token) in tokens.iter().enumerate().skip(select + 1) {
             match &token.token {
                 Token::LParen => depth += 1,
@@ -122,6 +125,7 @@ fn starts_with_system_time_clause(tokens: &[TokenWithSpan]) -> bool {
 
 /// The table alias that follows the time in `FOR SYSTEM_TIME AS OF o.proc_time AS d`. `tokens` begin at the time.
 fn find_table_alias(tokens: &[TokenWithSpan]) -> Option<&str> {
+    // Skip the time column: its first name, and then each `.name`.
     let mut index = 1;
     while tokens.get(index)?.token == Token::Period {
         index += 2;

@@ -154,9 +154,7 @@ fn parse_create(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, Pla
         return Err(PlannerError::new(message, span).hint("accepted: CREATE … IF NOT EXISTS"));
     }
 
-    if consume_word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
-        consume_word(parser, "SYSTEM");
-    }
+    skip_temporary_keywords(parser);
 
     let object_kind = parser.peek_token();
     let syntax_error = |error| convert_parser_error(error, span);
@@ -182,6 +180,13 @@ fn parse_create(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, Pla
     }
 }
 
+/// Skips TEMPORARY, or TEMPORARY SYSTEM before FUNCTION. They have no effect: a declaration lasts only for its script.
+fn skip_temporary_keywords(parser: &mut Parser) {
+    if consume_word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
+        consume_word(parser, "SYSTEM");
+    }
+}
+
 fn parse_create_view(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     let unless_exists = parse_if_not_exists(parser)?;
     let name = parse_name(parser)?;
@@ -204,10 +209,13 @@ fn parse_create_model(parser: &mut Parser) -> Result<StatementKind, ParserError>
     let unless_exists = parse_if_not_exists(parser)?;
     let name = parse_name(parser)?;
     expect_word(parser, "INPUT")?;
-    let inputs = Schema::new(parse_field_list(parser, false)?.into_iter().map(|(field, _)| field).collect());
+    let inputs_take_metadata = false;
+    let inputs =
+        Schema::new(parse_field_list(parser, inputs_take_metadata)?.into_iter().map(|(field, _)| field).collect());
     expect_word(parser, "OUTPUT")?;
 
-    let outputs = parse_field_list(parser, true)?;
+    let outputs_take_metadata = true;
+    let outputs = parse_field_list(parser, outputs_take_metadata)?;
     skip_comment_clause(parser)?;
     expect_word(parser, "WITH")?;
     Ok(StatementKind::CreateModel(Box::new(tree::CreateModel {
@@ -241,9 +249,7 @@ fn parse_create_function(parser: &mut Parser) -> Result<StatementKind, ParserErr
 
 fn parse_drop(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     parser.next_token();
-    if consume_word(parser, "TEMPORARY") && peek_word(parser, 1, "FUNCTION") {
-        consume_word(parser, "SYSTEM");
-    }
+    skip_temporary_keywords(parser);
 
     let target = if consume_word(parser, "TABLE") {
         DropTarget::Table
@@ -314,6 +320,7 @@ fn parse_insert(parser: &mut Parser) -> Result<StatementKind, ParserError> {
         return fail_on_next_token(parser, "a query (PARTITION (…) of an INSERT is not supported)");
     }
 
+    // A parenthesis after the table starts either a list of columns or the query.
     let has_column_list = parser.peek_token().token == Token::LParen
         && !peek_any_word(parser, 1, &["SELECT", "WITH", "VALUES"])
         && parser.peek_nth_token(1).token != Token::LParen;

@@ -36,10 +36,15 @@ pub enum TableFunctionOutput {
     /// intervals, in parameter order; a missing offset is 0.
     Windows(fn([i64; 3]) -> WindowKind),
     Model(MlFunction),
+    /// A table's changes as rows with an operation column, or the reverse.
     Changelog,
+    /// A time series at regular steps.
     Resampled,
+    /// The input rows with another column as their event time.
     EventTime,
+    /// Objects detected in video frames, followed from frame to frame.
     Tracks,
+    /// The events of tracked objects crossing a counting line in the image.
     Crossings,
     Recommendations,
 }

@@ -90,7 +90,13 @@ fn to_original_location(source: &SubstitutedSql, location: Location) -> Location
 }
 
 /// Removes the clauses of MATCH_RECOGNIZE that sqlparser cannot parse: RUNNING and FINAL, which have no effect with one
-/// row per match, and `WITHIN INTERVAL …`, which is passed on as an extra first DEFINE entry.
+/// row per match, and `WITHIN INTERVAL …`, which is passed on as an extra first DEFINE entry. An input query in
+/// parentheses is passed on in the same way:
+///
+/// ```text
+/// (query)    MATCH_RECOGNIZE (… WITHIN i DEFINE A AS …)
+/// __ef_input MATCH_RECOGNIZE (… DEFINE __ef_within AS i, __ef_input AS (query), A AS …)
+/// ```
 fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     if !tokens.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) {
         return tokens;
@@ -110,6 +116,7 @@ fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
                 depth += 1
             }
             Token::RParen if depth > 0 => depth -= 1,
+            // Take the input query out of the output, and leave a placeholder table.
             Token::Word(_) if depth == 0 && is_word(token, "MATCH_RECOGNIZE") => {
                 if output.last().is_some_and(|last| last.token == Token::RParen)
                     && let Some(start) = find_opening_parenthesis(&output)
@@ -118,6 +125,7 @@ fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
                     output.push(TokenWithSpan { token: Token::make_word(INPUT, None), span: token.span });
                 }
             }
+            // DEFINE without a WITHIN before it: insert the input query.
             Token::Word(_) if depth == 1 && is_word(token, "DEFINE") && !input_query.is_empty() => {
                 output.push(token.clone());
                 push_define_entry(INPUT, std::mem::take(&mut input_query), token.span, &mut output);
@@ -132,15 +140,16 @@ fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
                     continue;
                 }
             }
+            // The interval reaches up to DEFINE. Emit DEFINE first, then the interval and the input query.
             Token::Word(_) if depth == 1 && is_word(token, "WITHIN") => {
-                let end = (index..tokens.len()).find(|end| is_word(&tokens[*end], "DEFINE"));
-                if let Some(end) = end {
-                    output.push(tokens[end].clone());
-                    push_define_entry(WITHIN, tokens[index + 1..end].to_vec(), token.span, &mut output);
+                let define_index = (index..tokens.len()).find(|define_index| is_word(&tokens[*define_index], "DEFINE"));
+                if let Some(define_index) = define_index {
+                    output.push(tokens[define_index].clone());
+                    push_define_entry(WITHIN, tokens[index + 1..define_index].to_vec(), token.span, &mut output);
                     if !input_query.is_empty() {
                         push_define_entry(INPUT, std::mem::take(&mut input_query), token.span, &mut output);
                     }
-                    index = end + 1;
+                    index = define_index + 1;
                     continue;
                 }
             }
@@ -238,6 +247,7 @@ fn rewrite_table_argument(tokens: &[TokenWithSpan], start: usize, output: &mut V
     output.push(TokenWithSpan { token: Token::make_word(TABLE_ARGUMENT, None), span });
     output.push(TokenWithSpan { token: Token::LParen, span });
 
+    // Copy the table's name: its first word, and then each `.word`.
     let mut index = start + 1;
     output.push(tokens[index].clone());
     index += 1;
@@ -246,6 +256,7 @@ fn rewrite_table_argument(tokens: &[TokenWithSpan], start: usize, output: &mut V
         index += 2;
     }
 
+    // Copy the partition keys as further arguments, without their parentheses.
     if index + 2 < tokens.len() && is_word(&tokens[index], "PARTITION") && is_word(&tokens[index + 1], "BY") {
         output.push(TokenWithSpan { token: Token::Comma, span });
         index += 2;

@@ -1,4 +1,5 @@
-//! Parsed statements.
+//! The syntax tree of a script's statements. Queries and expressions inside them keep sqlparser's types. In each CREATE
+//! statement, `unless_exists` stands for IF NOT EXISTS.
 
 use super::common_parsers::WithOptions;
 use crate::text::error::SqlSpan;

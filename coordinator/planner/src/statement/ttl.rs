@@ -6,7 +6,7 @@ use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::parse_duration_ms;
 use std::collections::BTreeMap;
 
-/// The name of the internal table function that wraps a query input with a STATE_TTL hint.
+/// The name of the hint, and of the internal table function in which a later phase wraps the hinted input.
 pub const STATE_TTL: &str = "STATE_TTL";
 
 /// The STATE_TTL hints of a SQL file, by the line and column of their SELECT. A TTL of 0 ms means unlimited.

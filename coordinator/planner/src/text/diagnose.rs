@@ -17,9 +17,9 @@ pub fn convert_datafusion_error(error: DataFusionError, fallback_span: SqlSpan) 
     let diagnostic_span =
         error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(convert_datafusion_span));
     let mut converted = translate_error(&error);
-    if converted.line == 0
-        && let Some(span) = diagnostic_span
-    {
+    // Prefer the error's own position, then that of DataFusion's diagnostic (with its width), then the fallback.
+    let has_position = converted.line != SqlSpan::UNKNOWN.line;
+    if !has_position && let Some(span) = diagnostic_span {
         converted.width = PlannerError::new("", span).width;
         converted = converted.with_fallback_span(span);
     }
@@ -65,7 +65,12 @@ fn translate_schema_error(error: &SchemaError) -> PlannerError {
     }
 }
 
-/// Rewords DataFusion's error about wrong argument types, using Flink's type names.
+/// Rewords DataFusion's error about wrong argument types, using Flink's type names. It has one of two forms:
+///
+/// - `… given name and argument types 'upper(Int32)'. …`
+/// - `… to satisfy a call to 'upper' function: coercion from Int32 to the signature …`
+///
+/// Both become `UPPER does not take (INT)`. Returns None for any other message.
 fn reword_argument_type_error(message: &str) -> Option<String> {
     let (function, arrow_types) = if let Some((_, call)) = message.split_once("given name and argument types '") {
         call.split_once("'.")?.0.strip_suffix(')')?.split_once('(')?
@@ -206,6 +211,7 @@ fn flink_function_name(name: &str) -> String {
     Builtin::by_name(name).map_or_else(|| name.to_uppercase(), Builtin::shown)
 }
 
+/// Unlike [`convert_datafusion_error`], keeps DataFusion's wording and reports no position.
 pub fn to_planner_error(error: DataFusionError) -> PlannerError {
     PlannerError::new(error.strip_backtrace(), SqlSpan::UNKNOWN)
 }

@@ -1,4 +1,5 @@
-//! INTERVAL literals: day-time ones in milliseconds, year-month ones in months.
+//! Parses and builds INTERVAL literals. A day-time interval is measured in milliseconds, a year-month one in months:
+//! `INTERVAL '1:30' MINUTE TO SECOND` is 90,000 milliseconds, and `INTERVAL '1-2' YEAR TO MONTH` is 14 months.
 
 use datafusion_sql::sqlparser::ast::{DateTimeField, Expr, Interval, UnaryOperator, Value};
 
@@ -108,6 +109,7 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
         Some(rest) => (true, rest.to_string()),
         None => (false, text.trim_start_matches('+').to_string()),
     };
+    // Without a unit after the string, the unit is inside it, as after `canonicalize_interval`.
     let Some(leading) = &literal.leading_field else {
         return parse_canonical_length(&text, is_negative).ok_or_else(malformed);
     };
@@ -120,6 +122,7 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
     }
 
     let sign = if is_negative { -1 } else { 1 };
+    // The string has one number for each field from the first to the last, as in '1 02:30' DAY TO MINUTE.
     let parts: Vec<&str> = text.split(['-', ':', ' ']).filter(|part| !part.is_empty()).collect();
     if parts.len() != last_rank - first_rank + 1 {
         return Err(malformed());
@@ -166,6 +169,7 @@ fn parse_seconds_as_millis(text: &str) -> Option<i64> {
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+    // Cut or pad the fraction to three digits: `.5` is 500 ms.
     let millis: i64 = format!("{:0<3}", &fraction[..fraction.len().min(3)]).parse().ok()?;
     whole.parse::<i64>().ok()?.checked_mul(1_000)?.checked_add(millis)
 }

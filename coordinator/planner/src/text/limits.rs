@@ -26,6 +26,9 @@ pub const GROUPING_SETS_MAX: usize = 64;
 /// Only the used part takes memory.
 const STACK_BYTES: usize = 128 << 20;
 
+/// `CASE … END` counts as a pair of brackets. END has no token of its own, so this otherwise unused one stands for it.
+const CASE_END: Token = Token::EOF;
+
 const RELATIONAL_OPERATORS: [&str; 8] =
     ["UNION", "EXCEPT", "MINUS", "INTERSECT", "JOIN", "PIVOT", "UNPIVOT", "MATCH_RECOGNIZE"];
 
@@ -46,11 +49,14 @@ pub fn run_on_large_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError
 /// `a + b + c` nest to the left, one level per operator, and so do joins and unions.
 #[derive(Default)]
 struct BracketLevel {
-    /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.
+    /// The token that closes the bracket: `)`, `]`, `>`, or `CASE_END`. None outside of all brackets.
     closing_token: Option<Token>,
+    /// The joins and set operations so far.
     relational_operators: usize,
+    /// The ANDs and ORs in the current expression.
     logical_operators: usize,
-    operators: usize,
+    /// All other operators, such as `+` and `=`, since the last AND or OR.
+    other_operators: usize,
     /// The steps of a path such as `a.b[1].c`, or of a type such as `INT ARRAY ARRAY`.
     path_steps: usize,
     /// The depth of the deepest closed bracket in the current expression. Operators after it nest above it.
@@ -62,12 +68,12 @@ struct BracketLevel {
 impl BracketLevel {
     /// The depth at which a bracket that opens now starts.
     fn nesting_depth(&self) -> usize {
-        1 + self.relational_operators + self.logical_operators + self.operators
+        1 + self.relational_operators + self.logical_operators + self.other_operators
     }
 
     fn end_expression(&mut self) {
         self.logical_operators = 0;
-        self.operators = 0;
+        self.other_operators = 0;
         self.path_steps = 0;
         self.closed_depth = 0;
     }
@@ -87,13 +93,13 @@ impl BracketLevel {
             }
             _ if is_any_word(token, &["AND", "OR"]) => {
                 self.logical_operators += 1;
-                self.operators = 0;
+                self.other_operators = 0;
                 self.path_steps = 0;
             }
             _ if is_any_word(token, &["ARRAY", "MULTISET", "INTERVAL"]) => self.path_steps += 1,
             Token::Word(name) if !is_operator_keyword(&name.value) => {}
             _ => {
-                self.operators += 1;
+                self.other_operators += 1;
                 self.path_steps = 0;
             }
         }
@@ -109,7 +115,7 @@ pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError>
     let mut previous = None;
 
     for token in tokens {
-        let as_closing_token = if is_keyword(token, previous, "END") { &Token::EOF } else { &token.token };
+        let as_closing_token = if is_keyword(token, previous, "END") { &CASE_END } else { &token.token };
         if let Some(closing_token) = closing_token_for(token, previous) {
             outer_depth += level.nesting_depth();
             let inner = BracketLevel { closing_token: Some(closing_token), ..BracketLevel::default() };
@@ -120,6 +126,7 @@ pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError>
             let inner = std::mem::replace(&mut level, outer);
             outer_depth -= level.nesting_depth();
             level.closed_depth = level.closed_depth.max(inner.peak_depth);
+            // A subscript, as in `a[1]`, is one more step of a path.
             level.path_steps += usize::from(token.token == Token::RBracket);
         } else if token.token == Token::SemiColon {
             level = BracketLevel::default();
@@ -138,13 +145,13 @@ pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError>
     Ok(())
 }
 
-/// If `token` opens a bracket, returns the token that closes it. EOF stands for the END of a CASE.
+/// If `token` opens a bracket, returns the token that closes it.
 fn closing_token_for(token: &TokenWithSpan, previous: Option<&TokenWithSpan>) -> Option<Token> {
     match &token.token {
         Token::LParen => Some(Token::RParen),
         Token::LBracket => Some(Token::RBracket),
         Token::Lt if previous.is_some_and(|name| is_any_word(name, &["ARRAY", "MAP", "ROW"])) => Some(Token::Gt),
-        _ if is_keyword(token, previous, "CASE") => Some(Token::EOF),
+        _ if is_keyword(token, previous, "CASE") => Some(CASE_END),
         _ => None,
     }
 }
@@ -157,12 +164,15 @@ fn is_keyword(token: &TokenWithSpan, previous: Option<&TokenWithSpan>, keyword: 
 /// Whether the first operands of an expression nest deeper than [`DEPTH_MAX`]. The parser asks before each operator,
 /// because [`check_nesting_depth`] does not know all operators that are words.
 pub fn is_operator_chain_too_long(expr: &ast::Expr) -> bool {
-    struct FirstOperands(usize);
+    /// Counts the expressions on the way down to the first leaf, and stops there.
+    struct FirstOperands {
+        depth: usize,
+    }
     impl Visitor for FirstOperands {
         type Break = ();
 
         fn pre_visit_expr(&mut self, _: &ast::Expr) -> ControlFlow<()> {
-            self.0 += 1;
+            self.depth += 1;
             ControlFlow::Continue(())
         }
 
@@ -171,9 +181,9 @@ pub fn is_operator_chain_too_long(expr: &ast::Expr) -> bool {
         }
     }
 
-    let mut depth = FirstOperands(0);
-    let _ = expr.visit(&mut depth);
-    depth.0 > DEPTH_MAX
+    let mut first_operands = FirstOperands { depth: 0 };
+    let _ = expr.visit(&mut first_operands);
+    first_operands.depth > DEPTH_MAX
 }
 
 /// Rejects a list of `length` items that is about to be rewritten to a chain of operators.
@@ -232,7 +242,8 @@ pub fn count_nodes(expr: &ast::Expr) -> usize {
 /// exponentially.
 pub fn check_repetition_size(value: &ast::Expr, times: usize, span: SqlSpan) -> Result<(), PlannerError> {
     let node_count = count_nodes(value);
-    if node_count > PARTS_MAX / 100 && node_count * times > PARTS_MAX {
+    let is_large_value = node_count > PARTS_MAX / 100;
+    if is_large_value && node_count * times > PARTS_MAX {
         Err(too_large_error(span))
     } else {
         check_chain_length(times, span)

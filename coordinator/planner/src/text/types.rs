@@ -1,5 +1,8 @@
-//! Flink's types: parsed here, carried through sqlparser's syntax tree as text, and handed to DataFusion's planner by
-//! [`FlinkTypes`].
+//! Parses Flink's SQL types, and carries them through sqlparser's syntax tree to DataFusion's planner.
+//!
+//! sqlparser cannot represent all of them, so a parsed type travels as a custom type whose arguments are strings:
+//! `__ef_type(<type as JSON>)`. A cast that the user wrote adds its position, and possibly a precision:
+//! `__ef_type(<type as JSON>, line, column, end line, end column, digits 3)`. [`FlinkTypes`] unwraps it for DataFusion.
 
 use super::error::SqlSpan;
 use super::token::{consume_word, expect_word, fail_on_next_token, peek_any_word, peek_word};
@@ -11,6 +14,11 @@ use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use std::sync::Arc;
+
+const TIME_PRECISION_MAX: u64 = 3;
+const TIME_PRECISION_DEFAULT: u8 = 0;
+const TIMESTAMP_PRECISION_MAX: u64 = 9;
+const TIMESTAMP_PRECISION_DEFAULT: u8 = 6;
 
 /// The name of the custom sqlparser type whose first argument is an EdgeFlow type in JSON.
 const CARRIER: &str = "__ef_type";
@@ -32,6 +40,7 @@ pub fn explicit_cast_type(ty: &DataType, digits: Option<u8>, span: SqlSpan) -> S
     sql_type
 }
 
+/// The prefix of the argument that holds a cast's number of fractional digits.
 const DIGITS: &str = "digits ";
 
 /// The fractional-second precision of an explicit cast's target type, as stored by [`explicit_cast_type`].
@@ -102,13 +111,14 @@ pub enum LengthConstraint {
 
 /// The type of a CAST with the parts that [`DataType`] cannot express: a length, or a number of fractional digits.
 pub fn parse_cast_type(parser: &mut Parser) -> Result<(DataType, LengthConstraint, Option<u8>), ParserError> {
-    let digits = match &parser.peek_nth_token_ref(2).token {
+    // Look ahead for the `n` of `TIME(n)`, which the parsed type does not keep.
+    let time_digits = match &parser.peek_nth_token_ref(2).token {
         Token::Number(text, _) if peek_word(parser, 0, "TIME") => text.parse().ok().filter(|digits| *digits > 0),
         _ => None,
     };
     match parse_sized_type(parser)? {
         (ty, _, constraint @ LengthConstraint::Digits(digits)) => Ok((ty, constraint, Some(digits))),
-        (ty, _, constraint) => Ok((ty, constraint, digits)),
+        (ty, _, constraint) => Ok((ty, constraint, time_digits)),
     }
 }
 
@@ -117,6 +127,7 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
     let is_char = peek_any_word(parser, 0, &["CHAR", "CHARACTER"]);
     let is_varying = peek_word(parser, 1, "VARYING");
     let is_varchar = peek_word(parser, 0, "VARCHAR") || is_char && is_varying;
+    // Look ahead for the `n` of `CHARACTER VARYING(n)`, or of a one-word type such as `VARCHAR(n)`.
     let length = peek_number_after_parenthesis(parser, if is_varying { 3 } else { 2 });
     let digits = if peek_any_word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };
 
@@ -125,6 +136,7 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
         (DataType::String, _) if is_varchar => length.map_or(LengthConstraint::Any, LengthConstraint::Most),
         // In standard SQL, CHAR without a length means CHAR(1).
         (DataType::String, _) if is_char => LengthConstraint::Exactly(length.unwrap_or(1)),
+        // Precisions 3, 6 and 9 match a storage unit exactly. The others need truncation.
         (_, Some(digits @ (0 | 1 | 2 | 4 | 5 | 7 | 8))) if ty.is_timestamp() => LengthConstraint::Digits(digits as u8),
         _ => LengthConstraint::Any,
     };
@@ -172,15 +184,17 @@ fn parse_type_without_nullability(parser: &mut Parser) -> Result<DataType, Parse
         }
         "DATE" => DataType::Date,
         "TIME" => {
-            parse_precision(parser, 3, 0)?;
+            parse_precision(parser, TIME_PRECISION_MAX, TIME_PRECISION_DEFAULT)?;
             parse_is_local_time_zone(parser)?;
             DataType::Time
         }
         "TIMESTAMP" => {
-            let unit = parse_precision(parser, 9, 6)?;
+            let unit = parse_precision(parser, TIMESTAMP_PRECISION_MAX, TIMESTAMP_PRECISION_DEFAULT)?;
             if parse_is_local_time_zone(parser)? { DataType::TimestampLtz(unit) } else { DataType::Timestamp(unit) }
         }
-        "TIMESTAMP_LTZ" => DataType::TimestampLtz(parse_precision(parser, 9, 6)?),
+        "TIMESTAMP_LTZ" => {
+            DataType::TimestampLtz(parse_precision(parser, TIMESTAMP_PRECISION_MAX, TIMESTAMP_PRECISION_DEFAULT)?)
+        }
         "ARRAY" => {
             expect_token(parser, &Token::Lt, "ARRAY<type>")?;
             let item = parse_element_type(parser)?;
@@ -253,6 +267,7 @@ fn parse_row_type(parser: &mut Parser) -> Result<DataType, ParserError> {
     loop {
         let name = parser.parse_identifier()?.value;
         let (ty, nullable) = parse_type(parser)?;
+        // Skip the field's description, as in ROW<a INT 'the id'>.
         if let Token::SingleQuotedString(_) = parser.peek_token().token {
             parser.next_token();
         }
@@ -356,6 +371,7 @@ pub fn check_type_size(arrow: &Arrow) -> Result<()> {
                     fields.iter().all(|field| is_within_size_limits(field.data_type(), depth + 1, parts))
                 }
                 Arrow::List(item) => is_within_size_limits(item.data_type(), depth + 1, parts),
+                // Arrow wraps a map's key and value in a struct, which adds the level.
                 Arrow::Map(entries, _) => is_within_size_limits(entries.data_type(), depth, parts),
                 _ => true,
             }

@@ -55,15 +55,18 @@ pub enum VariableUse {
 /// The variables that the SQL uses, and where.
 pub fn find_variable_uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
     let mut uses = BTreeMap::new();
+    // The substitution only serves to visit each variable. Its output is discarded.
     substitute_with_resolver(sql, &mut |name, code| {
         let found = if ends_in_table_option_value(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
+        // `Elsewhere` is the greater value, so it wins for a variable that is used in both ways.
         uses.entry(name.to_owned()).and_modify(|known: &mut VariableUse| *known = found.max(*known)).or_insert(found);
         Ok(String::new())
     })?;
     Ok(uses)
 }
 
-/// Whether the statement prefix `code` ends inside the value of a table option.
+/// Whether the statement prefix `code` ends inside the value of a table option. `code` lacks the contents of
+/// quotes, so it then looks like `CREATE TABLE t (…) WITH ('' = '', '' = '`, and its last word is WITH.
 fn ends_in_table_option_value(code: &str) -> bool {
     let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty()).collect();
 
@@ -201,6 +204,7 @@ impl<'a> VariableScanner<'a> {
             (unchanged, ..) => (unchanged, 1),
         };
 
+        // Keep code and quote characters, and replace a comment by one space.
         match (self.context, new_context) {
             (Code, Code) if current == ';' => self.statement_code.clear(),
             (Code, Code | Quoted(_)) | (Quoted(_), Code) => self.statement_code.push(current),

@@ -1,4 +1,7 @@
 //! Renders the plans of a job for EXPLAIN and for dry runs, as text, JSON or DOT.
+//!
+//! A job may be split across tiers, from edge sites up to the cloud, and then has several plans. A location is a tier
+//! with a selector for some of its sites. A `cut` ([`JobPartSpec`]) selects the tier and site to plan for.
 
 use super::Result;
 use super::plan_input::PlanInput;
@@ -21,7 +24,8 @@ pub async fn explain(request: ExplainRequest, split_context: Option<TierSplitCon
         PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: select_planner(split_context) };
 
     let mut planned = input.plan(options.clone()).await?;
-    let split = tier_split::build_tier_split(&input, split_context, None, &mut planned).await?;
+    let parent_split = None;
+    let split = tier_split::build_tier_split(&input, split_context, parent_split, &mut planned).await?;
 
     let mut text = render_job_plans(&input, &options, &planned.plan, split.as_ref(), split_context, &format).await?;
     if matches!(format.as_str(), "" | "text") {
@@ -45,11 +49,13 @@ pub async fn render_job_plans(
         return render_plan(local_plan, format);
     };
 
+    let job_locations = &split.places;
+
     // Group the sites by their tier and by the locations that they match.
     let mut groups: BTreeMap<(Tier, Vec<&PlacementConstraint>), Vec<(&String, &SiteRecord)>> = BTreeMap::new();
     for (name, site) in sites {
         let locations =
-            split.places.iter().filter(|location| location.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
+            job_locations.iter().filter(|location| location.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
         if !locations.is_empty() {
             groups.entry((site.tier, locations)).or_default().push((name, site));
         }
@@ -58,12 +64,14 @@ pub async fn render_job_plans(
     let mut plans = Vec::new();
     // Also show a plan for each table location that no directly connected site matches. It belongs to sites that
     // connect through another site, or have not connected yet.
-    for location in split.places.iter().filter(|location| !groups.keys().any(|(_, matched)| matched.contains(location)))
+    for location in
+        job_locations.iter().filter(|location| !groups.keys().any(|(_, matched)| matched.contains(location)))
     {
         plans.push((location.to_string(), plan_for_location(input, location, cut).await?.plan));
     }
 
     for ((tier, _), group) in groups {
+        // The first site stands for its group.
         let (name, site) = group[0];
         let cut = JobPartSpec {
             tiers: split.tiers.clone(),
@@ -77,7 +85,8 @@ pub async fn render_job_plans(
         plans.push((format!("{tier}: {}", abbreviate_names(&names)), input.plan(options).await?.plan));
     }
 
-    plans.push((format!("{}: here", cut.here), local_plan.clone()));
+    let local_tier = cut.here;
+    plans.push((format!("{local_tier}: here"), local_plan.clone()));
     render_plans_with_headings(&plans, format)
 }
 

@@ -1,4 +1,10 @@
 //! A job's SQL as the planner takes it, and the choice of the planner edition that fits the job's existing state.
+//!
+//! An edition is a version of the planning rules. A newer one may give the same SQL other operator ids, under which the
+//! job's state would not be found. So the editions are tried from the newest (the default) to the oldest.
+//!
+//! For a job that is split between a cluster and edge sites, a `cut` selects the part to plan. The edition must then
+//! also reproduce the streams between the parts (bridges), which are compared by a hash: the stream fingerprint.
 
 use super::Result;
 use crate::leader::planning::PlannerBackend;
@@ -10,6 +16,9 @@ use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
+
+/// The stream fingerprint of a job for which none is recorded. It matches any streams.
+pub const UNKNOWN_FINGERPRINT: u64 = 0;
 
 /// The inputs of planning: SQL, variables, model files and planner edition (the version of the planning rules).
 #[derive(Default)]
@@ -48,7 +57,7 @@ impl PlanInput {
     ) -> Result<PlanInput> {
         let mut input = PlanInput::from_job(job, planner)?;
         let Ok(running_plan) = Plan::decode(&job.plan) else { return Ok(input) };
-        let stream_fingerprint = job.part.as_ref().map_or(0, |split| split.bridges);
+        let stream_fingerprint = job.part.as_ref().map_or(UNKNOWN_FINGERPRINT, |split| split.bridges);
 
         // Ignore errors: they recur when the caller plans the SQL.
         let options = PlanOptions { cut, ..PlanOptions::default() };
@@ -61,7 +70,8 @@ impl PlanInput {
         Ok(input)
     }
 
-    /// Selects the newest version of the planning rules whose plan satisfies `fits`. Returns whether there is one.
+    /// Keeps the current edition if its plan satisfies `fits`, and otherwise selects the newest of the old editions
+    /// whose plan does. Returns whether any fits.
     pub async fn select_newest_edition(
         &mut self,
         options: &PlanOptions,
@@ -71,6 +81,7 @@ impl PlanInput {
         let planned = self.plan(options.clone()).await;
         match &planned {
             Ok(planned) if fits(planned) => return Ok(true),
+            // No rule that differs between editions applies to this SQL, so earlier ones would give the same plan.
             Ok(planned) if !planned.is_corrected => return Ok(false),
             // Newer rules may refuse a job that is already running.
             _ => {}
@@ -82,11 +93,13 @@ impl PlanInput {
                 return Ok(true);
             }
         }
+        // No edition fits. Return the error of the first attempt, if it had one.
         self.edition = original_edition;
         planned.map(|_| false)
     }
 
-    /// Changed SQL keeps the planning rules of its job, but must not do what the newest rules refuse.
+    /// Changed SQL keeps the edition of its job, but must not do what the newest edition refuses. Only the coordinator
+    /// that the job was submitted to (the top tier) checks this.
     pub async fn check_changed_sql_against_newest_edition(&self, old: &PlanInput, options: &PlanOptions) -> Result<()> {
         let is_changed = self.sql != old.sql || self.vars != old.vars;
         if is_changed
@@ -98,7 +111,7 @@ impl PlanInput {
         Ok(())
     }
 
-    /// Selects the newest version of the planning rules that restores all of a savepoint, preferably with its guards.
+    /// Selects the newest edition whose plan restores all of a savepoint's state.
     pub async fn select_edition_for_savepoint(&mut self, options: &PlanOptions, manifest: &Manifest) -> Result<()> {
         // The best edition is the one that wrote the savepoint.
         if self
@@ -108,7 +121,11 @@ impl PlanInput {
             return Ok(());
         }
 
-        let restores_all = |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, false).is_ok();
+        // Next best is one that restores all state and has the same guards (quality checks of ML models). The last
+        // resort is one that only restores all state.
+        const ALLOW_NON_RESTORED_STATE: bool = false;
+        let restores_all =
+            |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, ALLOW_NON_RESTORED_STATE).is_ok();
         if self
             .select_newest_edition(options, |planned| {
                 restores_all(planned) && savepoint::has_guards(manifest, &planned.plan)
@@ -142,16 +159,17 @@ pub fn hex_encode_models(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String,
     models.iter().map(|(path, model)| (path.clone(), hex::encode(model))).collect()
 }
 
-/// Whether the planned streams from sites have this fingerprint. 0 means that it is unknown, and matches any.
+/// Whether the planned streams from sites have this fingerprint.
 pub fn matches_stream_fingerprint(planned: &PlannedJob, fingerprint: u64) -> bool {
-    fingerprint == 0 || fingerprint == bridges::fingerprint(&planned.bridges)
+    fingerprint == UNKNOWN_FINGERPRINT || fingerprint == bridges::fingerprint(&planned.bridges)
 }
 
 fn has_stateful_operators_of(planned: &PlannedJob, running_plan: &Plan) -> bool {
     running_plan
         .operators
         .iter()
-        // A guard has no state, but its id shows whether the join before it holds rows back.
+        // A guard (quality check of an ML model) has no state. But editions plan the join before it differently, and
+        // the guard's id shows which variant runs.
         .filter(|operator| operator.kind.has_state() || matches!(operator.kind, OperatorKind::Guard(_)))
         .all(|operator| planned.plan.operator(operator.id).is_some())
 }

@@ -1,5 +1,5 @@
 //! Removes all external side effects from a preview's plan: it writes no table, publishes no model, commits no offset,
-//! and consumes no message meant for another client.
+//! and consumes no message meant for another client. A preview is a trial run of SQL that only shows its first rows.
 
 use super::Result;
 use crate::planner::PlannedJob;
@@ -18,7 +18,9 @@ pub fn tables_at_sites_error() -> Error {
 }
 
 pub fn remove_side_effects(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()> {
-    if !bridges.is_empty() || plan.operators.is_empty() {
+    // Bridges are the streams from edge sites. An empty plan means that the whole job runs at such sites.
+    let uses_sites = !bridges.is_empty() || plan.operators.is_empty();
+    if uses_sites {
         return Err(tables_at_sites_error());
     }
 
@@ -26,14 +28,15 @@ pub fn remove_side_effects(PlannedJob { plan, bridges, .. }: &mut PlannedJob) ->
     plan.config.retain(|key, _| !key.starts_with("restart-strategy") && !key.starts_with("execution.checkpointing."));
     plan.config.insert("restart-strategy.type".into(), "none".into());
 
+    let raw_table_options = &mut plan.given;
     for operator in &mut plan.operators {
         // Also change the table's raw options, which a worker parses again after filling in secrets and site labels.
         let raw_options =
-            plan.given.iter_mut().find(|table| table.operator == operator.id).map(|table| &mut table.options);
+            raw_table_options.iter_mut().find(|table| table.operator == operator.id).map(|table| &mut table.options);
         match &mut operator.kind {
             OperatorKind::Sink(sink) => {
                 *sink = Sink { connector: SinkConnector::Blackhole, format: None, keys: Vec::new(), ..sink.clone() };
-                plan.given.retain(|table| table.operator != operator.id);
+                raw_table_options.retain(|table| table.operator != operator.id);
             }
             OperatorKind::Source(source) => ef_connectors::find_connector(source.connector.name())?
                 .isolate_source(&mut source.connector, raw_options.unwrap_or(&mut BTreeMap::new()))

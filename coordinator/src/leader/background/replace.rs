@@ -1,4 +1,8 @@
-//! Plans new SQL for a running job, and checks that the job's state fits it.
+//! Plans new SQL for a running job, and checks that the job's state fits it (`efctl submit --replace`).
+//!
+//! A job may be split between this cluster and edge sites. `job.part` then describes the split, a `cut` selects the
+//! part that runs here, and bridges are the streams that carry rows from the sites. The new SQL is planned in the same
+//! edition (version of the planning rules) as the old, so that unchanged operators keep their ids and their state.
 
 use super::explain::render_job_plans;
 use super::plan_input::{PlanInput, hex_encode_models};
@@ -33,6 +37,7 @@ pub async fn plan_replacement(
     let SubmitRequest { sql, vars, allow_non_restored_state, dry_run, models, .. } = request;
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
 
+    // The leader uses this to detect whether the job has changed while this task was planning.
     let basis = PlanBasis::of(&job);
     let parallelism = request.parallelism.or(job.parallelism);
     let planner = select_planner(split_context.as_ref());
@@ -42,9 +47,11 @@ pub async fn plan_replacement(
 
     // The new SQL continues the streams from sites, whose buffers may still hold rows of the old SQL.
     let old_bridges = match &mut split_context {
+        // The job was submitted to this coordinator, which receives the streams.
         Some(TierSplitContext { cut, .. }) if cut.is_top_tier() && job.part.is_some() => {
             site_streams::continue_old_streams(&old_input, &input, cut).await?
         }
+        // This is a device, which sends the streams and lets its parent plan.
         Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
             site_streams::keep_streams_expected_by_parent(
                 &old_input,
@@ -62,12 +69,14 @@ pub async fn plan_replacement(
     let cut = split_context.map(|context| context.cut.clone());
     let mut options = PlanOptions { name: job.name.clone(), parallelism, cut, ..PlanOptions::default() };
     let mut planned = input.plan(options.clone()).await?;
+    // Device builds omit this check.
     if CLUSTER {
         input.check_changed_sql_against_newest_edition(&old_input, &options).await?;
     }
 
     let split = tier_split::build_tier_split(&input, split_context, request.part.as_ref(), &mut planned).await?;
     let old_plan = Plan::decode(&job.plan)?;
+    // A changed operator has a new id. Record in the plan whose state it takes over.
     let successors = state_transfer::find_state_successors(&old_input, Some(&old_plan), &options, &planned).await;
     let PlannedJob { mut plan, mut notices, bridges, .. } = planned;
 
@@ -89,9 +98,9 @@ pub async fn plan_replacement(
     check_checkpoint_dir_unchanged(&old_plan, &plan, &job.state_root)?;
 
     if manifest.is_none()
-        && let Some(newest) = job.newest()
+        && let Some(latest_checkpoint) = job.newest()
     {
-        manifest = Some(Arc::new(stores.read_manifest_or_later(&job.id, location, newest.epoch).await?));
+        manifest = Some(Arc::new(stores.read_manifest_or_later(&job.id, location, latest_checkpoint.epoch).await?));
     }
 
     // Refuse the new SQL if it would lose state, unless the user allows that.
@@ -128,6 +137,7 @@ pub async fn plan_replacement(
     };
 
     let revision = JobRevision {
+        // The leader assigns the number when it accepts the revision.
         revision: 0,
         models: hex_encode_models(&input.models),
         sql: input.sql,

@@ -1,4 +1,8 @@
 //! Finds the operator state at sites that a new revision of a job's SQL would lose or hand to another operator.
+//!
+//! A site is an edge installation that runs a part of this coordinator's job and keeps that part's checkpoints itself.
+//! A location is a tier with a selector for some of its sites. For each location, the plans of the old and the new SQL
+//! are compared. An old operator either continues unchanged, or passes its state to a successor, or loses it.
 
 use super::Result;
 use super::plan_input::PlanInput;
@@ -13,6 +17,9 @@ use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance};
 use ef_proto::wire::generated::control::{SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The `new_parallelism` by which a [`StateMapping`] reports that the state is dropped.
+const PARALLELISM_OF_REMOVED_OPERATOR: u32 = 0;
 
 /// The operators at sites that a new revision of a job's SQL changes, grouped by location.
 pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<ChangedOperator>)>;
@@ -30,49 +37,75 @@ pub async fn find_changed_site_operators(
     old: &PlanInput,
     new: &PlanInput,
     split: &TierSplit,
-    cut: &JobPartSpec,
+    local_part: &JobPartSpec,
 ) -> Result<ChangedSiteOperators> {
     let mut changes = ChangedSiteOperators::new();
     for location in &split.places {
         // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
-        let Ok(old_part) = plan_for_location(old, location, cut).await else { return Ok(ChangedSiteOperators::new()) };
-        let new_part = plan_for_location(new, location, cut).await?;
+        let Ok(old_part) = plan_for_location(old, location, local_part).await else {
+            return Ok(ChangedSiteOperators::new());
+        };
+        let new_part = plan_for_location(new, location, local_part).await?;
         changes.push((location.clone(), list_changed_operators(old_part, &new_part)));
     }
     Ok(changes)
 }
 
+/// Lists the stateful operators of `old` that do not continue unchanged in `new`.
 fn list_changed_operators(old: PlannedJob, new: &PlannedJob) -> Vec<ChangedOperator> {
-    let mut successors = planner::predict_state_inheritances(&old, new);
-    let reassigned: BTreeSet<OperatorId> = successors.iter().map(|successor| successor.new).collect();
-    successors.retain(|successor| !successor.is_reset());
-
-    // An operator drops its state if it exchanges retractions with one that starts empty.
-    let restorable = old
-        .plan
-        .operators
-        .iter()
-        .map(|operator| operator.id)
-        .filter(|id| !reassigned.contains(id))
-        .chain(successors.iter().map(|successor| successor.new))
-        .collect();
-    let starting_empty = new.plan.severed(&restorable);
+    let restore = PredictedRestore::from_plans(&old, new);
 
     let mut changed = Vec::new();
     for operator in old.plan.operators {
-        let id = operator.id;
-        let is_unchanged =
-            new.plan.operator(id).is_some() && !starting_empty.contains(&id) && !reassigned.contains(&id);
+        let is_unchanged = new.plan.operator(operator.id).is_some() && restore.keeps_own_state(operator.id);
         if has_state_to_lose(&operator) && !is_unchanged {
-            let successor =
-                successors.iter().find(|successor| successor.old == id && !starting_empty.contains(&successor.new));
-            changed.push(ChangedOperator { operator, successor: successor.cloned() });
+            let successor = restore.find_successor(operator.id).cloned();
+            changed.push(ChangedOperator { operator, successor });
         }
     }
     changed
 }
 
-/// A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
+/// How a site would restore the new plan from a checkpoint of the old one. By default, an operator restores the state
+/// that is stored under its own id. The fields list the exceptions.
+struct PredictedRestore {
+    /// Each entry moves the state of an `old` operator to a `new` one.
+    transfers: Vec<StateInheritance>,
+    /// New operators that do not restore their own state as it is: they get a transfer, or are reset.
+    reassigned: BTreeSet<OperatorId>,
+    /// New operators that would get state but must drop it: they exchange retractions with one that starts empty.
+    forced_empty: BTreeSet<OperatorId>,
+}
+
+impl PredictedRestore {
+    fn from_plans(old: &PlannedJob, new: &PlannedJob) -> PredictedRestore {
+        // The planner lists resets (an operator must start empty) among the transfers.
+        let mut transfers = planner::predict_state_inheritances(old, new);
+        let reassigned: BTreeSet<OperatorId> = transfers.iter().map(|transfer| transfer.new).collect();
+        transfers.retain(|transfer| !transfer.is_reset());
+
+        let with_own_state =
+            old.plan.operators.iter().map(|operator| operator.id).filter(|id| !reassigned.contains(id));
+        let with_transferred_state = transfers.iter().map(|transfer| transfer.new);
+        let with_state: BTreeSet<OperatorId> = with_own_state.chain(with_transferred_state).collect();
+        let forced_empty = new.plan.severed(&with_state);
+
+        PredictedRestore { transfers, reassigned, forced_empty }
+    }
+
+    fn keeps_own_state(&self, operator: OperatorId) -> bool {
+        !self.forced_empty.contains(&operator) && !self.reassigned.contains(&operator)
+    }
+
+    fn find_successor(&self, old_operator: OperatorId) -> Option<&StateInheritance> {
+        self.transfers
+            .iter()
+            .find(|transfer| transfer.old == old_operator && !self.forced_empty.contains(&transfer.new))
+    }
+}
+
+/// A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose. An upsert
+/// materializer, which only orders the changes for a sink, does not count either.
 fn has_state_to_lose(operator: &PlanOperator) -> bool {
     let kind = &operator.kind;
     match kind {
@@ -90,6 +123,7 @@ fn is_sink_to_parent(operator: &PlanOperator) -> bool {
 pub fn check_no_site_state_lost(changes: &ChangedSiteOperators) -> Result<()> {
     let mut lost = BTreeSet::new();
     for ChangedOperator { operator, successor } in changes.iter().flat_map(|(_, operators)| operators) {
+        // Even a successor loses the values of an aggregate whose type or definition has changed.
         let loses_state = successor.as_ref().is_none_or(|successor| successor.list_redefined().next().is_some());
         // Skip the sinks that send rows to the parent: `site_streams` checks their buffered rows.
         if loses_state && !is_sink_to_parent(operator) {
@@ -114,27 +148,36 @@ pub fn list_state_mappings_at_sites(
     changes: &ChangedSiteOperators,
     split_context: &TierSplitContext,
 ) -> Vec<StateMapping> {
-    let TierSplitContext { cut, sites, .. } = split_context;
+    let TierSplitContext { cut: local_part, sites, .. } = split_context;
     let mut mappings: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
     for (name, site) in sites {
-        let Some(site_report) = site.jobs.iter().find(|site_report| site_report.job == cut.job) else { continue };
+        let Some(site_report) = site.jobs.iter().find(|site_report| site_report.job == local_part.job) else {
+            continue;
+        };
         let changed_at_site = changes
             .iter()
             .filter(|(location, _)| location.matches(site.tier, name, &site.labels))
             .flat_map(|(_, operators)| operators);
 
         for ChangedOperator { operator, successor } in changed_at_site {
-            let Some(summary) = reported_state_summary(site_report, operator) else { continue };
-            let successor = successor.clone().unwrap_or_default();
+            let Some(state_summary) = reported_state_summary(site_report, operator) else { continue };
+            let new_parallelism =
+                if successor.is_some() { operator.parallelism } else { PARALLELISM_OF_REMOVED_OPERATOR };
+            let StateInheritance {
+                gone: removed_aggregates,
+                fresh: added_aggregates,
+                refiltered: has_changed_filter,
+                ..
+            } = successor.clone().unwrap_or_default();
             let mapping = StateMapping {
                 operator: operator.id.to_string(),
                 name: operator.name.clone(),
                 old_parallelism: operator.parallelism,
-                new_parallelism: if successor == StateInheritance::default() { 0 } else { operator.parallelism },
-                holds: Some((&summary).into()),
-                gone: successor.gone,
-                fresh: successor.fresh,
-                refiltered: successor.refiltered,
+                new_parallelism,
+                holds: Some((&state_summary).into()),
+                gone: removed_aggregates,
+                fresh: added_aggregates,
+                refiltered: has_changed_filter,
                 site: name.clone(),
                 ..StateMapping::default()
             };
@@ -144,7 +187,8 @@ pub fn list_state_mappings_at_sites(
     mappings.into_values().collect()
 }
 
-/// Summarizes an operator's state at a site. None if dropping it would lose nothing that matters to users.
+/// Returns how many keys, windows and rows an operator holds at a site. None if dropping them would lose nothing that
+/// matters to users.
 fn reported_state_summary(site_report: &SiteJob, operator: &PlanOperator) -> Option<StateSummary> {
     if let Some(summaries) = &site_report.holdings {
         let reported = summaries.operators.iter().find(|reported| reported.operator == operator.id.to_string())?;
@@ -156,6 +200,7 @@ fn reported_state_summary(site_report: &SiteJob, operator: &PlanOperator) -> Opt
         Some(backlog) if is_sink_to_parent(operator) => backlog.rows,
         _ => 0,
     };
-    let summary = StateSummary { rows, at_least: operator.kind.has_state(), ..StateSummary::default() };
+    let has_uncounted_state = operator.kind.has_state();
+    let summary = StateSummary { rows, at_least: has_uncounted_state, ..StateSummary::default() };
     if summary.is_empty() { None } else { Some(summary) }
 }

@@ -1,8 +1,12 @@
 //! Checks that the rows buffered at sites still reach their tables after a job's SQL is replaced. A bridge is one
-//! stream of rows from sites to their parent.
+//! stream of rows from edge sites to their parent coordinator.
+//!
+//! A site buffers rows under the bridge's id and column names, for example while it is offline. New SQL may change
+//! both. So the old ids and names are recorded in the [`JobPartSpec`], which selects the part of the job to plan, and
+//! the planner then reuses them.
 
 use super::Result;
-use super::plan_input::{PlanInput, matches_stream_fingerprint};
+use super::plan_input::{PlanInput, UNKNOWN_FINGERPRINT, matches_stream_fingerprint};
 use crate::meta::TierSplit;
 use crate::planner::bridges::{self, PlannedBridges};
 use crate::planner::{self, JobPartSpec, PlanOptions};
@@ -12,44 +16,53 @@ use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control;
 
 /// When a job's SQL is replaced, maps the new row streams from edge sites to the old ones, so that rows still buffered
-/// at the sites arrive. Returns the old streams.
-pub async fn continue_old_streams(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
+/// at the sites arrive. Stores that mapping in `part_spec`, and returns the old streams.
+pub async fn continue_old_streams(
+    old: &PlanInput,
+    new: &PlanInput,
+    part_spec: &mut JobPartSpec,
+) -> Result<PlannedBridges> {
     // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
-    let Ok(old_planned) = old.plan(plan_options_for(cut)).await else { return Ok(PlannedBridges::new()) };
-    let new_planned = new.plan(plan_options_for(cut)).await?;
+    let Ok(old_planned) = old.plan(plan_options_for(part_spec)).await else { return Ok(PlannedBridges::new()) };
+    let new_planned = new.plan(plan_options_for(part_spec)).await?;
 
-    let (successors, columns) = planner::inherit_state(&old_planned.meanings, &new_planned.meanings, &cut.columns);
+    let (successors, columns) =
+        planner::inherit_state(&old_planned.meanings, &new_planned.meanings, &part_spec.columns);
     let old_bridges = bridges::replace_inherited_operator_ids(old_planned.bridges, &successors);
-    cut.continued.extend(bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges));
-    cut.columns = columns;
+    part_spec.continued.extend(bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges));
+    part_spec.columns = columns;
     Ok(old_bridges)
 }
 
-fn plan_options_for(cut: &JobPartSpec) -> PlanOptions {
-    PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() }
+fn plan_options_for(part_spec: &JobPartSpec) -> PlanOptions {
+    PlanOptions { cut: Some(part_spec.clone()), ..PlanOptions::default() }
 }
 
 /// Checks SQL that is built into an edge device's binary but unknown to its parent coordinators. They still read the
-/// device's rows with the older SQL, so the new SQL must send the same streams, with a value for each column. If it
-/// does so under another fingerprint, the one in `parent_split` is cleared and the old streams are returned.
+/// device's rows with the older SQL, so the new SQL must send the same streams, with a value for each column.
+///
+/// Returns the old streams if the new ones had to be mapped to them, and otherwise none.
 pub async fn keep_streams_expected_by_parent(
     old: &PlanInput,
     new: &PlanInput,
     running_split: Option<&TierSplit>,
     parent_split: Option<&mut control::Part>,
-    cut: &mut JobPartSpec,
+    part_spec: &mut JobPartSpec,
 ) -> Result<PlannedBridges> {
     let (Some(running_split), Some(parent_split)) = (running_split, parent_split) else {
         return Ok(PlannedBridges::new());
     };
-    if matches_stream_fingerprint(&new.plan(plan_options_for(cut)).await?, parent_split.bridges) {
+    // If the hash (fingerprint) of the new streams is the one that the parent expects, nothing needs mapping.
+    let expected_fingerprint = parent_split.bridges;
+    if matches_stream_fingerprint(&new.plan(plan_options_for(part_spec)).await?, expected_fingerprint) {
         return Ok(PlannedBridges::new());
     }
 
-    cut.continued = running_split.continued.clone();
-    cut.columns = running_split.columns.clone();
-    let old_bridges = continue_old_streams(old, new, cut).await?;
-    let new_bridges = new.plan(plan_options_for(cut)).await?.bridges;
+    // Start from the bridge ids and column names that the running SQL has itself taken over from earlier SQL.
+    part_spec.continued = running_split.continued.clone();
+    part_spec.columns = running_split.columns.clone();
+    let old_bridges = continue_old_streams(old, new, part_spec).await?;
+    let new_bridges = new.plan(plan_options_for(part_spec)).await?.bridges;
     if !have_same_streams_and_columns(&old_bridges, &new_bridges) {
         return Err(Error::invalid(
             "the new SQL would send other columns or streams than the parent's job expects; change the job \
@@ -57,7 +70,8 @@ pub async fn keep_streams_expected_by_parent(
         ));
     }
 
-    parent_split.bridges = 0;
+    // The streams are compatible, so disable the later comparison of their hash with the parent's.
+    parent_split.bridges = UNKNOWN_FINGERPRINT;
     Ok(old_bridges)
 }
 
@@ -96,6 +110,7 @@ pub fn check_no_new_required_column(old: &PlannedBridges, new: &PlannedBridges) 
             .find(|column| !column.nullable && sent_as(column, &old_bridge.columns).is_none());
 
         if let Some(column) = missing_column {
+            // The name of a bridge's column encodes its expression and the sink columns that it is written to.
             let (expression, sink_columns) = crossing(&column.name);
             let name = if sink_columns.is_empty() { expression.to_owned() } else { sink_columns.join("`, `") };
             return Err(Error::invalid(format!(

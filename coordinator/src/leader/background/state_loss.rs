@@ -1,4 +1,7 @@
 //! Collects the state that a new revision of a job's SQL would lose, here and at sites, and refuses the revision.
+//!
+//! Sites are edge installations that run parts of the job. Besides operator state, they hold the rows that they have
+//! not sent yet over their streams to this cluster ([`PlannedBridges`]).
 
 use super::plan_input::PlanInput;
 use super::tier_split::TierSplitContext;
@@ -27,7 +30,8 @@ impl StateLossReport {
         split: &TierSplit,
         split_context: &TierSplitContext,
     ) -> Result<()> {
-        self.changes_at_sites = site_state::find_changed_site_operators(old, new, split, &split_context.cut).await?;
+        let local_part = &split_context.cut;
+        self.changes_at_sites = site_state::find_changed_site_operators(old, new, split, local_part).await?;
         self.at_sites = site_state::list_state_mappings_at_sites(&self.changes_at_sites, split_context);
         Ok(())
     }
@@ -46,7 +50,8 @@ impl StateLossReport {
         }
 
         let mappings = [&self.mapping[..], &self.at_sites].concat();
-        match summary(left(&mappings).lost) {
+        let lost_state = left(&mappings).lost;
+        match summary(lost_state) {
             Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
             None => error,
         }

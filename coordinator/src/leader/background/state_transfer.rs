@@ -1,4 +1,7 @@
 //! Finds the operators in a new revision of a job's SQL that take over state from the previous revision.
+//!
+//! State is stored by operator id, and an operator's id changes with its definition, for example when an aggregate is
+//! added. A transfer ([`StateInheritance`]) names the `old` operator whose state a `new` one takes over.
 
 use super::plan_input::PlanInput;
 use crate::planner::{self, PlanOptions, PlannedJob};
@@ -13,18 +16,21 @@ pub async fn find_state_successors(
 ) -> Vec<StateInheritance> {
     // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old_input.plan(options.clone()).await else { return Vec::new() };
-    let mut successors = planner::list_state_inheritances(&old, new);
-    let Some(running_plan) = running_plan else { return successors };
+    let mut transfers = planner::list_state_inheritances(&old, new);
+    let Some(running_plan) = running_plan else { return transfers };
 
     // Until the running plan completes a checkpoint, its state is still the one that it took over from even older SQL.
-    // Extend each of those earlier transfers to the new plan.
+    // Extend each of those earlier transfers to the new plan: A → B stays if B still exists, and otherwise combines
+    // with B → C to A → C.
+    let earlier_transfers = &running_plan.heirs;
     let mut from_older_sql = Vec::new();
-    for earlier in &running_plan.heirs {
+    for earlier in earlier_transfers {
         let extended = if new.plan.operator(earlier.new).is_some() {
             Some(earlier.clone())
         } else {
-            successors.iter().find_map(|next| earlier.then(next))
+            transfers.iter().find_map(|next| earlier.then(next))
         };
+        // If the new plan has operator A again, A keeps its own state.
         if let Some(transfer) = extended
             && new.plan.operator(transfer.old).is_none()
         {
@@ -32,6 +38,6 @@ pub async fn find_state_successors(
         }
     }
 
-    successors.extend(from_older_sql);
-    successors
+    transfers.extend(from_older_sql);
+    transfers
 }

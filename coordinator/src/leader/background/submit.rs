@@ -2,9 +2,14 @@
 //!
 //! A job may start from a savepoint. It may also have a predecessor: a job that was stopped with that savepoint, and
 //! whose state and buffered rows still wait at the sites.
+//!
+//! Sites are edge installations that run parts of a job. A split (the fields named `part`) describes what runs where, a
+//! `cut` selects the part that runs here, and bridges are the streams between the parts. An edition is a version of the
+//! planning rules; state can only be restored in one that reproduces its operator ids. The build constant `CLUSTER` is
+//! false for devices, which omit previews and some checks.
 
 use super::explain::render_job_plans;
-use super::plan_input::{PlanInput, hex_encode_models, matches_stream_fingerprint};
+use super::plan_input::{PlanInput, UNKNOWN_FINGERPRINT, hex_encode_models, matches_stream_fingerprint};
 use super::state_loss::StateLossReport;
 use super::tier_split::{TierSplitContext, select_planner};
 use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, preview, site_streams, state_transfer, tier_split};
@@ -51,7 +56,8 @@ pub async fn plan_submission(
     let cut = split_context.as_ref().map(|context| context.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
 
-    // Continue the predecessor's edition and streams. Without one, a site must send the streams its parent expects.
+    // Choose the edition. A job with a predecessor continues its edition and its streams. Otherwise, if this
+    // coordinator is itself a site, it needs the edition that produces the streams that its parent expects.
     let mut predecessor_input = None;
     let mut old_bridges = PlannedBridges::new();
     if let Some(TierSplitContext { cut, predecessor: Some(predecessor), .. }) = &mut split_context {
@@ -64,7 +70,7 @@ pub async fn plan_submission(
         }
         predecessor_input = Some(old_input);
     } else if let Some(parent_split) = &request.part
-        && parent_split.bridges != 0
+        && parent_split.bridges != UNKNOWN_FINGERPRINT
     {
         input
             .select_newest_edition(&options, |planned| matches_stream_fingerprint(planned, parent_split.bridges))
@@ -82,6 +88,7 @@ pub async fn plan_submission(
     }
     check_caller_may_submit(&caller, &planned.plan.name)?;
 
+    // Find out where the job will keep its checkpoints.
     let config = JobConfig::parse(&planned.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
     let state_root = config.checkpoints.dir.unwrap_or(default_state_root);
     let location = CheckpointLocation::from_state_root(&state_root, &planned.plan.encode())?;
@@ -111,7 +118,9 @@ pub async fn plan_submission(
             _ => None,
         };
         if let Some(old_input) = predecessor_input.as_ref().or(savepoint_input.as_ref()) {
-            planned.plan.heirs = state_transfer::find_state_successors(old_input, None, &options, &planned).await;
+            let running_plan = None;
+            planned.plan.heirs =
+                state_transfer::find_state_successors(old_input, running_plan, &options, &planned).await;
         }
     }
 
@@ -154,6 +163,7 @@ pub async fn plan_submission(
     // The savepoint becomes the job's first checkpoint.
     let mut restore = None;
     if let Some((savepoint_root, savepoint_manifest)) = &loaded_savepoint {
+        // The savepoint may have been the last (terminal) checkpoint of its job, but this job continues after it.
         let mut manifest = Manifest { terminal: false, ..savepoint_manifest.clone() };
         plan_state_transfer(&manifest, &plan).drop_unused(&mut manifest);
         if !dry_run {

@@ -1,4 +1,8 @@
 //! Splits a job between this coordinator and its edge sites: builds the stored description of the split.
+//!
+//! Tiers are the levels of a deployment, ordered from the edge (lowest) to the cloud. A site is an installation in a
+//! lower tier with its own coordinator. A location is a tier with a selector for some of its sites. A bridge is a
+//! stream of rows between tiers. Every coordinator plans the same SQL, and keeps the part that its `cut` selects.
 
 use super::Result;
 use super::plan_input::{PlanInput, matches_stream_fingerprint};
@@ -41,31 +45,33 @@ pub async fn build_tier_split(
     parent_split: Option<&control::Part>,
     planned: &mut PlannedJob,
 ) -> Result<Option<TierSplit>> {
-    let Some(TierSplitContext { cut, sites, .. }) = split_context else { return Ok(None) };
+    let Some(TierSplitContext { cut: local_part, sites, .. }) = split_context else { return Ok(None) };
 
-    let tiers = if cut.is_top_tier() {
+    // The coordinator that the job was submitted to (the top tier) decides which tiers take part. Sites follow it.
+    let tiers = if local_part.is_top_tier() {
         let mut tiers = std::mem::take(&mut planned.tiers);
-        tiers.retain(|tier| *tier < cut.here);
+        tiers.retain(|tier| *tier < local_part.here);
         if tiers.is_empty() {
             return Ok(None);
         }
-        tiers.push(cut.here);
+        tiers.push(local_part.here);
         tiers
     } else {
-        cut.tiers.clone()
+        local_part.tiers.clone()
     };
 
     let mut guarantees = Vec::new();
     let mut required_labels = Vec::new();
     let mut locations = Vec::new();
-    if tiers.first().is_some_and(|lowest| *lowest < cut.here) {
+    if tiers.first().is_some_and(|lowest| *lowest < local_part.here) {
         // Plan the whole job without splitting it, to find all locations. Some may run nothing once it is split.
         let unsplit = input.plan(PlanOptions::default()).await?;
         guarantees = unsplit.guarantees;
-        required_labels = list_required_labels(&unsplit.plan, cut.here);
-        locations = find_edge_locations(input, unsplit.plan, cut, &tiers, &planned.bridges).await?;
+        required_labels = list_required_labels(&unsplit.plan, local_part.here);
+        locations = find_edge_locations(input, unsplit.plan, local_part, &tiers, &planned.bridges).await?;
     }
 
+    // Parent and sites compare a hash (fingerprint) of the bridges, because different versions may plan differently.
     let (fingerprint, version) = match parent_split {
         Some(parent_split) => {
             check_streams_match_parent(planned, parent_split)?;
@@ -80,21 +86,24 @@ pub async fn build_tier_split(
     }
 
     let split = TierSplit {
-        job: JobId(cut.job.clone()),
+        job: JobId(local_part.job.clone()),
         tiers,
         places: locations,
-        slices: cut.slices,
+        // Whether sites send partial window aggregates instead of rows.
+        slices: local_part.slices,
         bridges: fingerprint,
         version,
-        continued: cut.continued.clone(),
-        columns: cut.columns.clone(),
+        // The bridge ids and column names that are kept from the job's previous SQL.
+        continued: local_part.continued.clone(),
+        columns: local_part.columns.clone(),
+        // The location that sends each bridge, and the tier that reads it unless that is the top tier.
         origins: planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect(),
         targets: planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect(),
         labels,
         guarantees,
     };
 
-    add_placement_notices(&split, sites, cut.here, &mut planned.notices);
+    add_placement_notices(&split, sites, local_part.here, &mut planned.notices);
     planned.notices.extend(required_labels.iter().filter_map(|required| required.describe_sites_without_label(sites)));
     Ok(Some(split))
 }
@@ -174,7 +183,8 @@ pub fn abbreviate_names(names: &[&str]) -> String {
 /// Lists the site labels that the options of tables in lower tiers refer to.
 fn list_required_labels(unsplit_plan: &Plan, local_tier: Tier) -> Vec<RequiredLabel> {
     let mut required = Vec::new();
-    for table_options in &unsplit_plan.given {
+    let raw_table_options = &unsplit_plan.given;
+    for table_options in raw_table_options {
         let Some(operator) = unsplit_plan.operator(table_options.operator) else { continue };
         if operator.constraint.tier.is_none_or(|tier| tier >= local_tier) {
             continue;
@@ -199,7 +209,7 @@ fn list_required_labels(unsplit_plan: &Plan, local_tier: Tier) -> Vec<RequiredLa
 async fn find_edge_locations(
     input: &PlanInput,
     unsplit_plan: Plan,
-    cut: &JobPartSpec,
+    local_part: &JobPartSpec,
     tiers: &[Tier],
     bridges: &PlannedBridges,
 ) -> Result<Vec<PlacementConstraint>> {
@@ -210,8 +220,8 @@ async fn find_edge_locations(
 
     let mut locations = Vec::new();
     for location in candidates {
-        let is_in_lower_tier = location.tier.is_some_and(|tier| tier < cut.here && tiers.contains(&tier));
-        if is_in_lower_tier && !plan_for_location(input, &location, cut).await?.plan.operators.is_empty() {
+        let is_in_lower_tier = location.tier.is_some_and(|tier| tier < local_part.here && tiers.contains(&tier));
+        if is_in_lower_tier && !plan_for_location(input, &location, local_part).await?.plan.operators.is_empty() {
             locations.push(location);
         }
     }
@@ -222,10 +232,12 @@ async fn find_edge_locations(
 pub async fn plan_for_location(
     input: &PlanInput,
     location: &PlacementConstraint,
-    cut: &JobPartSpec,
+    local_part: &JobPartSpec,
 ) -> Result<PlannedJob> {
-    let labels = location.selector.0.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
-    let tier = location.tier.unwrap_or(cut.here);
-    let cut = Some(JobPartSpec { here: tier, site: "any".into(), labels, ..cut.clone() });
-    input.plan(PlanOptions { cut, ..PlanOptions::default() }).await
+    // A pattern without its wildcards is a value that matches it: `plant-*` becomes `plant-`.
+    let label_patterns = &location.selector.0;
+    let labels = label_patterns.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', ""))).collect();
+    let tier = location.tier.unwrap_or(local_part.here);
+    let site_part = JobPartSpec { here: tier, site: "any".into(), labels, ..local_part.clone() };
+    input.plan(PlanOptions { cut: Some(site_part), ..PlanOptions::default() }).await
 }

@@ -1,4 +1,7 @@
-//! Converts the responses to changes to and from the form in which the replicated state retains them.
+//! Encodes and decodes the responses that the cluster's metadata retains ([`StoredAnswer`]).
+//!
+//! A client that gets no response, for example during a failover, repeats its request with the same idempotency key.
+//! It then gets the stored response, so that the job is not submitted or rescaled twice.
 
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::StoredAnswer;
@@ -8,8 +11,8 @@ use prost::Message;
 /// A submission's plan is retained only up to this size.
 const PLAN_BYTES_MAX: usize = 4 << 10;
 
-/// None if repeating the request is harmless, or if its response holds a secret that is not stored.
-pub fn encode_stored_answer(key: &str, response: &LeaderResponse) -> Option<StoredAnswer> {
+/// Returns None if repeating the request is harmless, or if its response holds a secret that is not stored.
+pub fn encode_stored_answer(idempotency_key: &str, response: &LeaderResponse) -> Option<StoredAnswer> {
     let (kind, body) = match response {
         LeaderResponse::Submit(message) if message.plan.len() > PLAN_BYTES_MAX => {
             ("submit", SubmitResponse { plan: String::new(), ..message.clone() }.encode_to_vec())
@@ -24,7 +27,7 @@ pub fn encode_stored_answer(key: &str, response: &LeaderResponse) -> Option<Stor
         LeaderResponse::Site(message) => ("site", message.encode_to_vec()),
         _ => return None,
     };
-    Some(StoredAnswer { key: key.into(), kind: kind.into(), body })
+    Some(StoredAnswer { key: idempotency_key.into(), kind: kind.into(), body })
 }
 
 pub fn decode_stored_answer(answer: &StoredAnswer) -> Option<LeaderResponse> {

@@ -1,4 +1,7 @@
 //! Finds each job's checkpoint directory, notices when it has moved, and cleans it when a single-job process exits.
+//!
+//! A state root is the directory or URL under which jobs keep their checkpoints. Each job records its own, which may
+//! differ from the coordinator's current `--state` flag.
 
 use super::LeaderLoop;
 use crate::leader::stores::CheckpointLocation;
@@ -25,18 +28,18 @@ impl LeaderLoop {
     /// data directory was copied. All other jobs keep their old checkpoint location.
     pub(super) fn detect_moved_checkpoints(&mut self) {
         self.moved_state_roots.clear();
-        // Several coordinators share one `--state`. One that is started with another must not move the jobs.
+        // The coordinators of a cluster share one state root. A different `--state` on one of them must not move jobs.
         if self.core.meta().group.members.len() > 1 {
             return;
         }
 
         let configured_root = &self.options.config.state;
         for job in self.core.meta().jobs.values().filter(|job| job.state_root != *configured_root) {
-            let Some(newest) = job.newest() else { continue };
+            let Some(latest_checkpoint) = job.newest() else { continue };
             let Ok(recorded) = CheckpointLocation::from_state_root(&job.state_root, &job.plan) else { continue };
             let Ok(configured) = CheckpointLocation::from_state_root(configured_root, &job.plan) else { continue };
 
-            if recorded.should_move_to(&configured, &job.id, newest.epoch) {
+            if recorded.should_move_to(&configured, &job.id, latest_checkpoint.epoch) {
                 self.moved_state_roots.insert(job.id.clone(), configured_root.clone());
             } else if recorded.may_hold_job(&job.id) {
                 tracing::info!(
@@ -49,11 +52,11 @@ impl LeaderLoop {
     }
 
     pub(super) async fn collect_garbage_at_exit(&self, job: &JobId) {
-        let retained = self.core.retained(job);
-        let Some(&last_completed) = retained.last() else { return };
+        let retained_epochs = self.core.retained(job);
+        let Some(&last_completed) = retained_epochs.last() else { return };
 
         while let Ok(location) = self.checkpoint_location(job) {
-            match self.stores.collect_garbage(job, location, &retained, Some(last_completed)).await {
+            match self.stores.collect_garbage(job, location, &retained_epochs, Some(last_completed)).await {
                 // An earlier garbage collection is still running. Wait and retry, because it does not cover the job's
                 // last checkpoints.
                 Err(error) if error.code == ErrorCode::Conflict => tokio::time::sleep(COLLECTION_RETRY_DELAY).await,

@@ -1,5 +1,8 @@
 //! Executes the effects that the leader's state machine returns. Those that need the store or the planner run in
 //! background tasks, whose results return to the loop as events.
+//!
+//! A manifest lists the files of one checkpoint, and an epoch is a checkpoint's id. For a job that is split between
+//! this cluster and edge sites, a `cut` ([`JobPartSpec`]) selects the part that runs here.
 
 use super::{EffectCause, LeaderLoop};
 use crate::leader::background::{self, TierSplitContext};
@@ -21,16 +24,16 @@ impl LeaderLoop {
     pub(super) fn execute_effect(&mut self, effect: LeaderEffect, cause: Option<&EffectCause<'_>>) {
         match effect {
             LeaderEffect::Propose { id, command } => self.propose_command(id, command, cause),
-            LeaderEffect::Send { worker, session, order } => {
+            LeaderEffect::Send { worker, session, order: command } => {
                 if let Some(commands) = self.sessions.get(&session)
-                    && let Err(error) = commands.try_send(order)
+                    && let Err(error) = commands.try_send(command)
                 {
                     tracing::warn!(%worker, %error, "a command could not be sent to a worker; the stream is closed");
                     self.sessions.remove(&session);
                 }
             }
             LeaderEffect::Close { session } => drop(self.sessions.remove(&session)),
-            LeaderEffect::Tell { link, told } => link.send_job_list(told),
+            LeaderEffect::Tell { link: site_channel, told: job_list } => site_channel.send_job_list(job_list),
             LeaderEffect::Reply { id, result } => {
                 if let Some(call) = self.pending_calls.remove(&id) {
                     // The caller may have disconnected.
@@ -39,11 +42,13 @@ impl LeaderLoop {
             }
             LeaderEffect::Put { job, manifest } => self.spawn_manifest_write(job, manifest),
             LeaderEffect::Load { job, epoch } => self.spawn_manifest_read(job, epoch),
+            // Abandoned manifests matter only when a cluster is restored from the store, which a device never is.
             LeaderEffect::Abandon { .. } if !CLUSTER => {}
             LeaderEffect::Abandon { job, recorded, upto } => self.spawn_manifest_abandonment(job, recorded, upto),
-            LeaderEffect::Sweep { job, kept, last_completed } => {
-                self.spawn_garbage_collection(job, kept, last_completed)
+            LeaderEffect::Sweep { job, kept: retained_epochs, last_completed } => {
+                self.spawn_garbage_collection(job, retained_epochs, last_completed)
             }
+            // This arm lets the compiler remove the code of the following ones from the smallest binaries.
             LeaderEffect::Copy { .. }
             | LeaderEffect::Dispose { .. }
             | LeaderEffect::Plan { .. }
@@ -59,19 +64,29 @@ impl LeaderLoop {
                 self.spawn_savepoint_copy(savepoint, job, epoch, path)
             }
             LeaderEffect::Dispose { id, savepoint, path } => self.spawn_savepoint_deletion(id, savepoint, path),
-            LeaderEffect::Plan { id, request, job, from, state, cut, owned } => {
+            LeaderEffect::Plan { id, request, job, from: savepoint_path, state: state_root, cut, owned: ownership } => {
                 let Some(caller) = self.find_caller(id) else { return };
                 let now = (self.options.clock)();
-                let savepoint_job = from.as_ref().and_then(|path| self.core.job_of(&request.from_savepoint, path));
+                let savepoint_job =
+                    savepoint_path.as_ref().and_then(|path| self.core.job_of(&request.from_savepoint, path));
                 let context = (self.build_split_context(cut), savepoint_job.cloned());
-                let request = SubmitRequest { from_savepoint: from.unwrap_or_default(), ..request };
-                let planning =
-                    background::plan_submission(id, self.stores.clone(), request, job, state, now, caller, context);
+                let request = SubmitRequest { from_savepoint: savepoint_path.unwrap_or_default(), ..request };
+                let planning = background::plan_submission(
+                    id,
+                    self.stores.clone(),
+                    request,
+                    job,
+                    state_root,
+                    now,
+                    caller,
+                    context,
+                );
 
                 self.spawn_planning_task(id, async move {
                     let mut event = planning.await?;
+                    // A job that `efctl apply` submits records the owner that manages it.
                     if let LeaderEvent::Planned { submitted, .. } = &mut event {
-                        submitted.owned = owned;
+                        submitted.owned = ownership;
                     }
                     Ok(event)
                 });
@@ -208,6 +223,7 @@ impl LeaderLoop {
 
     fn build_split_context(&self, cut: Option<JobPartSpec>) -> Option<TierSplitContext> {
         let cut = cut?;
+        // An ended job whose state the sites still retain for the job that resumes from it.
         let predecessor = self.core.meta().held(&JobId(cut.job.clone())).cloned();
         Some(TierSplitContext { predecessor, sites: self.core.known_sites(), cut, planner: self.planner.clone() })
     }
@@ -228,6 +244,7 @@ impl LeaderLoop {
         planning: impl Future<Output = Result<LeaderEvent, Error>> + Send + 'static,
     ) {
         let results = self.result_sender.clone();
+        // The leader itself has requested this plan, so there is no caller to send an error to.
         if id == RequestId::INTERNAL {
             tokio::spawn(async move {
                 match planning.await {
@@ -246,7 +263,7 @@ impl LeaderLoop {
         let Some(call) = self.pending_calls.get_mut(&id) else { return };
         let (reply_to_task, leader_response) = oneshot::channel();
         let reply_to_caller = std::mem::replace(&mut call.reply, reply_to_task);
-        call.is_planned = true;
+        call.has_planning_task = true;
 
         tokio::spawn(async move {
             let response = match planning.await {

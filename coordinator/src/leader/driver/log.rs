@@ -1,6 +1,12 @@
-//! The leader's loop and its decision log: proposes commands, applies the committed ones, audits them, and compacts.
+//! Connects the leader's loop to the decision log, the durable sequence of commands that change the cluster's metadata.
+//!
+//! The leader proposes a command, the log commits it, and every coordinator applies it. A command that a user caused
+//! also adds a line to the separate audit log. Compaction replaces old entries with a snapshot of the metadata.
+//!
+//! The build constant `CLUSTER` is false for devices, which have neither peers nor an audit file. Testing it removes
+//! that code from their binary.
 
-use super::{EffectCause, LeaderLoop, answers, replication};
+use super::{EffectCause, LeaderLoop, REPLICATION_FEATURE_LEVEL, answers, replication};
 use crate::audit::{self, AuditAuthor, AuditLog};
 use crate::leader::core::{LeaderEvent, ProposalId};
 use crate::leader::decisions::{DecisionEntry, DecisionLogOutput, undecodable_entry_error};
@@ -14,18 +20,27 @@ use std::sync::{MutexGuard, PoisonError};
 /// Minimum number of entries between two snapshots of the replicated log.
 const COMPACT_ENTRIES: u64 = 4096;
 
+/// Stands for the id of a proposal by another process, for which nothing waits in this one.
+const FOREIGN_PROPOSAL_ID: u64 = 0;
+
+/// The term with which a process proposes while it is not the leader. No leader has this term.
+const NO_TERM: u64 = 0;
+
 impl LeaderLoop {
     pub(super) fn propose_command(&mut self, id: ProposalId, command: MetaCommand, cause: Option<&EffectCause<'_>>) {
-        let mut entry = DecisionEntry { id: id.0, by: self.options.nonce, author: None, command, answer: None };
+        let this_process = self.options.nonce;
+        let mut entry = DecisionEntry { id: id.0, by: this_process, author: None, command, answer: None };
 
         if let Some(&EffectCause { caller, at_ms }) = cause {
             if is_audited(&entry.command) {
-                let author = AuditAuthor { name: caller.name.clone(), call: caller.call.clone(), at_ms };
+                let request_id = &caller.call;
+                let author = AuditAuthor { name: caller.name.clone(), call: request_id.clone(), at_ms };
                 entry.author = Some(audit_author_for_command(&author, &entry.command));
             }
 
-            // Store the response with the command, so that a retry of the request gets it too.
-            if self.core.supports(1)
+            // Store the response with the command, so that a retry of the request gets it too. All coordinators must
+            // be new enough to read such an entry.
+            if self.core.supports(REPLICATION_FEATURE_LEVEL)
                 && !caller.idempotency_key.is_empty()
                 && let Some(response) = self.core.response_to(id)
             {
@@ -42,12 +57,13 @@ impl LeaderLoop {
     /// committed.
     pub(super) fn flush_proposals(&mut self) {
         while let Some(entry) = self.unproposed.pop_front() {
-            if let Err(entry) = self.log.propose(self.term.unwrap_or(0), entry) {
+            if let Err(entry) = self.log.propose(self.term.unwrap_or(NO_TERM), entry) {
                 return self.unproposed.push_front(entry);
             }
         }
     }
 
+    /// Handles one notification from the log, and then publishes the new state to the rest of this process.
     pub(super) fn handle_log_output(&mut self, output: DecisionLogOutput) -> Result<(), Error> {
         match output {
             LogOutput::Leader { term } => {
@@ -64,6 +80,7 @@ impl LeaderLoop {
             LogOutput::Follower { .. } => self.step_down(),
             LogOutput::Confirmed { round } => {
                 self.serve_confirmed_requests(round);
+                // A confirmation of leadership changes no metadata, so there is nothing to publish.
                 return Ok(());
             }
             LogOutput::SnapshotWanted { index } => {
@@ -73,6 +90,7 @@ impl LeaderLoop {
             LogOutput::Restored { index, data } => {
                 self.applied_index = index;
                 self.compacted_index = index;
+                // A snapshot from a peer may cover entries whose audit lines this process has never written.
                 if data.group.members.len() > 1
                     && let Some(mut audit) = self.lock_audit_log()
                 {
@@ -84,6 +102,7 @@ impl LeaderLoop {
             LogOutput::Applied { index, data: entry, .. } => {
                 let is_routine = replication::is_routine_job_progress(&entry.command);
                 self.apply_committed_entry(index, *entry)?;
+                // Completed checkpoints and the like are frequent, and of no interest to subscribers.
                 if is_routine {
                     return Ok(());
                 }
@@ -106,12 +125,13 @@ impl LeaderLoop {
         if Feature::Site.is_built() {
             self.write_audit_line(index, &entry);
         }
-        if CLUSTER && let Some(answer) = entry.answer {
-            self.core.remember(answer, &entry.command);
+        let is_own_proposal = self.is_proposed_by_this_process(&entry);
+        // Every coordinator retains the response, because a retry of the request may reach the next leader.
+        if CLUSTER && let Some(stored_response) = entry.answer {
+            self.core.remember(stored_response, &entry.command);
         }
 
-        // The id of another process's proposal means nothing here.
-        let id = if entry.by == self.options.nonce { entry.id } else { 0 };
+        let id = if is_own_proposal { entry.id } else { FOREIGN_PROPOSAL_ID };
         self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
 
         if self.applied_index - self.compacted_index >= COMPACT_ENTRIES && self.log.has_outgrown_snapshot() {
@@ -120,15 +140,27 @@ impl LeaderLoop {
         Ok(())
     }
 
+    fn is_proposed_by_this_process(&self, entry: &DecisionEntry) -> bool {
+        entry.by == self.options.nonce
+    }
+
     /// Does nothing for an entry without an author.
     fn write_audit_line(&mut self, index: u64, entry: &DecisionEntry) {
         let Some(author) = &entry.author else { return };
         let line = self.core.record(index, author, &entry.command);
 
-        if CLUSTER && entry.by == self.options.nonce && !author.call.is_empty() {
-            let (what, on) = audit::subject(&line);
-            let request = author.call.split('/').next();
-            tracing::info!(request, who = author.name, what, on, "a change is recorded in the audit log");
+        // The process that served the request also logs it, with the request id but without a `/replace` suffix.
+        let request_id = &author.call;
+        if CLUSTER && self.is_proposed_by_this_process(entry) && !request_id.is_empty() {
+            let (action, target) = audit::subject(&line);
+            let request = request_id.split('/').next();
+            tracing::info!(
+                request,
+                who = author.name,
+                what = action,
+                on = target,
+                "a change is recorded in the audit log"
+            );
         }
 
         if let Some(Err(error)) = self.lock_audit_log().map(|mut audit| audit.write(index, &line)) {
@@ -136,7 +168,8 @@ impl LeaderLoop {
         }
     }
 
-    /// Replaces the log's entries with a snapshot, unless the audit log still depends on them.
+    /// Replaces the log's entries with a snapshot. Does nothing if the audit log cannot be synced to disk first,
+    /// because lost audit lines can only be regenerated from those entries.
     pub(super) fn compact_log(&mut self, index: u64) {
         if self.lock_audit_log().is_none_or(|mut audit| audit.sync().is_ok()) {
             self.log.compact(index, self.core.meta());
@@ -157,7 +190,7 @@ impl LeaderLoop {
 /// they regenerate the same audit lines.
 fn audit_author_for_command(author: &AuditAuthor, command: &MetaCommand) -> AuditAuthor {
     let mut author = author.clone();
-    if let MetaCommand::Rescale { text: Some(_), .. } = command {
+    if let MetaCommand::Rescale { text: Some(_new_sql), .. } = command {
         author.call.push_str("/replace");
     }
     author

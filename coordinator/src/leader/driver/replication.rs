@@ -19,12 +19,14 @@ use tokio::sync::{mpsc, watch};
 const CONFIRM_EVERY_MS: u64 = 1_000;
 const CONFIRM_TIMEOUT_MS: u64 = 3_000;
 
-/// What this process's copy of the replicated state means for its links to other coordinators and to the state store.
+/// The part of the replicated state that other tasks of this process watch, to keep the links to other coordinators and
+/// the copy of the metadata in the state store up to date.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReplicaView {
     /// The term in which this process is the leader.
     pub leading: Option<u64>,
     pub group: Arc<CoordinatorGroup>,
+    /// The cluster's certificate authority.
     pub authority: Option<SealedAuthority>,
     /// Counts the changes that a restore from the state store could not derive from checkpoints.
     pub changes: u64,
@@ -33,6 +35,7 @@ pub struct ReplicaView {
 /// The requests that wait until leadership is confirmed.
 #[derive(Default)]
 pub(super) struct Confirmations {
+    /// The number of the latest round. A round is one request to the majority to confirm the leadership.
     round: u64,
     round_started_ms: u64,
     /// The requests of the unanswered round. None if there is no such round.
@@ -51,12 +54,13 @@ impl LeaderLoop {
         self.view.get_or_insert_default().subscribe()
     }
 
-    /// Makes the leader stop once the state store shows a later generation of the cluster.
+    /// Sets the cluster's generation, which grows with each restore of the cluster from the state store. The leader
+    /// stops once the store shows a later one.
     pub fn set_generation(&mut self, generation: u64) {
         self.stores = Arc::new(CheckpointStores::new(self.options.nonce).with_generation(generation));
     }
 
-    /// Publishes the replicated state, and makes the Raft group follow its coordinators.
+    /// Publishes the [`ReplicaView`]. The leader also changes Raft's members to the coordinators in the metadata.
     pub(super) fn publish_replica_view(&mut self) {
         let Some(view) = &self.view else { return };
         let meta = self.core.meta();
@@ -130,7 +134,8 @@ impl LeaderLoop {
         let id = *id;
         let key = self.pending_calls.get(&id).map(|call| call.caller.idempotency_key.clone()).unwrap_or_default();
 
-        // One call may make several requests, such as a lookup before its change.
+        // Only the leader deduplicates, and only changes: one API call may send a lookup and then a change, both with
+        // the same idempotency key.
         if key.is_empty() || self.term.is_none() || !request.needs_deduplication() {
             return self.step(event);
         }
@@ -163,7 +168,9 @@ impl LeaderLoop {
         self.unproposed.clear();
         self.step(LeaderEvent::Follower);
         self.sessions.clear();
+        // Running background tasks still hold the old channel, so their results never arrive.
         (self.result_sender, self.result_receiver) = mpsc::channel(RESULTS_CAPACITY);
+        // Keep the round number, so that a late confirmation cannot match a future round.
         self.confirmations = Confirmations { round: self.confirmations.round, ..Confirmations::default() };
         for (_, call) in self.pending_calls.drain() {
             // The caller may have disconnected.

@@ -1,7 +1,11 @@
 //! Every call that the leader accepts: its request, its response, and the typed method of [`LeaderHandle`] that pairs
 //! the two. gRPC, HTTP and Flink's routes all use these methods, so a request is validated here and only here.
 //!
-//! To add a call, add its variants to the enums and a row to a table below, and handle the request in `core`.
+//! To add a call, add its variants to the enums and a row to a table below, and handle the request in `core`. A row
+//! reads: the method `checks` its arguments, `sends` this request, and `expects` this response (see `typed_calls.rs`).
+//!
+//! A site is an edge installation with its own coordinator, which runs parts of its parent coordinator's jobs. A member
+//! is a machine that has a certificate of this cluster. `at_ms` is the time of the call.
 
 use super::insight::{InsightQuery, InsightResponse};
 use super::job_feed::JobFeedPage;
@@ -72,6 +76,7 @@ pub enum LeaderRequest {
         hello: SiteHello,
         link: SiteChannel,
     },
+    /// A site reports the state of its jobs.
     SiteState {
         site: String,
         link: SiteChannel,
@@ -165,6 +170,7 @@ pub enum LeaderRequest {
     AuditHead,
     /// Runs SQL as a temporary job without side effects, to show its first rows.
     Preview(SubmitRequest),
+    /// A read-only query from the web UI or `efctl why`.
     Look(InsightQuery),
     /// Asks for a job's events after this sequence number. Answered immediately, even if there are none.
     Events {
@@ -242,6 +248,7 @@ pub enum LeaderResponse {
     Site(Box<Site>),
     Source(StreamSourceLocation),
     Backlogs(BTreeMap<JobId, SinkBacklog>),
+    /// The SQL of a job revision, for a site.
     SiteText(SiteText),
     ModelJobs(Vec<ModelJob>),
     Caller(ApiCaller),
@@ -253,6 +260,7 @@ pub enum LeaderResponse {
     Members(Vec<access::Member>),
     AuditHead(AuditChainHead),
     Metadata(Box<ClusterMetadata>),
+    /// The result of a read-only query ([`LeaderRequest::Look`]).
     Seen(Box<InsightResponse>),
     ApplyDecision(Box<ApplyDecision>),
     Names(Vec<String>),
@@ -411,7 +419,9 @@ typed_calls! {
     fn locate_stream_source(stream: String) -> StreamSourceLocation,
         sends LeaderRequest::SourceOf { stream },
         expects LeaderResponse::Source(response) => response;
-    /// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.
+    /// Submits the parent's job at this site.
+///
+/// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.
     fn submit_for_parent(request: SubmitRequest) -> SubmitResponse,
         sends LeaderRequest::Submit(request),
         expects LeaderResponse::Submit(response) => response;

@@ -1,4 +1,5 @@
-//! Read-only queries to the leader from the web UI and `efctl why`, and their results.
+//! Read-only queries to the leader from the web UI and `efctl why`, and their results. `efctl why` is the command that
+//! diagnoses slow or stalled jobs.
 
 use ef_proto::wire::generated::control::*;
 
@@ -29,6 +30,7 @@ pub enum InsightQuery {
     },
     /// Asks for the timing traces of all jobs' checkpoints and changes that ended within this time range.
     EndedTraces(std::ops::Range<u64>),
+    /// Asks for the overview of all edge sites.
     Fleet,
     /// Asks for the latest metric values for each of the web UI's charts.
     Pulse,

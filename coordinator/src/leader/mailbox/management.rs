@@ -1,4 +1,7 @@
-//! Requests to the leader for `efctl apply` and for the management of sites.
+//! Requests to the leader for `efctl apply` and for the management of edge sites (the fleet).
+//!
+//! Like `kubectl apply`, `efctl apply` takes specifications of the desired jobs, and changes the actual jobs step by
+//! step until they match. A job's owner is the name of the set of specifications that manages it.
 
 use crate::apply::ApplyStep;
 use crate::meta::fleet::FleetChange;
@@ -27,17 +30,20 @@ pub enum ManagementRequest {
     OwnedJobs {
         owner: String,
     },
+    /// Submits a job and records its owner.
     SubmitOwned {
         request: Box<SubmitRequest>,
         submission: OwnedSubmission,
     },
+    /// Sets or removes the owner of an existing job.
     Own {
         job: JobId,
         ownership: Option<JobOwnership>,
     },
+    /// Asks for the stored state of the management of sites.
     Fleet,
     ChangeFleet(Box<FleetChange>),
-    /// Asks whether a job has a table with `'residency.columns'`.
+    /// Asks whether any job has a table with `'residency.columns'`, whose values must not leave their tier.
     HasResidencyRules,
     /// Reports which releases these sites run.
     SiteReleases(BTreeMap<String, SiteRelease>),

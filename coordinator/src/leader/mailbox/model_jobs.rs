@@ -1,4 +1,5 @@
-//! The data that the leader and the model reconciler exchange about jobs that use ML models.
+//! The data that the leader and the model reconciler exchange about jobs that use ML models. The reconciler is a
+//! background task that reads the model registry and decides which model versions each job should use.
 
 use crate::meta::JobModelVersions;
 use ef_proto::ids::JobId;
@@ -15,11 +16,14 @@ pub type DesiredModelVersions = BTreeMap<String, Result<ServedModel, String>>;
 pub struct ModelJob {
     pub id: JobId,
     pub name: String,
+    /// Whether this coordinator is an edge site that runs the job for its parent.
     pub is_from_above: bool,
     /// The ML models that the job's SQL refers to. The flag is true if the job runs inference with the model.
     pub references: Vec<(ModelReference, bool)>,
     pub desired: DesiredModelVersions,
+    /// The versions that the job currently uses, and those that it is switching to.
     pub scoring: JobModelVersions,
+    /// The desired versions that workers could not load.
     pub refusals: Vec<RejectedModelVersions>,
     /// The row counts, as of the job's latest checkpoint, of the quality checks (guards) that decide on ML model
     /// rollouts.
