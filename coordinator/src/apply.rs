@@ -107,6 +107,7 @@ fn rollback_of<'a>(job: &'a JobRecord, spec: &JobSpec) -> Option<&'a str> {
     }
 }
 
+#[deprecated(note = "RENAME next_step decide_next_apply_step")]
 pub fn next_step(context: &ApplyContext<'_>, spec: &JobSpec) -> ApplyStep {
     let ownership = JobOwnership { owner: context.owner.into(), uid: spec.uid.clone(), attempt: None };
     let Some(job) = context.meta.specified(&spec.name) else {
@@ -124,6 +125,7 @@ pub fn next_step(context: &ApplyContext<'_>, spec: &JobSpec) -> ApplyStep {
 }
 
 /// The next step for a job that is suspended, or whose specification is gone. It keeps its state in either case.
+#[deprecated(note = "RENAME removal decide_removal_step")]
 pub fn removal(job: &JobRecord, now: u64) -> ApplyStep {
     let was_recently_healthy = job.newest().is_some_and(|it| now < it.completed_at_ms + STOP_MS / 10);
     match job.state {

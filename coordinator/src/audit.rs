@@ -70,6 +70,7 @@ impl AuditChainHead {
 }
 
 /// Parses an audit log line and returns the kind of change and what it acts on, such as `cancel` and a job name.
+#[deprecated(note = "RENAME subject parse_action_and_target")]
 pub fn subject(line: &str) -> (String, String) {
     serde_json::from_str(line).map(|line: Line| (line.what, line.on)).unwrap_or_default()
 }
@@ -159,6 +160,7 @@ impl AuditLog {
     }
 
     /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`AuditLog::sync`].
+    #[deprecated(note = "RENAME write append_audit_line")]
     pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
         match &mut self.gap {
             Some(gap) if gap.later.len() < LATER_MAX => gap.later.push((index, line.into())),

@@ -24,6 +24,7 @@ pub struct LossNotice {
 }
 
 /// Returns the warnings about lost rows for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
+#[deprecated(note = "RENAME notices list_lost_row_notices")]
 pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNotice> {
     let mut notices = Vec::new();
     for op in &plan.operators {

@@ -73,6 +73,7 @@ impl ManifestStore {
 
     /// Writes a checkpoint's manifest durably. Idempotent. Fails with [`ErrorCode::Conflict`] if the epoch already has a
     /// different manifest, or if another process has claimed the job and fenced this one off.
+    #[deprecated(note = "RENAME put write_manifest")]
     pub async fn put(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
         self.create(&path::manifest(manifest.epoch), manifest.encode()).await?;
@@ -99,6 +100,7 @@ impl ManifestStore {
     }
 
     /// The epochs of all manifests in ascending order, including unreadable ones.
+    #[deprecated(note = "RENAME list list_manifest_epochs")]
     pub async fn list(&self) -> Result<Vec<Epoch>> {
         let mut epochs: Vec<Epoch> =
             self.root.names("chk").await?.iter().filter_map(|name| path::manifest_epoch(name)).collect();
@@ -130,6 +132,7 @@ impl ManifestStore {
         Ok(newest)
     }
 
+    #[deprecated(note = "RENAME get read_manifest")]
     pub async fn get(&self, epoch: Epoch) -> Result<Manifest> {
         let name = path::manifest(epoch);
         decode(&self.root.read(&name).await?, epoch, &self.root.show(&name))
@@ -144,6 +147,7 @@ impl ManifestStore {
     }
 
     /// Records that the job has ended with this checkpoint and that its sinks have committed everything.
+    #[deprecated(note = "RENAME finish mark_job_finished")]
     pub async fn finish(&self, epoch: Epoch) -> Result<()> {
         self.create(&finished(epoch), Bytes::new()).await
     }
@@ -156,6 +160,7 @@ impl ManifestStore {
 
     /// Takes over the job by exclusively creating the next numbered claim (incarnation) in the store. `nonce`
     /// identifies this process, so that it recognizes its own claim if the store's response was lost.
+    #[deprecated(note = "RENAME next_incarnation claim_next_incarnation")]
     pub async fn next_incarnation(&self, nonce: u64) -> Result<Incarnation> {
         let mut claimed = match &self.claim {
             Some(claim) => Some(claim.incarnation.lock().await),

@@ -96,6 +96,7 @@ impl StallKind {
 }
 
 /// The stall reason of a failed job that will restart.
+#[deprecated(note = "RENAME failure stall_reason_for_failure")]
 pub fn failure(message: &str, cause: ErrorKind) -> StallReason {
     let kind = if cause == ErrorKind::DiskFull { StallKind::Disk } else { StallKind::Failure };
     StallReason::new(kind, "failure", message.into()).caused_by(cause)
@@ -125,6 +126,7 @@ impl StallReason {
 }
 
 /// Formats a time for a stall message: `2026-03-14 06:59:00`, in UTC.
+#[deprecated(note = "RENAME since format_stall_time")]
 pub fn since(ms: u64) -> String {
     format_timestamp((ms - ms % 1000) as i64)
 }
@@ -143,6 +145,7 @@ fn gist(why: &str) -> String {
 }
 
 /// Returns the most severe stall reason among the subtasks, once it has lasted long enough.
+#[deprecated(note = "RENAME obstacle find_worst_subtask_stall")]
 pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<StallReason> {
     let met = loads.iter().filter_map(|load| Some((load.obstacle.as_ref()?, load.subtask)));
     // Use the absolute difference, so that a clock that was set back does not hide the stall.
@@ -220,6 +223,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
 
 /// Finds the table that holds back event time, and why its watermark does not advance. `sites` holds the stall reasons
 /// that connected sites report for this job. `interval_ms` is the checkpoint interval.
+#[deprecated(note = "RENAME event_time find_event_time_stall")]
 pub fn event_time(
     plan: &Plan,
     loads: &[&SubtaskLoad],
@@ -298,6 +302,7 @@ pub fn event_time(
 }
 
 /// Combines the stall reasons that the job's sites report into one.
+#[deprecated(note = "RENAME at_sites combine_site_stalls")]
 pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<StallReason> {
     let (site, why) = sites.first_key_value()?;
     let more = match sites.len() - 1 {

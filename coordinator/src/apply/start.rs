@@ -28,6 +28,7 @@ pub(super) struct JobStart<'a> {
 }
 
 impl<'a> JobStart<'a> {
+    #[deprecated(note = "RENAME decide decide_start_step")]
     pub fn decide(&self) -> ApplyStep {
         let meta = self.context.meta;
         let predecessor = self.find_predecessor();

@@ -39,6 +39,7 @@ pub struct TaskLoad<'a> {
 
 impl<'a> TaskLoad<'a> {
     /// Computes a task's load from the rates of its subtasks. None if no subtask has been measured.
+    #[deprecated(note = "RENAME of from_subtask_rates")]
     pub fn of(task: &'a PlanTask, paces: RecentRates<'_>) -> Option<TaskLoad<'a>> {
         let weight = |pace: &SubtaskRates| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
         let mut subtasks = paces.of(task.root);
@@ -58,6 +59,7 @@ impl<'a> TaskLoad<'a> {
     }
 
     /// The input rate of the hottest subtask, divided by the mean of all subtasks.
+    #[deprecated(note = "RENAME skew input_skew_ratio")]
     pub fn skew(&self) -> Option<f64> {
         let is_known = self.measured > 1 && self.measured == self.task.parallelism && self.hottest.1 >= SKEW_ROWS_MIN;
         is_known.then(|| self.hottest.1 * f64::from(self.measured) / self.rows)
@@ -69,6 +71,7 @@ impl<'a> TaskLoad<'a> {
     }
 
     /// Splits the busy time of the most loaded subtask among the task's operators.
+    #[deprecated(note = "RENAME shares split_busy_time_by_operator")]
     pub fn shares(&self, plan: &Plan, paces: RecentRates<'_>) -> Vec<(OperatorId, f64)> {
         let TaskLoad { task, index, pace, .. } = *self;
         let is_inside = |edge: &&PlanEdge| edge.to != task.root && task.operators.contains(&edge.to);
@@ -113,15 +116,18 @@ impl<'a> JobLoad<'a> {
     }
 
     /// The busy ratio of the busiest task.
+    #[deprecated(note = "RENAME busiest highest_busy_ratio")]
     pub fn busiest(&self) -> Option<f64> {
         self.loads.iter().map(|load| load.pace.busy.min(1.0)).reduce(f64::max)
     }
 
+    #[deprecated(note = "RENAME most_blocked highest_blocked_ratio")]
     pub fn most_blocked(&self) -> Option<f64> {
         self.loads.iter().map(|load| load.pace.blocked.min(1.0)).reduce(f64::max)
     }
 
     /// Total rows per second that the sources read, and that the sinks receive.
+    #[deprecated(note = "RENAME rows source_and_sink_row_rates")]
     pub fn rows(&self) -> (Option<f64>, Option<f64>) {
         let sum = |is: fn(&OperatorKind) -> bool| {
             let operators = self.plan.operators.iter().filter(|op| is(&op.kind));
@@ -135,6 +141,7 @@ impl<'a> JobLoad<'a> {
     }
 
     /// Why raising the job's `parallelism` would not raise its throughput, if it would not.
+    #[deprecated(note = "RENAME scaling_obstacle explain_why_scaling_cannot_help")]
     pub fn scaling_obstacle(&self, parallelism: u32) -> Option<String> {
         let is_sink = |op: &&PlanOperator| matches!(op.kind, OperatorKind::Sink(_));
         let slow = |op: &PlanOperator| {
@@ -160,6 +167,7 @@ impl<'a> JobLoad<'a> {
     }
 
     /// Diagnoses the job's bottleneck or, if there is none, a data skew that does not limit throughput yet.
+    #[deprecated(note = "RENAME finding diagnose_bottleneck_or_skew")]
     pub fn finding(&self, job: FindingSubject<'_>) -> Option<Finding> {
         if let Some(load) = self.loads.iter().rfind(|load| load.pace.busy >= BUSY) {
             return self.busy(job, load);

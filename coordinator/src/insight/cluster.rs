@@ -24,6 +24,7 @@ const REFUSED_MS: u64 = 300_000;
 const FREE_SHARE_MIN: f64 = 0.05;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
+#[deprecated(note = "RENAME lost_worker diagnose_lost_worker")]
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
     let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, delete it.";
@@ -50,6 +51,7 @@ pub fn no_parent(since_ms: u64, reason: &str, now_ms: u64) -> Option<Finding> {
 
 /// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with
 /// their versions.
+#[deprecated(note = "RENAME versions diagnose_version_mismatch")]
 pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a>, &'a str)>) -> Option<Finding> {
     let mut others = machines.filter(|(_, version)| !version.is_empty() && *version != own);
     let (first, version) = others.next()?;
@@ -67,6 +69,7 @@ pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a
     Some(first.finds(FindingSeverity::Warning, "versions", text, remedy, &commands))
 }
 
+#[deprecated(note = "RENAME certificate diagnose_certificate_expiry")]
 pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms: u64, now_ms: u64) -> Option<Finding> {
     let left_ms = expires_at_ms.saturating_sub(now_ms);
     if expires_at_ms == 0 || left_ms as f64 >= expires_at_ms.saturating_sub(issued_at_ms) as f64 * LIFE_MIN {
@@ -118,6 +121,7 @@ pub struct RefusedCalls {
     pub reason: String,
 }
 
+#[deprecated(note = "RENAME refused diagnose_refused_calls")]
 pub fn refused(refused: &RefusedCalls, now_ms: u64) -> Option<Finding> {
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);

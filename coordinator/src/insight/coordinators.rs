@@ -7,6 +7,7 @@ use crate::group_summary::{GroupSummary, LEARNER, STORE_FAILURES_MAX, UNREACHABL
 use ef_proto::wire::generated::control::{Coordinator, Finding};
 
 /// `sees_all` is whether the caller may see paths.
+#[deprecated(note = "RENAME findings diagnose_coordinator_group")]
 pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Finding> {
     let listed = &group.listing.coordinators;
     let list = "efctl get coordinators -o wide".to_string();

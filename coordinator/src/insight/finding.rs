@@ -46,6 +46,7 @@ impl<'a> FindingSubject<'a> {
         FindingSubject { about, id: name, name }
     }
 
+    #[deprecated(note = "RENAME finds build_finding")]
     pub fn finds(
         self,
         severity: FindingSeverity,
@@ -69,6 +70,7 @@ impl<'a> FindingSubject<'a> {
 }
 
 /// Sorts diagnosed problems by severity, worst first. The sort is stable.
+#[deprecated(note = "RENAME sort sort_findings_by_severity")]
 pub fn sort(findings: &mut [Finding]) {
     findings
         .sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));

@@ -28,6 +28,7 @@ const NAMES: [(&str, &[&str]); 3] = [
 ];
 
 /// Builds one point of a web UI chart from metric values, given in the order of the metric names in `NAMES`.
+#[deprecated(note = "RENAME values build_chart_values")]
 pub fn values(known: &[Option<f64>]) -> ChartValues {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }

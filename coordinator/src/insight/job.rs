@@ -44,6 +44,7 @@ pub struct JobDiagnosisInput<'a> {
 }
 
 /// Diagnoses the job and returns the results, worst first. There is always at least one.
+#[deprecated(note = "RENAME findings diagnose_job_problems")]
 pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     // A problem diagnosed at a site is more specific than the job's stall reason, so report only the site's problem.
     let is_explained = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();

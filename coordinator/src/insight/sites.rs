@@ -16,6 +16,7 @@ const FILLED: f64 = 0.5;
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// Builds an edge site's entry in the web UI's table of sites, including how many rows the given jobs have not sent yet.
+#[deprecated(note = "RENAME row build_site_row")]
 pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let (backlog, known) = by_now(site, jobs, now_ms);
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
@@ -50,6 +51,7 @@ pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
 }
 
 /// Returns the most severe problem of a site, considering only the given jobs.
+#[deprecated(note = "RENAME finding diagnose_worst_site_problem")]
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let name = &site.name;
     let subject = FindingSubject::named("site", &site.name);

@@ -5,6 +5,7 @@ use ef_proto::wire::generated::control::{OperatorStateDescription, StateDescript
 
 /// Describes a manifest. The caller must fill in `path` and `job_name`, which the manifest does not contain. It has no
 /// row counts either.
+#[deprecated(note = "RENAME describe describe_manifest")]
 pub fn describe(manifest: &Manifest) -> StateDescription {
     let operators: Vec<_> = manifest.operators.iter().map(operator).collect();
     StateDescription {
@@ -41,6 +42,7 @@ pub(super) fn bytes(state: &OperatorState) -> u64 {
 
 /// Summarizes what an operator's checkpointed state contains, as counted by the workers. None if dropping it would lose
 /// nothing that matters to users.
+#[deprecated(note = "RENAME contents summarize_operator_state")]
 pub fn contents(state: &OperatorState) -> Option<StateSummary> {
     let of = |subtask: &SubtaskState| match subtask.contents {
         // An older worker version wrote this state without counting its contents.

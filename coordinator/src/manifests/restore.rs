@@ -52,6 +52,7 @@ impl ManifestStore {
 }
 
 /// Splits a checkpoint's path into the job's checkpoint directory and the checkpoint id (epoch).
+#[deprecated(note = "RENAME split split_checkpoint_path")]
 pub(super) fn split(location: &str) -> Option<(&str, Epoch)> {
     let directory = location.trim_end_matches('/');
     let directory = directory.strip_suffix("/manifest").unwrap_or(directory);

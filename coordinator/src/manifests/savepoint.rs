@@ -28,6 +28,7 @@ pub struct SavepointMetadata {
 }
 
 /// Copies a checkpoint from its job's root to the unused location `to`. Returns the savepoint's size in bytes.
+#[deprecated(note = "RENAME copy copy_from_checkpoint")]
 pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &SavepointMetadata, to: &StoreRoot) -> Result<u64> {
     let place = ManifestStore { job: manifest.job.clone(), root: to.clone(), claim: None };
     place.create(MARK, mark(manifest, about)).await?;
@@ -48,6 +49,7 @@ fn mark(manifest: &Manifest, about: &SavepointMetadata) -> Vec<u8> {
 
 /// Opens a savepoint or a checkpoint by its directory. `<path>` means the latest checkpoint in `<path>/chk`;
 /// `<path>/chk/<epoch>` and `<path>/chk/<epoch>/manifest` mean that specific one.
+#[deprecated(note = "RENAME load load_root_and_manifest")]
 pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, Manifest)> {
     let (place, epoch) = match split(location) {
         Some((place, epoch)) => (place, Some(epoch)),
@@ -79,6 +81,7 @@ pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, 
 }
 
 /// Opens an existing location. Returns None for a missing directory, without creating it.
+#[deprecated(note = "RENAME open open_if_exists")]
 pub fn open(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
     let location = StoreLocation::parse(place)?;
     if let StoreLocation::Directory(directory) = &location
@@ -91,6 +94,7 @@ pub fn open(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
 
 /// Deletes a savepoint, or the remains of an interrupted copy or disposal. Refuses anything that is not a savepoint, in
 /// particular a running job's root.
+#[deprecated(note = "RENAME dispose delete_savepoint_files")]
 pub async fn dispose(root: &StoreRoot) -> Result<()> {
     let names = root.names("").await?;
     let manifests: Vec<&String> = names.iter().filter(|name| path::manifest_epoch(name).is_some()).collect();
@@ -138,6 +142,7 @@ impl ManifestStore {
     /// Copies the files of another job's savepoint into this job's root, so that the job restores from there and reuses
     /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's, because file names
     /// contain the epoch and must not collide with the copied ones.
+    #[deprecated(note = "RENAME import import_savepoint_files")]
     pub async fn import(&self, root: &StoreRoot, manifest: &Manifest) -> Result<()> {
         let canonical = |root: &StoreRoot| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
         let same = canonical(root).is_some_and(|place| canonical(&self.root) == Some(place));

@@ -46,6 +46,7 @@ impl ManifestStore {
 
     /// Garbage collects the job's checkpoint files, manifests first, and returns what it deleted. If it is interrupted,
     /// the next call deletes the rest.
+    #[deprecated(note = "RENAME sweep delete_unretained_files")]
     pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<CheckpointGarbage> {
         // If another process has taken over the job, it may have restored from objects that this garbage collection would delete.
         self.check_claim().await?;

@@ -14,6 +14,7 @@ pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with -
 
 /// Lists how a savepoint's state maps to a plan: one entry for each of the plan's stateful operators, in order, then
 /// one for each operator whose state is not restored.
+#[deprecated(note = "RENAME mapping list_state_mappings")]
 pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
     let transfer = plan_state_transfer(manifest, plan);
     let mut mapping = Vec::new();
@@ -54,6 +55,7 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
 
 /// Rejects a savepoint with a different number of key groups. Unless `allow_non_restored` is set, also rejects one with
 /// state for which the plan has no operator.
+#[deprecated(note = "RENAME check check_state_fits_plan")]
 pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let was = manifest.max_parallelism;
@@ -186,6 +188,7 @@ pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
 }
 
 /// The operator states for which the plan has no operator.
+#[deprecated(note = "RENAME lost list_unrestored_states")]
 pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a OperatorState> {
     let transfer = plan_state_transfer(manifest, plan);
     let is_dropped = move |id| transfer.list_heirs(id).next().is_none() && !transfer.disposable.contains(&id);

@@ -191,6 +191,7 @@ fn denied(message: String) -> Error {
 
 impl TokenRecord {
     /// Checks that the token is usable. A wrong secret gives the same error as an unknown id.
+    #[deprecated(note = "RENAME check check_token_is_usable")]
     pub fn check(&self, hash: &str, now_ms: u64) -> Result<(), Error> {
         if self.hash != hash {
             return Err(unknown_token());
@@ -229,6 +230,7 @@ impl TokenRecord {
     }
 }
 
+#[deprecated(note = "RENAME unknown_token unknown_token_error")]
 pub fn unknown_token() -> Error {
     denied("this token is not known here".into())
 }

@@ -72,6 +72,7 @@ impl ReplacementStage {
 
 impl PendingJobChange {
     /// The new SQL that is waiting to replace the job's current SQL, if any.
+    #[deprecated(note = "RENAME text pending_sql_revision")]
     pub fn text(&self) -> Option<&JobRevision> {
         self.rescale.as_ref()?.text.as_ref()
     }
@@ -92,6 +93,7 @@ impl JobRecord {
 
     /// Adds a pending change, merged with any that is already pending: a job can be rescaled and moved at once. The
     /// later plan wins. A stopping job aborts all pending changes immediately.
+    #[deprecated(note = "RENAME pend add_pending_change")]
     pub fn pend(&mut self, at_ms: u64, more: PendingJobChange) {
         if let Some(text) = more.text() {
             self.replacement = Some(ReplacementStatus { revision: text.revision, stage: ReplacementStage::Waiting });
@@ -123,6 +125,7 @@ impl JobRecord {
     }
 
     /// Applies the job's pending rescale, SQL change or move, which was waiting for checkpoint `epoch`.
+    #[deprecated(note = "RENAME proceed apply_pending_change")]
     pub fn proceed(&mut self, at_ms: u64, epoch: Epoch) {
         let Some(pending) = self.pending.take() else { return };
         self.event(at_ms, pending.kind(), format!("{}: {}", pending.message, from(epoch)));
@@ -147,6 +150,7 @@ impl JobRecord {
     }
 
     /// Confirms a new revision that has completed its first checkpoint, so that it is no longer rolled back on failure.
+    #[deprecated(note = "RENAME confirm confirm_new_revision")]
     pub fn confirm(&mut self, at_ms: u64, epoch: Epoch) {
         if self.before.take().is_some() {
             let revision = self.revision;
@@ -226,6 +230,7 @@ impl JobRecord {
         }
     }
 
+    #[deprecated(note = "RENAME text current_sql_revision")]
     pub fn text(&self) -> JobRevision {
         let sql = self.sql.clone();
         let vars = self.vars.clone();
@@ -248,6 +253,7 @@ pub struct PlanBasis {
 }
 
 impl PlanBasis {
+    #[deprecated(note = "RENAME of from_job")]
     pub fn of(job: &JobRecord) -> PlanBasis {
         PlanBasis { revision: job.revision, parallelism: job.parallelism, overrides: job.overrides.clone() }
     }

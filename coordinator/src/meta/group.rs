@@ -122,6 +122,7 @@ impl CoordinatorGroup {
     }
 
     /// The node ids of the coordinators with this role.
+    #[deprecated(note = "RENAME nodes list_node_ids_with_role")]
     pub fn nodes(&self, role: CoordinatorRole) -> BTreeSet<u64> {
         self.members.iter().filter(|(_, member)| member.role == role).map(|(node, _)| *node).collect()
     }
@@ -133,6 +134,7 @@ impl CoordinatorGroup {
 
     /// Checks a change against the current members. It is checked again when it is applied, because another change may
     /// have come first.
+    #[deprecated(note = "RENAME check check_group_change")]
     pub fn check(&self, change: &GroupChange, access: &AccessState) -> Result<(), Error> {
         let conflict = |message: String| Err(Error::new(ErrorCode::Conflict, message));
         match change {

@@ -129,6 +129,7 @@ pub struct CheckpointRecord {
 
 impl CheckpointRecord {
     /// The record of a checkpoint that this cluster has not seen complete.
+    #[deprecated(note = "RENAME restored from_restored_manifest")]
     pub fn restored(manifest: &Manifest, now: u64) -> CheckpointRecord {
         CheckpointRecord {
             epoch: manifest.epoch,
@@ -217,6 +218,7 @@ fn first() -> u32 {
 
 impl JobRecord {
     /// The checkpoint that a restart restores.
+    #[deprecated(note = "RENAME newest latest_checkpoint")]
     pub fn newest(&self) -> Option<&CheckpointRecord> {
         self.checkpoints.last()
     }
@@ -231,6 +233,7 @@ impl JobRecord {
         self.completed > 0 || !self.checkpoints.is_empty() || !self.regions.is_empty()
     }
 
+    #[deprecated(note = "RENAME event append_event")]
     pub fn event(&mut self, at_ms: u64, kind: &str, message: impl Into<String>) {
         self.sequence += 1;
         if self.events.len() == EVENTS_MAX {

@@ -37,6 +37,7 @@ impl JobModelVersions {
 }
 
 impl JobRecord {
+    #[deprecated(note = "RENAME assign apply_model_assignment")]
     pub(super) fn assign(&mut self, at_ms: u64, assigned: ModelAssignmentChange) {
         let scoring = &mut self.scoring;
         let message = match assigned {

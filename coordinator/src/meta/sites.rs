@@ -125,11 +125,13 @@ impl TierSplit {
     }
 
     /// Whether a site runs a part of the job, or may have descendants that do.
+    #[deprecated(note = "RENAME concerns involves_site")]
     pub fn concerns(&self, name: &str, site: &SiteRecord) -> bool {
         reach(&self.places, name, site.tier, &site.labels)
     }
 
     /// Why the rows of a direct child site cannot be delivered, if they are meant for a tier between it and `here`.
+    #[deprecated(note = "RENAME stranded explain_undeliverable_rows")]
     pub fn stranded(&self, name: &str, site: &SiteRecord, here: Tier) -> Option<String> {
         let sends = |place: &PlacementConstraint| {
             place.matches(site.tier, name, &site.labels)
@@ -155,6 +157,7 @@ impl TierSplit {
 impl JobRecord {
     /// The revision of the job's SQL that edge sites should run. They get new SQL only after it has completed a
     /// checkpoint at this coordinator.
+    #[deprecated(note = "RENAME settled sql_revision_for_sites")]
     pub fn settled(&self) -> JobRevision {
         let before = self.before.as_ref().and_then(|before| before.text.clone());
         before.unwrap_or_else(|| self.text())
@@ -171,6 +174,7 @@ impl JobRecord {
 
     /// The SQL revision number that edge sites should run, and how that SQL is split across tiers. None if sites
     /// currently have nothing to run or retain for this job.
+    #[deprecated(note = "RENAME offered revision_and_split_for_sites")]
     pub fn offered(&self) -> Option<(u32, &TierSplit)> {
         let is_offered = match self.parts {
             SitePartsMode::Follow => !self.state.has_ended(),
@@ -181,6 +185,7 @@ impl JobRecord {
     }
 
     /// Builds this job's entry in the list of jobs that is sent to edge sites.
+    #[deprecated(note = "RENAME told build_site_job_list_entry")]
     pub fn told(&self) -> Option<SiteRevision> {
         let (revision, part) = self.offered()?;
         let ends = self.awaits_sites() && !self.state.has_ended();
@@ -196,6 +201,7 @@ impl JobRecord {
     }
 
     /// If this edge site runs the job for its parent coordinator, the job's id at the parent.
+    #[deprecated(note = "RENAME above job_id_at_parent")]
     pub fn above(&self) -> Option<&JobId> {
         self.part.as_ref().filter(|part| part.is_from_above(&self.id)).map(|part| &part.job)
     }
@@ -207,6 +213,7 @@ impl JobRecord {
     }
 
     /// Whether this site runs the job for its parent, and has paused it until the parent's job resumes.
+    #[deprecated(note = "RENAME is_held is_paused_for_parent")]
     pub fn is_held(&self) -> bool {
         let is_held = self.parts == SitePartsMode::Held && !self.state.has_ended();
         is_held && self.regions.is_empty() && self.pending.is_none()
@@ -314,6 +321,7 @@ impl ClusterMetadata {
 }
 
 /// All known sites, including the descendants of direct child sites.
+#[deprecated(note = "RENAME everywhere list_sites_and_descendants")]
 pub fn everywhere(
     sites: &BTreeMap<String, SiteRecord>,
 ) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {

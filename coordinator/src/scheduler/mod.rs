@@ -58,6 +58,7 @@ pub struct PlacementError(pub String);
 
 impl PlacementError {
     /// Adds that `taken` slots, which the workers still show as free, are reserved for the same job.
+    #[deprecated(note = "RENAME beside with_reserved_slots")]
     pub fn beside(self, taken: u32) -> PlacementError {
         match taken {
             0 => self,
@@ -94,6 +95,7 @@ impl Group<'_> {
 
 /// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of
 /// [`SchedulerPlacement::tasks`].
+#[deprecated(note = "RENAME place assign_tasks_to_workers")]
 pub fn place(
     tasks: &[&PlanTask],
     workers: &[WorkerView],

@@ -40,6 +40,7 @@ pub struct JobStallTracker {
 
 impl JobStallTracker {
     /// Resumes tracking a job after a leader change, from the last stall event and its time.
+    #[deprecated(note = "RENAME resumed resume_from_last_event")]
     pub fn resumed(last_event: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
         let stands = last_event.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
         let Some((text, at_ms)) = stands else { return JobStallTracker::default() };
@@ -88,6 +89,7 @@ impl JobStallTracker {
 
     /// Records that the job is not running and will restart, because of `failure`. Its stall ends only once it makes
     /// progress again.
+    #[deprecated(note = "RENAME away record_job_restarting")]
     pub fn away(&mut self, failure: Option<StallReason>, now_ms: u64) {
         self.unsure_until_ms = self.unsure_until_ms.max(now_ms + AGAIN_WITHIN_MS);
         if self.now.is_none() && self.told.is_none() {
@@ -97,15 +99,18 @@ impl JobStallTracker {
     }
 
     /// Clears the stall, because the job has ended or is suspended.
+    #[deprecated(note = "RENAME forget clear_stall")]
     pub fn forget(&mut self) {
         (self.now, self.told) = (None, None);
     }
 
+    #[deprecated(note = "RENAME now current_stall_reason")]
     pub fn now(&self) -> Option<&StallReason> {
         self.now.as_ref()
     }
 
     /// The last message reported for the current stall.
+    #[deprecated(note = "RENAME told last_reported_message")]
     pub fn told(&self) -> Option<&str> {
         self.told.as_deref()
     }
