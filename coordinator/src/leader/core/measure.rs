@@ -3,6 +3,7 @@
 use super::LeaderCore;
 use super::run::{JobExecution, JobRowRates};
 use crate::insight::sites::slow_clock_message;
+use crate::losses;
 use crate::meta::MetaCommand;
 use crate::stall::waits_for_time;
 use ef_proto::compact::CompactCollect;

@@ -13,7 +13,10 @@ mod access;
 mod autoscaling;
 mod blocklist;
 mod checkpoints;
+mod config;
+mod effects;
 mod ending;
+mod events;
 mod graph;
 mod group;
 mod idle_checkpoints;
@@ -52,302 +55,30 @@ mod worker_commands;
 mod worker_requests;
 mod workers;
 
+pub use config::LeaderConfig;
+pub use effects::{DescribeTarget, LeaderEffect, ProposalId, RequestId};
+pub use events::LeaderEvent;
 pub use group::not_leader;
 pub use run::CheckpointView;
 pub use sites::SITE_HEARTBEAT_MS;
 pub use tick_interval::TICK_MS;
 pub use view::JobProgress;
 
-use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};
+use super::mailbox::LeaderResponse;
 use crate::access::ApiCaller;
 use crate::audit::AuditAuthor;
 use crate::failure::JobFailure;
-use crate::meta::access::SharedToken;
 use crate::meta::fleet::FleetChange;
-use crate::meta::{ClusterMetadata, MetaCommand, OwnedSubmission, PlanBasis, PlanChange, SubmittedJob};
-use crate::planner::JobPartSpec;
-use ef_proto::checkpoint::Manifest;
+use crate::meta::{ClusterMetadata, MetaCommand};
 use ef_proto::error::Error;
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{Epoch, JobId, WorkerId};
-use ef_proto::placement::Tier;
-use ef_proto::rpc::{CoordinatorMessage, WorkerHello, WorkerMessage};
-use ef_proto::wire::generated::control::{
-    CheckpointRequest, ExplainRequest, RescaleJobRequest, SavepointRequest, SubmitRequest, SubmitResponse,
-};
+use ef_proto::ids::{JobId, WorkerId};
 use rand::rngs::SmallRng;
 use run::{JobExecution, RegionExecution, RegionPhase, WorkerDeployState};
 use sites::SiteConnections;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use workers::WorkerRegistry;
-
-/// Identifies an API request until it is answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RequestId(pub u64);
-
-impl RequestId {
-    /// The request id for work that the leader starts itself, where no caller waits for a reply.
-    pub const INTERNAL: RequestId = RequestId(u64::MAX);
-}
-
-/// Identifies a command from the time it is proposed to the replicated log until it is applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ProposalId(pub u64);
-
-/// The settings of the coordinator's state machine: timeouts, the checkpoint location, and this coordinator's tier and site.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaderConfig {
-    pub heartbeat_interval_ms: u64,
-    /// A worker that reports nothing for this long counts as lost.
-    pub heartbeat_timeout_ms: u64,
-    /// The directory or URL for checkpoints, and for savepoints that are taken without a directory.
-    pub state: String,
-    /// This coordinator's tier, such as gateway or cloud. The next fields are its site name (empty if it has no parent)
-    /// and its labels.
-    pub tier: Tier,
-    pub site: String,
-    pub labels: BTreeMap<String, String>,
-    /// The site name that plans and messages show for tables read in this cluster. It equals `site`, except that a
-    /// coordinator without a parent uses its `--site` flag.
-    pub rows_site: String,
-    /// Set for `efctl run`, where this process runs a single job. Failure messages then name no worker, and after the
-    /// job ends, connectors keep their state in external systems for the next start.
-    pub alone: bool,
-    /// Enables a deliberate bug that the simulation tests must detect: when a failover region is redeployed, its old
-    /// tasks are not cancelled, and receive all commands meant for the new ones.
-    pub skip_fence: bool,
-    /// Enables a deliberate bug that the simulation tests must detect: a new leader reuses checkpoint ids (epochs).
-    pub reuse_epoch: bool,
-    /// The highest feature level that this process supports. Tests lower it to imitate an older version.
-    pub feature_level: u32,
-    /// The tokens that `--access-secrets` stand for.
-    pub shared_tokens: Vec<SharedToken>,
-}
-
-impl LeaderConfig {
-    /// The settings of a coordinator in the cloud, which has no parent.
-    pub fn new(state: impl Into<String>) -> LeaderConfig {
-        LeaderConfig {
-            heartbeat_interval_ms: 1_000,
-            heartbeat_timeout_ms: 10_000,
-            state: state.into(),
-            tier: Tier::Cloud,
-            site: String::new(),
-            labels: BTreeMap::new(),
-            rows_site: String::new(),
-            alone: false,
-            skip_fence: false,
-            reuse_epoch: false,
-            feature_level: crate::meta::group::FEATURE_LEVEL,
-            shared_tokens: Vec::new(),
-        }
-    }
-}
-
-/// An input to the coordinator's state machine, such as a timer tick, a worker's report, an API request or a committed log entry.
-#[derive(Clone, Debug)]
-pub enum LeaderEvent {
-    /// A timer tick. Triggers and timeouts are late by at most the tick interval.
-    Tick,
-    /// This process has become the leader. All entries committed by earlier leaders have been applied.
-    Leader {
-        term: u64,
-    },
-    /// This process is no longer the leader. Its pending proposals may still be committed.
-    Follower,
-    /// The job's checkpoints were moved to this directory or URL.
-    Moved {
-        job: JobId,
-        state: String,
-    },
-    /// The snapshot restored at startup, which the following log entries build on.
-    Restored(Box<ClusterMetadata>),
-    /// The replicated log's disk has become full (true) or has space again (false). Nothing can be committed while it is full.
-    Full(bool),
-    /// A command was committed to the replicated log. Commands arrive in log order.
-    Applied {
-        id: ProposalId,
-        command: MetaCommand,
-    },
-    Connected {
-        session: SessionId,
-        hello: WorkerHello,
-    },
-    Report {
-        worker: WorkerId,
-        session: SessionId,
-        report: WorkerMessage,
-    },
-    Disconnected {
-        worker: WorkerId,
-        session: SessionId,
-    },
-    Request {
-        id: RequestId,
-        request: LeaderRequest,
-    },
-    /// A submitted job has been planned and validated, and the savepoint that it starts from, if any, was copied to its
-    /// checkpoint directory.
-    Planned {
-        id: RequestId,
-        dry_run: bool,
-        submitted: Box<SubmittedJob>,
-        response: LeaderResponse,
-    },
-    /// A job has been planned again: for a rescale ([`LeaderEffect::Replan`]), or with new SQL
-    /// ([`LeaderEffect::Replace`]) if `response` is set.
-    Replanned {
-        id: RequestId,
-        job: JobId,
-        basis: PlanBasis,
-        dry_run: bool,
-        change: Box<PlanChange>,
-        response: Option<Box<SubmitResponse>>,
-    },
-    /// The result of writing a checkpoint manifest to the store ([`LeaderEffect::Put`]).
-    Stored {
-        job: JobId,
-        epoch: Epoch,
-        result: Result<(), Error>,
-    },
-    Loaded {
-        job: JobId,
-        epoch: Epoch,
-        result: Result<Arc<Manifest>, Error>,
-    },
-    /// A garbage collection of a job's checkpoint files has finished; the result is the number of deleted files.
-    Swept {
-        job: JobId,
-        result: Result<usize, Error>,
-    },
-    Abandoned {
-        job: JobId,
-        upto: Epoch,
-        result: Result<(), Error>,
-    },
-    Copied {
-        savepoint: String,
-        result: Result<u64, Error>,
-    },
-    Disposed {
-        id: RequestId,
-        savepoint: String,
-        result: Result<(), Error>,
-    },
-}
-
-/// An I/O action that the coordinator's state machine asks its event loop to execute.
-#[derive(Clone, Debug)]
-pub enum LeaderEffect {
-    Propose {
-        id: ProposalId,
-        command: MetaCommand,
-    },
-    /// Sends a command on a worker's stream. If the stream is closed or full, the command is dropped and a
-    /// `Disconnected` event follows.
-    Send {
-        worker: WorkerId,
-        session: SessionId,
-        order: CoordinatorMessage,
-    },
-    /// Ends a worker's stream.
-    Close {
-        session: SessionId,
-    },
-    /// Sends an edge site the list of jobs that it should run, or an error that ends its control stream.
-    Tell {
-        link: SiteChannel,
-        told: SiteJobListUpdate,
-    },
-    Reply {
-        id: RequestId,
-        result: Result<LeaderResponse, Error>,
-    },
-    /// Writes a checkpoint's manifest to the store, never overwriting one. The result arrives as a `Stored` event.
-    Put {
-        job: JobId,
-        manifest: Arc<Manifest>,
-    },
-    /// Reads a checkpoint's manifest from the store. The result arrives as a `Loaded` event.
-    Load {
-        job: JobId,
-        epoch: Epoch,
-    },
-    /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not choose one
-    /// whose uncommitted output a restart has deleted. The result arrives as an `Abandoned` event.
-    Abandon {
-        job: JobId,
-        recorded: Epoch,
-        upto: Epoch,
-    },
-    /// Deletes the files that no retained checkpoint needs. The result arrives as a `Swept` event.
-    Sweep {
-        job: JobId,
-        kept: Vec<Epoch>,
-        /// The latest completed checkpoint. None if the job has ended.
-        last_completed: Option<Epoch>,
-    },
-    /// Copies a checkpoint to the path of a savepoint. The result arrives as a `Copied` event.
-    Copy {
-        savepoint: String,
-        job: JobId,
-        epoch: Epoch,
-        path: String,
-    },
-    /// Deletes a savepoint's files. The result arrives as a `Disposed` event.
-    Dispose {
-        id: RequestId,
-        savepoint: String,
-        path: String,
-    },
-    /// Plans and validates a submitted job, and copies the savepoint at path `from`, if any. Success arrives as a
-    /// `Planned` event; an error goes to the API caller. If the job is split across tiers, `cut` selects the operators
-    /// that run in this cluster, here and in the following variants.
-    Plan {
-        id: RequestId,
-        request: SubmitRequest,
-        job: JobId,
-        from: Option<String>,
-        state: String,
-        cut: Option<JobPartSpec>,
-        owned: Option<Box<OwnedSubmission>>,
-    },
-    /// Plans a job with another parallelism. Success arrives as a `Replanned` event; an error goes to the API caller.
-    Replan {
-        id: RequestId,
-        job: JobId,
-        request: RescaleJobRequest,
-        cut: Option<JobPartSpec>,
-    },
-    /// Plans new SQL for a job and compares it with the job's latest checkpoint (`manifest`, if already loaded).
-    /// Success arrives as a `Replanned` event; an error goes to the API caller.
-    Replace {
-        id: RequestId,
-        job: JobId,
-        request: SubmitRequest,
-        manifest: Option<Arc<Manifest>>,
-        cut: Option<JobPartSpec>,
-    },
-    /// Plans SQL without running it and replies to the caller.
-    Explain {
-        id: RequestId,
-        request: ExplainRequest,
-        cut: Option<JobPartSpec>,
-    },
-    /// Reads a savepoint or checkpoint, and replies to the caller with its content.
-    Describe {
-        id: RequestId,
-        place: DescribeTarget,
-    },
-}
-
-/// The savepoint or checkpoint whose contents a caller wants described.
-#[derive(Clone, Debug)]
-pub enum DescribeTarget {
-    Savepoint(SavepointRequest, /* its path */ String),
-    Checkpoint(CheckpointRequest, JobId),
-}
 
 /// The coordinator's central state machine, which manages jobs, workers and sites: it takes events and returns effects,
 /// without I/O.
@@ -380,19 +111,6 @@ pub struct LeaderCore {
     /// Failed savepoint copies that are being retried, by savepoint id.
     failed_copies: BTreeMap<String, savepoints::FailedCopy>,
     out: Vec<LeaderEffect>,
-}
-
-impl LeaderEvent {
-    /// The API request that this event belongs to, if any.
-    pub fn request(&self) -> Option<RequestId> {
-        match self {
-            LeaderEvent::Request { id, .. }
-            | LeaderEvent::Planned { id, .. }
-            | LeaderEvent::Replanned { id, .. }
-            | LeaderEvent::Disposed { id, .. } => Some(*id),
-            _ => None,
-        }
-    }
 }
 
 impl LeaderCore {
