@@ -4,7 +4,8 @@ use crate::meta::access::SharedToken;
 use ef_proto::placement::Tier;
 use std::collections::BTreeMap;
 
-/// The settings of the coordinator's state machine: timeouts, the checkpoint location, and this coordinator's tier and site.
+/// The settings of the coordinator's state machine: timeouts, the checkpoint location, and this coordinator's tier and
+/// site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
     pub heartbeat_interval_ms: u64,

@@ -62,8 +62,8 @@ pub enum LeaderEffect {
         job: JobId,
         epoch: Epoch,
     },
-    /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not choose one
-    /// whose uncommitted output a restart has deleted. The result arrives as an `Abandoned` event.
+    /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not
+    /// choose one whose uncommitted output a restart has deleted. The result arrives as an `Abandoned` event.
     Abandon {
         job: JobId,
         recorded: Epoch,

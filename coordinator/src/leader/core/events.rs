@@ -10,7 +10,8 @@ use ef_proto::rpc::{WorkerHello, WorkerMessage};
 use ef_proto::wire::generated::control::SubmitResponse;
 use std::sync::Arc;
 
-/// An input to the coordinator's state machine, such as a timer tick, a worker's report, an API request or a committed log entry.
+/// An input to the coordinator's state machine, such as a timer tick, a worker's report, an API request or a committed
+/// log entry.
 #[derive(Clone, Debug)]
 pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
@@ -28,7 +29,8 @@ pub enum LeaderEvent {
     },
     /// The snapshot restored at startup, which the following log entries build on.
     Restored(Box<ClusterMetadata>),
-    /// The replicated log's disk has become full (true) or has space again (false). Nothing can be committed while it is full.
+    /// The replicated log's disk has become full (true) or has space again (false). Nothing can be committed while it
+    /// is full.
     Full(bool),
     /// A command was committed to the replicated log. Commands arrive in log order.
     Applied {
@@ -104,6 +106,7 @@ pub enum LeaderEvent {
 
 impl LeaderEvent {
     /// The API request that this event belongs to, if any.
+    #[deprecated(note = "RENAME request request_id")]
     pub fn request(&self) -> Option<RequestId> {
         match self {
             LeaderEvent::Request { id, .. }

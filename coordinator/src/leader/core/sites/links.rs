@@ -4,12 +4,13 @@
 //! known start, the site is another machine: a copy of the disk, or a duplicate name. It is refused while the original
 //! is connected, because their reports and rows would get mixed up.
 
-use super::super::losses::{add_up, grown_losses, must_be_logged, new_loss_messages};
-use super::super::site_validation::sites_below;
-use super::super::{LeaderCore, LeaderEffect};
-use super::{KnownSite, Result, SiteConnections};
+use super::losses::{self, GrownLossCounter};
+use super::validation::parse_descendant_sites;
+use super::{RegisteredSite, SiteRegistry};
+use crate::leader::core::effects::LeaderEffect;
+use crate::leader::core::outbox::Outbox;
 use crate::leader::mailbox::SiteChannel;
-use crate::meta::{self, MetaCommand};
+use crate::meta::{ClusterMetadata, MetaCommand, SiteRecord};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
@@ -17,54 +18,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 3_600_000;
 
-impl KnownSite {
-    /// Copies the durable fields of an edge site's last report into its stored record, `site`.
-    fn remember(&self, site: &mut meta::SiteRecord, seen_ms: u64) {
-        site.seen_ms = site.seen_ms.max(seen_ms);
-        if let Some(state) = &self.state {
-            (site.jobs, site.free_bytes) = (state.jobs.clone(), state.free_bytes);
-        }
-    }
-}
+impl SiteRegistry {
+    /// Accepts the connection of a site whose Hello is valid, and sends the site its job list.
+    pub fn register_site(
+        &mut self,
+        hello: SiteHello,
+        tier: Tier,
+        link: SiteChannel,
+        meta: &ClusterMetadata,
+        outbox: &mut Outbox,
+        now: u64,
+    ) -> Result<(), Error> {
+        let name = hello.site.clone();
+        let previous = self.sites.get(&name).map(|site| &site.record).or_else(|| meta.sites.get(&name));
+        let is_same_machine =
+            previous.is_none_or(|previous| previous.boot == hello.boot || previous.boot == hello.before);
+        let record = build_record_from_hello(hello, tier, previous, now);
 
-impl LeaderCore {
-    pub(super) fn site_connected(&mut self, hello: SiteHello, link: SiteChannel, now: u64) -> Result<()> {
-        let tier = self.check_site(&hello)?;
-        let SiteHello { site: name, labels, version, boot, before, .. } = hello;
-        let remembered = self.sites.known.get(&name).map(|known| &known.site).or_else(|| self.meta.sites.get(&name));
-        let hour_ms = now - now % HOUR_MS;
-
-        let site = meta::SiteRecord {
-            tier,
-            labels,
-            version,
-            first_seen_ms: remembered.map_or(now, |site| site.first_seen_ms),
-            seen_ms: remembered.map_or(hour_ms, |site| site.seen_ms.max(hour_ms)),
-            boot,
-            before,
-            below: remembered.map(|site| site.below.clone()).unwrap_or_default(),
-            deleted: remembered.map(|site| site.deleted.clone()).unwrap_or_default(),
-            jobs: remembered.map(|site| site.jobs.clone()).unwrap_or_default(),
-            free_bytes: remembered.map(|site| site.free_bytes).unwrap_or_default(),
-            sites: remembered.map(|site| site.sites.clone()).unwrap_or_default(),
-        };
-
-        // True if the connecting site is the known process, or a restart of it on the same machine; false for a clone.
-        let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
-        let known = self.sites.known.entry(name.clone()).or_insert_with(|| KnownSite {
-            site: site.clone(),
-            link: None,
-            linked_ms: now,
-            seen_ms: now,
-            sent: None,
-            state: None,
-            refused_ms: None,
-            sends_heartbeats: false,
-            statuses: BTreeMap::new(),
-        });
-
-        if !follows && known.link.is_some() {
-            known.refused_ms = Some(now);
+        let site = self.sites.entry(name.clone()).or_insert_with(|| RegisteredSite::new(record.clone(), now));
+        if !is_same_machine && site.link.is_some() {
+            site.clone_refused_ms = Some(now);
             let message = format!(
                 "site `{name}` is connected from another machine, and a name must be unique; give this \
                  machine a different --site name, or stop the other machine if this one replaces it"
@@ -72,141 +45,209 @@ impl LeaderCore {
             return Err(Error::new(ErrorCode::Conflict, message));
         }
 
-        (known.refused_ms, known.sends_heartbeats) = (None, false);
-        (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
-        if let Some(old) = known.link.replace(link) {
-            let told = Err(Error::new(ErrorCode::Unavailable, "the site has reconnected on a new stream"));
-            self.out.push(LeaderEffect::Tell { link: old, told });
-        }
-        if self.meta.sites.get(&name) != Some(&site) {
-            self.propose(MetaCommand::Site { name: name.clone(), site });
-        }
+        site.close_link(ErrorCode::Unavailable, "the site has reconnected on a new stream", outbox);
+        *site = RegisteredSite {
+            link: Some(link),
+            last_report: site.last_report.take(),
+            descendants: std::mem::take(&mut site.descendants),
+            ..RegisteredSite::new(record, now)
+        };
 
-        self.notify_site(&name);
-        self.notify_workers_of_sites();
+        if meta.sites.get(&name) != Some(&site.record) {
+            site.propose_record(&name, outbox);
+        }
+        site.send_job_list_if_changed(&name, meta, outbox);
         Ok(())
     }
 
-    pub(super) fn site_reports(
+    /// Returns the counters of lost rows that have grown since the site's previous report.
+    pub fn record_site_report(
         &mut self,
         name: &str,
         link: &SiteChannel,
-        mut state: SiteState,
+        mut report: SiteState,
+        meta: &ClusterMetadata,
+        outbox: &mut Outbox,
         now: u64,
-    ) -> Result<()> {
-        let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
-        let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has reconnected on a new stream"))?;
-        if state.is_heartbeat {
-            (known.seen_ms, known.sends_heartbeats) = (now, true);
-            return Ok(());
-        }
-
-        let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
-        let sites = match state.below.take() {
-            Some(reported) => sites_below(name, known.site.tier, reported),
-            None if below.is_empty() => BTreeMap::new(),
-            None => known.site.sites.clone(),
+    ) -> Result<Vec<GrownLossCounter>, Error> {
+        let Some(site) = self.sites.get_mut(name).filter(|site| site.link.as_ref() == Some(link)) else {
+            return Err(Error::new(ErrorCode::Conflict, "the site has reconnected on a new stream"));
         };
-        let statuses = std::mem::take(&mut state.statuses).into_iter().filter(|site| sites.contains_key(&site.name));
-        known.statuses = statuses.map(|site| (site.name.clone(), site)).collect();
-
-        let is_below = |deleted: &&String| *deleted != name && is_within(deleted, name);
-        let mut site = meta::SiteRecord {
-            below: below.into_iter().filter(|tier| *tier < known.site.tier).collect(),
-            deleted: state.deleted.iter().filter(is_below).cloned().collect(),
-            sites,
-            ..known.site.clone()
-        };
-
-        let before = known.state.as_ref().map_or(&known.site.jobs, |before| &before.jobs);
-        add_up(before, &mut state.jobs);
-        let new_losses = new_loss_messages(before, &state.jobs);
-        let grown = grown_losses(before, &state.jobs);
-        let hour_ms = now - now % HOUR_MS;
-        let is_due = site.seen_ms < hour_ms
-            || site.jobs.iter().map(stage).ne(state.jobs.iter().map(stage))
-            || must_be_logged(&site.jobs, &state.jobs);
-        (known.seen_ms, known.state) = (now, Some(state));
-        if is_due {
-            known.remember(&mut site, hour_ms);
-        }
-        if known.site != site {
-            known.site = site.clone();
-            self.propose(MetaCommand::Site { name: name.into(), site });
+        site.last_seen_ms = now;
+        if report.is_heartbeat {
+            site.sends_heartbeats = true;
+            return Ok(Vec::new());
         }
 
-        self.note_losses_at(name, new_losses, now);
-        self.note_growth_at_site(grown, now);
-        // Send the site its job list again, because its report may name a job that has already ended at this coordinator.
-        self.notify_site(name);
-        Ok(())
-    }
+        let previous_record = site.record.clone();
+        let previous_report = site.last_report.take();
+        let previous_jobs = previous_report.as_ref().map_or(&previous_record.jobs, |previous| &previous.jobs);
+        losses::accumulate_loss_totals(previous_jobs, &mut report.jobs);
+        site.update_descendants_from_report(name, &mut report);
+        site.last_report = Some(report);
 
-    pub(super) fn site_lost(&mut self, name: String, link: &SiteChannel, now: u64) {
-        let known = self.sites.known.get_mut(&name).filter(|known| known.link.as_ref() == Some(link));
-        let Some(known) = known else { return };
-        (known.link, known.seen_ms) = (None, now);
-        let mut site = known.site.clone();
-        known.remember(&mut site, now);
-        known.site = site.clone();
-        self.propose(MetaCommand::Site { name, site });
-        self.notify_workers_of_sites();
-    }
-
-    /// Disconnects a site that was revoked.
-    pub(in super::super) fn disconnect_revoked_site(&mut self, name: String, now: u64) {
-        let Some(link) = self.sites.known.get(&name).and_then(|known| known.link.clone()) else { return };
-        let told = Err(Error::new(ErrorCode::Denied, "this site has been revoked"));
-        self.out.push(LeaderEffect::Tell { link: link.clone(), told });
-        self.site_lost(name, &link, now);
-    }
-
-    /// Closes all site connections when a new leader starts, so that the sites reconnect.
-    pub(in super::super) fn forget_links(&mut self) {
-        let names: Vec<String> = self.sites.known.keys().cloned().collect();
-        for name in names {
-            self.end_link(&name, Error::new(ErrorCode::Unavailable, "the leader has changed"));
+        if site.must_persist_last_report(now) {
+            site.copy_last_report_to_record(round_down_to_hour(now));
         }
-        self.sites = SiteConnections::default();
+        if site.record != previous_record {
+            site.propose_record(name, outbox);
+        }
+
+        losses::report_new_loss_messages(name, previous_jobs, site.reported_jobs(), meta, outbox, now);
+        // The report may name a job that has already ended at this coordinator.
+        site.send_job_list_if_changed(name, meta, outbox);
+        Ok(losses::list_grown_loss_counters(previous_jobs, site.reported_jobs(), meta))
     }
 
-    fn end_link(&mut self, name: &str, reason: Error) {
-        let Some(known) = self.sites.known.get_mut(name) else { return };
-        self.out.extend(known.link.take().map(|link| LeaderEffect::Tell { link, told: Err(reason) }));
+    /// Returns false if `link` is no longer the site's connection.
+    pub fn mark_site_disconnected(&mut self, name: &str, link: &SiteChannel, outbox: &mut Outbox, now: u64) -> bool {
+        let Some(site) = self.sites.get_mut(name).filter(|site| site.link.as_ref() == Some(link)) else { return false };
+        site.mark_offline(name, outbox, now);
+        true
     }
 
-    /// Forgets a deleted site. If it has connected since the deletion was proposed, it reconnects as a new site.
-    pub(in super::super) fn site_deleted(&mut self, name: &str) {
-        self.end_link(name, Error::new(ErrorCode::Unavailable, "this site was deleted"));
-        self.sites.known.remove(name);
+    /// Returns false if the site was not connected.
+    pub fn disconnect_revoked_site(&mut self, name: &str, outbox: &mut Outbox, now: u64) -> bool {
+        let Some(site) = self.sites.get_mut(name).filter(|site| site.link.is_some()) else { return false };
+        site.close_link(ErrorCode::Denied, "this site has been revoked", outbox);
+        site.mark_offline(name, outbox, now);
+        true
     }
 
-    /// Notifies workers of deleted edge sites, so that sources free the data kept for them, and of whether all sites
-    /// are offline. If all are, the local network may have failed, so event time keeps waiting for them.
-    pub(in super::super) fn notify_workers_of_sites(&mut self) {
-        let deleted: Vec<String> = self.meta.all_deleted_sites().into_iter().cloned().collect();
-        let all_offline = self.are_all_offline();
-        if deleted != self.sites.deleted || all_offline != self.sites.all_offline {
-            (self.sites.deleted, self.sites.all_offline) = (deleted, all_offline);
-            self.welcome_all();
+    /// If the site has connected since its deletion was proposed, it reconnects as a new site.
+    pub fn forget_deleted_site(&mut self, name: &str, outbox: &mut Outbox) {
+        if let Some(mut site) = self.sites.remove(name) {
+            site.close_link(ErrorCode::Unavailable, "this site was deleted", outbox);
         }
     }
 
-    /// Whether all sites are offline. Always false with a single site, because a network failure then looks the same as
-    /// a site failure.
-    fn are_all_offline(&self) -> bool {
-        self.meta.sites.len() > 1 && self.sites.known.values().all(|known| known.link.is_none())
+    /// Makes all sites reconnect when the leader changes.
+    pub fn disconnect_and_forget_all(&mut self, outbox: &mut Outbox) {
+        for site in self.sites.values_mut() {
+            site.close_link(ErrorCode::Unavailable, "the leader has changed", outbox);
+        }
+        *self = SiteRegistry::default();
     }
 
-    /// Whether any edge site counts as connected. Sent to each worker when it connects.
-    pub(in super::super) fn any_site_connected(&mut self) -> bool {
-        self.sites.all_offline = self.are_all_offline();
-        !self.sites.all_offline
+    /// Returns whether workers must be notified. They need the deleted sites, so that sources free the data kept for
+    /// them, and whether all sites are offline: then the local network may have failed, so event time keeps waiting.
+    pub fn refresh_status_for_workers(&mut self, meta: &ClusterMetadata) -> bool {
+        let deleted: Vec<String> = meta.all_deleted_sites().into_iter().cloned().collect();
+        let was_all_offline = self.announced_all_offline;
+        let has_changed = self.refresh_all_offline_flag(meta) != was_all_offline || deleted != self.announced_deleted;
+
+        self.announced_deleted = deleted;
+        has_changed
+    }
+
+    /// Returns whether all sites are offline, for a message to workers. Always false with a single site, because a
+    /// network failure then looks the same as a site failure.
+    pub fn refresh_all_offline_flag(&mut self, meta: &ClusterMetadata) -> bool {
+        self.announced_all_offline = meta.sites.len() > 1 && self.sites.values().all(|site| site.link.is_none());
+        self.announced_all_offline
     }
 }
 
-/// The fields of an edge site's job report whose changes are written to the replicated log immediately. The report's
-/// counters are only written hourly, and when the site disconnects.
-fn stage(part: &SiteJob) -> (&str, u32, &str) {
-    (&part.job, part.revision, &part.state)
+impl RegisteredSite {
+    fn new(record: SiteRecord, now: u64) -> RegisteredSite {
+        RegisteredSite {
+            record,
+            link: None,
+            connected_ms: now,
+            last_seen_ms: now,
+            sent_job_list: None,
+            last_report: None,
+            clone_refused_ms: None,
+            sends_heartbeats: false,
+            descendants: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the site's descendants and their statuses out of its report.
+    fn update_descendants_from_report(&mut self, name: &str, report: &mut SiteState) {
+        let record = &mut self.record;
+        let tiers: BTreeSet<Tier> = report.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
+        if let Some(descendants) = report.below.take() {
+            record.sites = parse_descendant_sites(name, record.tier, descendants);
+        } else if tiers.is_empty() {
+            record.sites.clear();
+        }
+
+        record.below = tiers.into_iter().filter(|tier| *tier < record.tier).collect();
+        record.deleted =
+            report.deleted.iter().filter(|deleted| *deleted != name && is_within(deleted, name)).cloned().collect();
+        self.descendants = std::mem::take(&mut report.statuses)
+            .into_iter()
+            .filter(|status| record.sites.contains_key(&status.name))
+            .map(|status| (status.name.clone(), status))
+            .collect();
+    }
+
+    /// A new state or revision of a job is written to the replicated log immediately. Most changes of counters are only
+    /// written hourly, and when the site disconnects.
+    fn must_persist_last_report(&self, now: u64) -> bool {
+        self.record.seen_ms < round_down_to_hour(now)
+            || !have_same_jobs_and_states(&self.record.jobs, self.reported_jobs())
+            || losses::must_persist_loss_totals(&self.record.jobs, self.reported_jobs())
+    }
+
+    fn copy_last_report_to_record(&mut self, seen_ms: u64) {
+        self.record.seen_ms = self.record.seen_ms.max(seen_ms);
+        if let Some(report) = &self.last_report {
+            self.record.jobs = report.jobs.clone();
+            self.record.free_bytes = report.free_bytes;
+        }
+    }
+
+    fn propose_record(&self, name: &str, outbox: &mut Outbox) {
+        outbox.propose(MetaCommand::Site { name: name.to_string(), site: self.record.clone() });
+    }
+
+    fn mark_offline(&mut self, name: &str, outbox: &mut Outbox, now: u64) {
+        self.link = None;
+        self.last_seen_ms = now;
+        self.copy_last_report_to_record(now);
+        self.propose_record(name, outbox);
+    }
+
+    fn close_link(&mut self, code: ErrorCode, reason: &str, outbox: &mut Outbox) {
+        if let Some(link) = self.link.take() {
+            outbox.push(LeaderEffect::Tell { link, told: Err(Error::new(code, reason)) });
+        }
+    }
+}
+
+fn build_record_from_hello(hello: SiteHello, tier: Tier, previous: Option<&SiteRecord>, now: u64) -> SiteRecord {
+    let SiteHello { labels, version, boot, before, .. } = hello;
+    let seen_ms = round_down_to_hour(now).max(previous.map_or(0, |previous| previous.seen_ms));
+
+    match previous {
+        Some(previous) => SiteRecord { tier, labels, version, boot, before, seen_ms, ..previous.clone() },
+        None => SiteRecord {
+            tier,
+            labels,
+            version,
+            boot,
+            before,
+            seen_ms,
+            first_seen_ms: now,
+            below: Default::default(),
+            deleted: Default::default(),
+            jobs: Vec::new(),
+            free_bytes: 0,
+            sites: BTreeMap::new(),
+        },
+    }
+}
+
+fn have_same_jobs_and_states(old: &[SiteJob], new: &[SiteJob]) -> bool {
+    old.len() == new.len()
+        && old
+            .iter()
+            .zip(new)
+            .all(|(old, new)| old.job == new.job && old.revision == new.revision && old.state == new.state)
+}
+
+fn round_down_to_hour(time_ms: u64) -> u64 {
+    time_ms - time_ms % HOUR_MS
 }

@@ -72,7 +72,7 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     let mut cluster = ScriptedCluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
-    let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
+    let subtask = cluster.core.executions.values().next().expect("one job").checkpoints.machine().missing()[0];
     cluster.reports_event(
         "w2",
         COUNTS,

@@ -217,7 +217,7 @@ fn late_events_of_an_old_deployment_change_nothing() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
     let old = cluster.workers["w2"].held.keys().find(|held| held.region == COUNTS).expect("runs").clone();
-    let subtasks = cluster.core.runs[&JobId("j".into())].subtasks(Some(COUNTS));
+    let subtasks = cluster.core.executions[&JobId("j".into())].list_subtasks_in_region(COUNTS);
     cluster.fails("w1", COUNTS, "broken");
     cluster.pass(2_000);
     assert_eq!(cluster.incarnation(COUNTS), Some(Incarnation(3)));
@@ -256,7 +256,7 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     // A checkpoint is aborted while the worker is disconnected.
     cluster.hang_up("w2");
     cluster.pass(1_000);
-    let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
+    let subtask = cluster.core.executions[&JobId("j".into())].checkpoints.machine().missing()[0];
     cluster.reports_event(
         "w1",
         COUNTS,
@@ -276,7 +276,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     let mut cluster = ScriptedCluster::running(&settings, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
     cluster.pass(1_000);
-    let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
+    let subtask = cluster.core.executions[&JobId("j".into())].checkpoints.machine().missing()[0];
     cluster.reports_event(
         "w1",
         COUNTS,
@@ -291,7 +291,7 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
 #[test]
 fn failed_tasks_of_a_worker_that_reconnects_during_their_restart_are_cancelled() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
-    let deployment = cluster.core.runs[&JobId("j".into())].regions[COUNTS as usize].deployment.clone();
+    let deployment = cluster.core.executions[&JobId("j".into())].regions.current_deployment(COUNTS).cloned();
     cluster.hang_up("w2");
     cluster.stop_log();
     cluster.fails("w1", COUNTS, "a bad row");

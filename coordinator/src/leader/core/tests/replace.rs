@@ -491,7 +491,7 @@ fn job_at_its_end_is_not_replaced() {
     cluster.worker("w1").commits = false;
     cluster.ends(COUNTS);
     cluster.ends(COPIES);
-    assert!(cluster.core.runs[&JobId("j".into())].machine.is_ending());
+    assert!(cluster.core.executions[&JobId("j".into())].checkpoints.machine().is_ending());
     let id = ask(&mut cluster, request(OTHER));
     assert!(cluster.replies[&id].as_ref().expect_err("too late").message.contains("is about to finish"));
 }

@@ -116,8 +116,8 @@ fn rescale_is_aborted_if_its_checkpoint_fails_but_not_if_interrupted() {
     cluster.replan = Some(plan(TOLERANT, 1, &[]));
     cluster.worker("w1").acks = false;
     cluster.ask(rescale(1));
-    let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
-    let epoch = cluster.core.runs.values().next().expect("one job").machine.last();
+    let subtask = cluster.core.executions.values().next().expect("one job").checkpoints.machine().missing()[0];
+    let epoch = cluster.core.executions.values().next().expect("one job").checkpoints.machine().last();
     let declined = ef_proto::rpc::DeploymentReport::Declined { epoch, subtask, reason: "disk full".into(), kind: None };
     cluster.reports_event("w1", COPIES, declined);
     let job = cluster.job("j");

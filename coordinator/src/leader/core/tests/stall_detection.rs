@@ -1,6 +1,7 @@
 //! Tests of stalled jobs and of lost rows, in this cluster and at sites.
 
 use super::super::LeaderEvent;
+use super::super::job::plans::list_all_subtasks;
 use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan};
 use super::sites::{EVERY_SECOND, PARENT_MIRROR, ScriptedSite, answer, divided, sites, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
@@ -30,10 +31,10 @@ fn events(cluster: &ScriptedCluster, id: &str, kind: &str) -> Vec<String> {
 
 /// Makes all subtasks report their counters. `change` gets the table name for a source, and "" for other operators.
 fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
-    let run = cluster.core.runs.values().next().expect("one job");
+    let run = cluster.core.executions.values().next().expect("one job");
     let load = |subtask: SubtaskId| {
         let region = run.tasks.of(subtask.operator).expect("in a task").region;
-        let mut load = SubtaskLoad::new(run.regions[region as usize].deployment.clone()?, subtask);
+        let mut load = SubtaskLoad::new(run.regions.current_deployment(region).cloned()?, subtask);
         let table = match run.plan.operator(subtask.operator).map(|op| &op.kind) {
             Some(OperatorKind::Source(source)) => source.table.as_str(),
             _ => "",
@@ -41,7 +42,7 @@ fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskL
         change(table, &mut load);
         Some(load)
     };
-    let subtasks = run.subtasks(None).into_iter().filter_map(load).collect();
+    let subtasks = list_all_subtasks(&run.plan).into_iter().filter_map(load).collect();
     let session = cluster.worker("w1").session.expect("connected");
     let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks, ..WorkerLoad::default() });
     cluster.step(LeaderEvent::Report { worker: WorkerId("w1".into()), session, report });

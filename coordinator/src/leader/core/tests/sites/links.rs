@@ -230,8 +230,11 @@ fn long_site_outage_is_one_event_per_outage() {
     cluster.start("w1", 4);
     cluster.submit("j", &plan_of(windows, 1, &[]));
     let (deployment, subtask) = {
-        let run = cluster.core.runs.values().next().expect("one job");
-        (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)).pop_first().expect("one"))
+        let run = cluster.core.executions.values().next().expect("one job");
+        (
+            run.regions.current_deployment(0).cloned().expect("deployed"),
+            run.list_subtasks_in_region(0).pop_first().expect("one"),
+        )
     };
     let mut said = |since_ms: Option<i64>, let_go| {
         let absence = |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, ..Default::default() };

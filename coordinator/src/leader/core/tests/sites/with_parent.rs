@@ -118,8 +118,8 @@ fn source_of_a_stream_is_where_it_is_deployed() {
 fn backlogs_are_summed_by_job() {
     let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
     let (deployment, subtasks) = {
-        let run = cluster.core.runs.values().next().expect("one job");
-        (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)))
+        let run = cluster.core.executions.values().next().expect("one job");
+        (run.regions.current_deployment(0).cloned().expect("deployed"), run.list_subtasks_in_region(0))
     };
     let backlog = |rows, since_ms| rpc::SinkBacklog {
         rows,

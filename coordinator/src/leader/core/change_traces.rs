@@ -1,0 +1,100 @@
+//! Times the steps of a job change (a submission, a rescale or new SQL) for the web UI, from the request's arrival to
+//! the running job. A trace is kept here until the change is committed, and then moves to its job.
+
+use super::effects::RequestId;
+use super::events::LeaderEvent;
+use crate::access::ApiCaller;
+use crate::insight::traces::{JobTraces, RecordedTrace, TraceStep};
+use crate::leader::mailbox::LeaderRequest;
+use crate::meta::{JobState, MetaCommand};
+use ef_proto::ids::JobId;
+use std::collections::VecDeque;
+
+/// Maximum number of traces of uncommitted changes. Beyond it, the oldest change loses its trace.
+const PENDING_TRACES_MAX: usize = 64;
+
+/// The timing traces of job changes that are not committed to the replicated log yet.
+#[derive(Default)]
+pub struct PendingChangeTraces {
+    /// Requests that are being planned, each with its arrival time.
+    planning: VecDeque<(RequestId, u64)>,
+    planned: VecDeque<(JobId, RecordedTrace)>,
+}
+
+/// How a committed log entry updates the timing trace of a job change.
+pub enum TraceUpdate {
+    /// The change itself is committed.
+    Recorded,
+    Passed(TraceStep),
+    /// The change has ended early, with this error unless it is empty.
+    Ended(String),
+}
+
+impl TraceUpdate {
+    pub fn from_command(command: &MetaCommand) -> Option<(JobId, TraceUpdate)> {
+        let (job_id, update) = match command {
+            MetaCommand::Submit(submitted) => (&submitted.job, TraceUpdate::Recorded),
+            MetaCommand::Rescale { job, .. } => (job, TraceUpdate::Recorded),
+            MetaCommand::Proceed { job, .. } => (job, TraceUpdate::Passed(TraceStep::Checkpoint)),
+            MetaCommand::Deploy { job, .. } => (job, TraceUpdate::Passed(TraceStep::Place)),
+            MetaCommand::State { job, state: JobState::Running, .. } => (job, TraceUpdate::Passed(TraceStep::Start)),
+            MetaCommand::State { job, state: JobState::Finished, .. } => (job, TraceUpdate::Ended(String::new())),
+            MetaCommand::State { job, state: JobState::Failed, reason, .. }
+            | MetaCommand::GiveUp { job, reason, .. }
+            | MetaCommand::Restart { job, cause: reason, back: true, .. } => (job, TraceUpdate::Ended(reason.clone())),
+            MetaCommand::Cancel { job, .. } => (job, TraceUpdate::Ended("the job was cancelled".into())),
+            _ => return None,
+        };
+        Some((job_id.clone(), update))
+    }
+}
+
+impl PendingChangeTraces {
+    /// Records when the request for a change arrives, and when it has been planned.
+    pub fn record_event_time(&mut self, event: &LeaderEvent, caller: &ApiCaller, now: u64) {
+        match event {
+            LeaderEvent::Request {
+                id,
+                request: LeaderRequest::Submit(_) | LeaderRequest::Preview(_) | LeaderRequest::RescaleJob(_),
+            } => push_evicting_oldest(&mut self.planning, (*id, now)),
+            LeaderEvent::Planned { id, dry_run: false, submitted, .. } => {
+                self.start_trace(*id, &submitted.job, "submit", caller, now)
+            }
+            LeaderEvent::Replanned { id, job, dry_run: false, response, .. } => {
+                let kind = if response.is_some() { "replace" } else { "rescale" };
+                self.start_trace(*id, job, kind, caller, now);
+            }
+            _ => {}
+        }
+    }
+
+    fn start_trace(&mut self, request_id: RequestId, job_id: &JobId, kind: &'static str, caller: &ApiCaller, now: u64) {
+        let Some((_, arrived_ms)) = self.planning.iter().find(|(id, _)| *id == request_id) else { return };
+        let trace = RecordedTrace::change(kind, caller.call.clone(), *arrived_ms, now);
+
+        // Drop any leftover trace of an earlier change to this job that was planned but then rejected.
+        self.planned.retain(|(id, _)| id != job_id);
+        push_evicting_oldest(&mut self.planned, (job_id.clone(), trace));
+    }
+
+    pub fn update_job_traces(&mut self, job_id: &JobId, update: TraceUpdate, traces: &mut JobTraces, now: u64) {
+        match update {
+            TraceUpdate::Recorded => {
+                if let Some(index) = self.planned.iter().position(|(id, _)| id == job_id)
+                    && let Some((_, trace)) = self.planned.remove(index)
+                {
+                    traces.change(trace, now);
+                }
+            }
+            TraceUpdate::Passed(step) => traces.change_passed(step, now),
+            TraceUpdate::Ended(error) => traces.change_ended(&error, now),
+        }
+    }
+}
+
+fn push_evicting_oldest<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() == PENDING_TRACES_MAX {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}

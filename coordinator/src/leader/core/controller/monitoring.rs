@@ -1,0 +1,110 @@
+//! Evaluates a job's metrics once a second, and asks its workers for sample rows.
+
+use super::JobController;
+use crate::leader::core::job::change::is_running_unchanged;
+use crate::leader::core::job::stall_detection::StallEvidence;
+use crate::leader::core::job::{JobContext, JobExecution};
+use crate::leader::core::outbox::event_kind;
+use crate::leader::core::workers::WorkerDeployment;
+use crate::meta::{MetaCommand, RunTotals};
+use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::plan::PlanOperator;
+use ef_proto::rpc::{AgentCommand, RowSample};
+use std::collections::BTreeSet;
+
+impl JobController<'_> {
+    /// Computes the job's rows per second, and checks for losses, offline sites and stalls. Returns whether it was due.
+    pub fn evaluate_metrics_if_due(&mut self) -> bool {
+        let JobExecution { plan, metrics, notices, .. } = self.execution;
+        if !metrics.update_rates_if_due(plan, self.context.now) {
+            return false;
+        }
+
+        notices.report_lost_rows(plan, metrics, &mut self.context);
+        notices.report_absent_sites(plan, metrics, &mut self.context);
+        self.check_for_stall();
+        self.redeploy_if_clock_was_set_back();
+        true
+    }
+
+    fn check_for_stall(&mut self) {
+        let execution = &mut *self.execution;
+        let evidence = StallEvidence {
+            plan: &execution.plan,
+            loads: execution.metrics.iter_loads().filter(|load| execution.is_from_current_attempt(load)).collect(),
+            checkpoints: &execution.checkpoints,
+            models: &execution.models,
+            sites: self.sites.find_stalls_caused_by_sites(execution, &self.context),
+        };
+        execution.stalls.detect_and_report_stall(evidence, &mut self.context);
+    }
+
+    /// Redeploys a job whose processing time is ahead of a corrected clock, and reports the rows that have wrong times.
+    fn redeploy_if_clock_was_set_back(&mut self) {
+        let execution = &*self.execution;
+        let can_redeploy = execution.checkpoints.config().interval_ms.is_some()
+            && execution.regions.are_all_running()
+            && !execution.change.is_proposed()
+            && is_running_unchanged(self.context.job);
+        if !can_redeploy {
+            return;
+        }
+
+        let mut loads = execution.metrics.iter_loads().filter(|load| execution.is_from_current_attempt(load));
+        let Some(lead_ms) = loads.find_map(|load| load.clock_lead_ms) else { return };
+
+        let reason = format!("a worker's clock was set back by {} s", lead_ms / 1_000);
+        let message = format!("{reason}; rows and windows that took their time from it before have wrong times");
+        self.context.propose_job_event(event_kind::LOSS, message);
+
+        let regions = execution.list_all_regions();
+        self.context.propose(MetaCommand::Move {
+            job: self.context.job_id(),
+            at_ms: self.context.now,
+            regions,
+            reason,
+        });
+    }
+
+    /// Writes the counts that the next leader needs to the decision log, when they have changed.
+    pub fn persist_restart_and_loss_totals(&mut self) {
+        if self.execution.is_over() {
+            return;
+        }
+
+        let JobExecution { restarts, metrics, notices, .. } = self.execution;
+        let totals = RunTotals { restarts: restarts.progress(), lost: metrics.losses_before_restarts() };
+        notices.propose_totals_if_changed(totals, &mut self.context);
+    }
+
+    /// Workers sample rows for the web UI only for a limited time after a request. This renews that request well before
+    /// it expires, but not on every query.
+    pub fn renew_row_sampling(&mut self, operator: &PlanOperator) {
+        let JobContext { config, now, .. } = self.context;
+        let renewal_interval_ms = config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS) / 4;
+        if now < self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms + renewal_interval_ms {
+            return;
+        }
+
+        let recipients = self.list_deployments_able_to_sample(operator.id);
+        self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms = if recipients.is_empty() { 0 } else { now };
+
+        let rows = RowSample::ROWS.div_ceil(operator.parallelism.max(1));
+        self.context.send_command_to_each(recipients, &AgentCommand::Sample { operator: operator.id, rows });
+    }
+
+    fn list_deployments_able_to_sample(&self, operator: OperatorId) -> Vec<WorkerDeployment> {
+        let task_root = self.execution.tasks.of(operator).map_or(operator, |task| task.root);
+
+        let mut deployments = BTreeSet::new();
+        for load in self.execution.metrics.iter_operator_loads(operator) {
+            if load.sample.is_some()
+                && let Some(region) = self.context.job.regions.get(&load.deployment.region)
+                && let Some(worker) = region.tasks.get(&SubtaskId { operator: task_root, index: load.subtask.index })
+            {
+                deployments.insert(WorkerDeployment { worker: worker.clone(), deployment: load.deployment.clone() });
+            }
+        }
+        deployments.into_iter().collect()
+    }
+}

@@ -1,0 +1,135 @@
+//! Restarts a job's failover regions when a task or a worker is lost: cancels their remaining tasks, aborts the
+//! checkpoint in flight, and lets them wait for the restart delay. The scheduler then deploys them from the latest
+//! completed checkpoint.
+
+use super::JobController;
+use crate::checkpoint_machine::Event;
+use crate::failure::JobFailure;
+use crate::meta::MetaCommand;
+use ef_proto::error::ErrorKind;
+use ef_proto::features::CLUSTER;
+use ef_proto::ids::{SubtaskId, WorkerId};
+use ef_proto::rpc::AgentCommand;
+use rand::Rng;
+
+/// What may have caused a failure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureOrigin {
+    /// The job's SQL may be the cause. New SQL that has not completed a checkpoint yet is rolled back.
+    Job,
+    Infrastructure,
+}
+
+/// The reason why failover regions of a job are restarted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestartReason {
+    /// A failure, which counts towards the job's restart strategy.
+    Failure(FailureOrigin),
+    /// No task has failed.
+    Planned { delay_ms: u64 },
+}
+
+impl JobController<'_> {
+    pub fn recover_timed_out_deployments(&mut self) {
+        let timeout = self.context.config.heartbeat_timeout_ms;
+        for (region, worker) in
+            self.execution.regions.list_timed_out_deployments(self.context.workers, self.context.now)
+        {
+            let cause = format!("worker `{worker}` has not connected to run its tasks within {timeout} ms");
+            self.recover_region_after_worker_loss(region, &worker, cause);
+        }
+    }
+
+    pub fn recover_region_after_worker_loss(&mut self, region: u32, worker: &WorkerId, cause: String) {
+        self.recover_failed_regions(&[region], JobFailure::worker_lost(worker, cause), FailureOrigin::Infrastructure);
+    }
+
+    pub(super) fn recover_failed_regions(&mut self, regions: &[u32], failure: JobFailure, origin: FailureOrigin) {
+        if CLUSTER && failure.detail.kind == ErrorKind::WorkerLost {
+            self.execution.sharing.record_worker_crash(self.context.now);
+        }
+
+        // Tasks that could not move before their worker's shutdown restart even if the strategy allows no failure.
+        if origin == FailureOrigin::Infrastructure && self.worker_evacuation_deadline_ms().is_some() {
+            return self.restart_regions(regions, failure, RestartReason::Planned { delay_ms: 0 });
+        }
+
+        if CLUSTER {
+            self.execution.blocklist.record_failure(&failure.detail, &self.execution.plan, self.context.now);
+        }
+        self.restart_regions(regions, failure, RestartReason::Failure(origin));
+    }
+
+    /// Fails the job if its restart strategy allows no further attempt.
+    pub(super) fn restart_regions(&mut self, affected: &[u32], failure: JobFailure, reason: RestartReason) {
+        let jitter: f64 = self.rng.random();
+        if self.execution.is_over() {
+            return;
+        }
+
+        let is_rollback = self.should_roll_back_revision(reason);
+        let mut regions = if is_rollback { self.execution.list_all_regions() } else { affected.to_vec() };
+        regions.retain(|region| self.execution.regions.is_deployed(*region));
+        if regions.is_empty() {
+            return;
+        }
+
+        self.execution.change.record_region_restart(is_rollback);
+        let delay_ms = if is_rollback { Some(0) } else { self.next_restart_delay_ms(reason, jitter) };
+        let restart_at_ms = delay_ms.map_or(u64::MAX, |delay_ms| self.context.now + delay_ms);
+        let subtasks = self.cancel_tasks_of_regions(&regions, restart_at_ms);
+        self.step_checkpoint_machine(Event::Restarting { subtasks, reason: failure.message.clone() });
+
+        let Some(delay_ms) = delay_ms else { return self.fail_job(failure) };
+        self.context.propose(MetaCommand::Restart {
+            job: self.context.job_id(),
+            at_ms: self.context.now,
+            regions,
+            cause: failure.message,
+            detail: Some(failure.detail),
+            delay_ms,
+            back: is_rollback,
+        });
+    }
+
+    fn should_roll_back_revision(&self, reason: RestartReason) -> bool {
+        reason == RestartReason::Failure(FailureOrigin::Job)
+            && self.context.can_roll_back_revision()
+            && !self.execution.change.is_redeployment_imminent()
+            // While a manifest is being written, its checkpoint may complete and make the new SQL final.
+            && !self.execution.checkpoints.machine().is_publishing()
+    }
+
+    /// Returns None if the job has used up its restart attempts.
+    fn next_restart_delay_ms(&mut self, reason: RestartReason, jitter: f64) -> Option<u64> {
+        if let RestartReason::Planned { delay_ms } = reason {
+            return Some(delay_ms);
+        }
+        let delay_ms = self.execution.restarts.next(self.context.now, jitter)?;
+
+        // A job that joins a copied table may fail because of one of its rows. It restarts often enough to apply a
+        // correction promptly.
+        let joins_copied_table = self.execution.plan.operators.iter().any(|operator| operator.kind.joins_copy());
+        match self.execution.checkpoints.config().interval_ms {
+            Some(interval_ms) if joins_copied_table => Some(delay_ms.min(interval_ms.max(1_000))),
+            _ => Some(delay_ms),
+        }
+    }
+
+    /// Returns the cancelled subtasks.
+    fn cancel_tasks_of_regions(&mut self, regions: &[u32], restart_at_ms: u64) -> Vec<SubtaskId> {
+        let mut subtasks = Vec::new();
+        for &region in regions {
+            for subtask in self.execution.list_subtasks_in_region(region) {
+                self.execution.metrics.reset_subtask(&subtask);
+                subtasks.push(subtask);
+            }
+
+            let deployments = self.execution.regions.undeploy_region(region, restart_at_ms);
+            if !self.context.config.skip_fence {
+                self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
+            }
+        }
+        subtasks
+    }
+}

@@ -1,0 +1,160 @@
+//! Applies the commands that the replicated log has committed. Every coordinator updates its replicated state; only the
+//! leader then answers the waiting caller and performs the command's side effects.
+
+use crate::leader::core::change_traces::TraceUpdate;
+use crate::leader::core::conflicts::check_for_conflict;
+use crate::leader::core::savepoints::start_savepoint_copy;
+use crate::leader::core::sites::replan_pending_jobs_for_new_sites;
+use crate::leader::core::{LeaderCore, ProposalId};
+use crate::meta::MetaCommand;
+use crate::meta::access::{AccessChange, MemberRecord};
+use crate::meta::fleet::FleetChange;
+use ef_proto::features::{CLUSTER, Feature};
+use ef_proto::ids::WorkerId;
+use ef_tls::MemberRole;
+
+impl LeaderCore {
+    pub(super) fn apply_committed_command(&mut self, proposal: ProposalId, command: MetaCommand, now: u64) {
+        let outcome = check_for_conflict(&command, &self.meta);
+        self.meta.apply(command.clone());
+        if !self.leadership.is_leader() {
+            return; // the command is replayed at startup, or was decided under another leader
+        }
+        self.refresh_fencing_term();
+
+        let has_conflict = outcome.is_err();
+        self.outbox.emit_effects_waiting_for(proposal, outcome);
+        if has_conflict {
+            return;
+        }
+
+        let trace_update = if CLUSTER { TraceUpdate::from_command(&command) } else { None };
+        self.perform_side_effects(command, now);
+        if let Some((job_id, update)) = trace_update
+            && let Some(execution) = self.executions.get_mut(&job_id)
+        {
+            execution
+                .diagnostics
+                .update_traces(|traces| self.change_traces.update_job_traces(&job_id, update, traces, now));
+        }
+
+        self.sites.send_changed_job_lists(&self.meta, &mut self.outbox);
+    }
+
+    fn perform_side_effects(&mut self, committed: MetaCommand, now: u64) {
+        match committed {
+            // The start and end of a job.
+            MetaCommand::Submit(submitted) => {
+                self.executions.remove(&submitted.job); // stale state exists if an ended job restarts under the same id
+                self.create_job_execution(&submitted.job, now);
+                self.schedule_waiting_jobs(now);
+            }
+            MetaCommand::Deploy { job, regions, .. } => {
+                if let Some(mut controller) = self.job_controller(&job, now) {
+                    controller.deploy_regions(&regions);
+                } else if let Some(execution) = self.executions.get_mut(&job) {
+                    execution.regions.release_reserved_slots(); // the job has ended, and its record is gone
+                }
+            }
+            MetaCommand::Stop { job, stopping, .. } => {
+                if let Some(mut controller) = self.job_controller(&job, now) {
+                    controller.stop_sources();
+                }
+                if let Some(savepoint_id) = stopping.savepoint {
+                    self.start_savepoint(&savepoint_id, &job, now);
+                }
+            }
+            MetaCommand::State { job, state, .. } if state.has_ended() => self.clean_up_ended_job(&job, now),
+            MetaCommand::Cancel { job, .. } => self.clean_up_ended_job(&job, now),
+
+            // Checkpoints and savepoints.
+            MetaCommand::Reserve { job, .. } => {
+                if let Some(mut controller) = self.job_controller(&job, now) {
+                    controller.send_trigger_if_epoch_reserved();
+                }
+            }
+            MetaCommand::Complete { job, checkpoint, .. } => {
+                self.handle_checkpoint_recorded(&job, checkpoint.epoch, now)
+            }
+            MetaCommand::Retire { job, .. } => {
+                if let Some(execution) = self.executions.get_mut(&job) {
+                    execution.sweep.request_sweep();
+                }
+            }
+            MetaCommand::CreateSavepoint { id, job, .. } => self.start_savepoint(&id, &job, now),
+            MetaCommand::SavepointEpoch { id, .. } => start_savepoint_copy(&id, &self.meta, &mut self.outbox),
+
+            // Changes of a job.
+            MetaCommand::Rescale { job, .. } | MetaCommand::Move { job, .. } | MetaCommand::Hold { job, .. } => {
+                self.begin_pending_change(&job, now);
+            }
+            MetaCommand::Proceed { job, .. } | MetaCommand::Restart { job, back: true, .. } => {
+                self.redeploy_changed_job(&job, now)
+            }
+            MetaCommand::Restart { job, .. } => {
+                if self.job_controller(&job, now).is_some_and(|controller| controller.should_apply_change_on_restart())
+                {
+                    self.begin_pending_change(&job, now);
+                }
+            }
+            MetaCommand::Resume { job, .. } => {
+                if let Some(mut controller) = self.job_controller(&job, now) {
+                    controller.update_state_of_site_only_job();
+                }
+                self.schedule_waiting_jobs(now);
+            }
+            MetaCommand::Assign { job, assigned, .. } if Feature::Learning.is_built() => {
+                if let Some(mut controller) = self.job_controller(&job, now) {
+                    controller.handle_model_assignment_committed(&assigned);
+                    self.handle_model_versions_changed(&job, now);
+                }
+            }
+
+            // Workers and sites.
+            MetaCommand::Access(change) => {
+                if let AccessChange::RevokeMember(member) = *change {
+                    self.disconnect_revoked_member(member, now);
+                }
+            }
+            MetaCommand::Fleet(change) if matches!(*change, FleetChange::AdvanceUpgrade(_)) => {
+                self.upgrades.schedule_immediate_check()
+            }
+            MetaCommand::Site { .. } => {
+                self.notify_workers_of_site_changes();
+                replan_pending_jobs_for_new_sites(&self.meta, &self.config, &mut self.outbox);
+            }
+            MetaCommand::DeleteSite { name, .. } => {
+                self.sites.forget_deleted_site(&name, &mut self.outbox);
+                self.notify_workers_of_site_changes();
+            }
+
+            MetaCommand::Cordon { .. }
+            | MetaCommand::Assign { .. }
+            | MetaCommand::TermsAbove(_)
+            | MetaCommand::WorkerTiers(_)
+            | MetaCommand::Note { .. }
+            | MetaCommand::Relocate { .. }
+            | MetaCommand::State { .. }
+            | MetaCommand::GiveUp { .. }
+            | MetaCommand::SavepointDone { .. }
+            | MetaCommand::SavepointFailed { .. }
+            | MetaCommand::SavepointDisposing { .. }
+            | MetaCommand::SavepointDisposed { .. }
+            | MetaCommand::Group(_)
+            | MetaCommand::Own { .. }
+            | MetaCommand::Fleet(_)
+            | MetaCommand::Totals { .. } => {}
+        }
+    }
+
+    fn disconnect_revoked_member(&mut self, member: MemberRecord, now: u64) {
+        if member.role == MemberRole::Worker {
+            self.workers.disconnect_revoked_worker(&WorkerId(member.name), &self.meta, &mut self.outbox);
+        } else if member.role == MemberRole::Site {
+            let was_connected = self.sites.disconnect_revoked_site(&member.name, &mut self.outbox, now);
+            if was_connected {
+                self.notify_workers_of_site_changes();
+            }
+        }
+    }
+}

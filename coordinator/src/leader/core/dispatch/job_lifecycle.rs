@@ -1,0 +1,130 @@
+//! The steps in a job's life that reach beyond the job itself: its start, its completed checkpoints and savepoints, new
+//! model versions, and its end.
+
+use crate::failure::JobFailure;
+use crate::leader::core::job::{JobEndPhase, JobExecution, ParsedJob};
+use crate::leader::core::savepoints::{fail_savepoint_of_ended_job, fail_waiting_savepoints};
+use crate::leader::core::{LeaderCore, RequestId};
+use crate::leader::mailbox::LeaderResponse;
+use crate::meta::{JobState, MetaCommand, StopParameters};
+use ef_proto::error::{Error, ErrorKind};
+use ef_proto::ids::{Epoch, JobId};
+use ef_proto::rpc::AgentCommand;
+
+impl LeaderCore {
+    /// Builds a job's in-memory state: after its submission, for a new revision, or under a new leader.
+    pub(super) fn create_job_execution(&mut self, job_id: &JobId, now: u64) {
+        let Some(job) = self.meta.jobs.get(job_id) else { return };
+        let parsed = match ParsedJob::from_record(job) {
+            Ok(parsed) => parsed,
+            // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
+            Err(error) => {
+                let failure = JobFailure::new(ErrorKind::Other, format!("the job's plan cannot be read: {error}"));
+                self.outbox.propose(MetaCommand::failure(job_id, now, JobState::Failed, failure));
+                return;
+            }
+        };
+
+        let previous = self.executions.remove(job_id);
+        self.executions.insert(job_id.clone(), JobExecution::new(job, parsed, previous, &self.meta, &self.config, now));
+
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.update_state_of_site_only_job();
+        }
+        self.begin_pending_change(job_id, now);
+        self.model_watcher.notify_if_job_uses_models(job_id, &self.meta, &self.executions, &mut self.outbox);
+    }
+
+    /// Handles a checkpoint whose completion the replicated log has committed. Sinks may now commit their output.
+    pub(super) fn handle_checkpoint_recorded(&mut self, job_id: &JobId, epoch: Epoch, now: u64) {
+        let Some(mut controller) = self.job_controller(job_id, now) else { return };
+        if !controller.mark_checkpoint_complete(epoch) {
+            return;
+        }
+
+        let is_awaited_by_change = controller.execution().change.is_waiting_for_checkpoint(epoch);
+        let starts_change = is_awaited_by_change && self.try_start_change_from_checkpoint(job_id, epoch, now);
+
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.notify_checkpoint_complete(epoch, starts_change);
+        }
+        self.model_watcher.notify_if_job_uses_models(job_id, &self.meta, &self.executions, &mut self.outbox);
+    }
+
+    pub(super) fn start_savepoint(&mut self, savepoint_id: &str, job_id: &JobId, now: u64) {
+        if self.meta.jobs.get(job_id).is_none_or(|job| job.state.has_ended()) {
+            fail_savepoint_of_ended_job(savepoint_id, &mut self.outbox, now);
+        } else if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.request_checkpoint_for_savepoint(savepoint_id);
+        }
+    }
+
+    pub(super) fn handle_savepoint_copied(&mut self, savepoint_id: &str, copied_bytes: Result<u64, Error>, now: u64) {
+        self.savepoint_copier.handle_copy_result(savepoint_id, copied_bytes, &self.meta, &mut self.outbox, now);
+
+        // The copied checkpoint may now be deleted if it is no longer retained.
+        if !self.savepoint_copier.is_retrying(savepoint_id)
+            && let Some(savepoint) = self.meta.savepoints.get(savepoint_id)
+            && let Some(execution) = self.executions.get_mut(&savepoint.job)
+        {
+            execution.sweep.request_sweep();
+        }
+    }
+
+    /// Called when a job's desired or assigned ML model versions have changed. The job may have waited for them.
+    pub(super) fn handle_model_versions_changed(&mut self, job_id: &JobId, now: u64) {
+        self.schedule_waiting_jobs(now);
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.advance_model_switch();
+        }
+        self.model_watcher.notify_of_change(&self.meta, &self.executions, &mut self.outbox);
+    }
+
+    /// Ends a job without a new checkpoint. Unlike after a cancellation, workers and sites keep their data for a
+    /// successor.
+    pub(super) fn suspend_job_at_last_checkpoint(
+        &mut self,
+        request_id: RequestId,
+        job_id: &JobId,
+        response: LeaderResponse,
+        now: u64,
+    ) {
+        let stopping = StopParameters { drain: false, savepoint: Some(String::new()), waits: false, alone: false };
+        let stop = MetaCommand::Stop { job: job_id.clone(), at_ms: now, stopping, path: None };
+        self.outbox.propose_then_reply(stop, request_id, response);
+
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.end_job(JobState::Finished, "suspended at its last checkpoint".into());
+        }
+    }
+
+    /// Cancels a job's tasks once the replicated log has committed the job's final state.
+    pub(super) fn clean_up_ended_job(&mut self, job_id: &JobId, now: u64) {
+        // A job cancelled without a savepoint cannot be resumed, so workers delete the data that they store for it. A
+        // failed job's state is retained for the user who submitted it.
+        let job = self.meta.jobs.get(job_id);
+        let has_failed = job.is_none_or(|job| job.state == JobState::Failed);
+        let may_resume = self.meta.is_saved(job_id) || has_failed || self.config.alone;
+        let is_abandoned = job.is_some_and(|job| job.abandoned) && !self.config.alone;
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.broadcast_to_workers(&if may_resume { AgentCommand::Cancel } else { AgentCommand::End });
+        }
+
+        if let Some(execution) = self.executions.get_mut(job_id) {
+            let had_undeployed_regions = execution.regions.is_any_waiting();
+            execution.end = JobEndPhase::Decided;
+            execution.regions.undeploy_all_permanently();
+            execution.sweep.request_delayed_sweep(now); // late uploads may still arrive
+
+            if is_abandoned && had_undeployed_regions {
+                // Notify all workers of the job's end: those without a task of the job may also store files for it.
+                self.send_welcome_to_all_workers();
+            }
+        }
+
+        self.model_watcher.notify_if_job_uses_models(job_id, &self.meta, &self.executions, &mut self.outbox);
+        fail_waiting_savepoints(job_id, &self.meta, &mut self.outbox, now);
+        self.schedule_waiting_jobs(now); // the freed slots may let other jobs start
+        self.executions.retain(|id, _| self.meta.jobs.contains_key(id));
+    }
+}

@@ -1,0 +1,117 @@
+//! The scheduling loop: offers the free slots to the jobs with waiting failover regions, one job after the other.
+
+use crate::leader::core::LeaderCore;
+use crate::meta::MetaCommand;
+use crate::scheduler::{PlacementError, WorkerView};
+use ef_proto::checkpoint::Manifest;
+use ef_proto::error::Error;
+use ef_proto::features::CLUSTER;
+use ef_proto::ids::{Epoch, JobId};
+use ef_proto::job_config::JobPriority;
+use std::sync::Arc;
+
+impl LeaderCore {
+    /// Assigns workers to every waiting region that may start now: by priority, then in the order of submission.
+    pub(super) fn schedule_waiting_jobs(&mut self, now: u64) {
+        let mut cached_workers: Option<Vec<WorkerView>> = None;
+
+        for job_id in self.slot_planner().list_jobs_to_schedule() {
+            let is_ready = self.job_controller(&job_id, now).is_some_and(|mut job| job.prepare_for_deployment());
+            let planner = self.slot_planner();
+            if !is_ready || (CLUSTER && planner.must_leave_slots_to_preemptor(&job_id, now)) {
+                continue;
+            }
+
+            let workers = cached_workers.get_or_insert_with(|| planner.list_workers_with_slot_usage(None));
+            let mut restricted = if CLUSTER { planner.restrict_workers_for_job(&job_id, workers, now) } else { None };
+            match planner.place_waiting_regions(&job_id, restricted.as_mut().unwrap_or(workers)) {
+                Ok(placement) => {
+                    if let Some(mut controller) = self.job_controller(&job_id, now) {
+                        controller.propose_deployment(placement);
+                    }
+                    if restricted.is_some() {
+                        cached_workers = None; // the slots were marked as taken only in the restricted copy
+                    }
+                }
+                Err(PlacementError(reason)) => {
+                    self.handle_lack_of_slots(&job_id, reason, now);
+                    // The job needs the slots that are free now together with those that it preempts.
+                    if CLUSTER && self.slot_planner().is_waiting_for_preempted_jobs(&job_id, now) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    fn handle_lack_of_slots(&mut self, job_id: &JobId, mut reason: String, now: u64) {
+        if CLUSTER {
+            reason = self.slot_planner().explain_lack_of_slots(job_id, reason);
+            self.preempt_low_priority_jobs_for(job_id, now);
+        }
+        if let Some(mut controller) = self.job_controller(job_id, now) {
+            controller.mark_job_pending(reason);
+        }
+    }
+
+    fn preempt_low_priority_jobs_for(&mut self, job_id: &JobId, now: u64) {
+        let Some(execution) = self.executions.get_mut(job_id) else { return };
+        let may_preempt = execution.scheduling.priority == JobPriority::High
+            && execution.sharing.start_preemption_attempt_if_due(now);
+        if !may_preempt || self.slot_planner().is_waiting_for_preempted_jobs(job_id, now) {
+            return;
+        }
+
+        for victim in self.slot_planner().choose_jobs_to_preempt(job_id) {
+            if let Some(execution) = self.executions.get_mut(&victim) {
+                execution.sharing.mark_preempted(job_id, now);
+            }
+
+            let regions = self.meta.jobs[&victim].regions.keys().copied().collect();
+            let reason = format!("suspended for the high-priority job `{job_id}`");
+            self.outbox.propose(MetaCommand::Move { job: victim, at_ms: now, regions, reason });
+        }
+    }
+
+    /// A job has waited for this manifest, in order to restore from it.
+    pub(super) fn handle_manifest_loaded(
+        &mut self,
+        job_id: &JobId,
+        epoch: Epoch,
+        result: Result<Arc<Manifest>, Error>,
+        now: u64,
+    ) {
+        match result {
+            Ok(manifest) => {
+                let Some(execution) = self.executions.get_mut(job_id) else { return };
+                execution.checkpoints.restore_point_mut().record_loaded_manifest(manifest);
+                self.schedule_waiting_jobs(now);
+            }
+            Err(error) => {
+                let Some(mut controller) = self.job_controller(job_id, now) else { return };
+                controller.postpone_restore_after_store_error(&format!("checkpoint {epoch} cannot be read"), &error);
+            }
+        }
+    }
+
+    /// A job has waited until the manifests that are newer than its restore point are marked as abandoned.
+    pub(super) fn handle_manifests_abandoned(
+        &mut self,
+        job_id: &JobId,
+        upto: Epoch,
+        result: Result<(), Error>,
+        now: u64,
+    ) {
+        match result {
+            Ok(()) => {
+                let Some(execution) = self.executions.get_mut(job_id) else { return };
+                execution.checkpoints.restore_point_mut().record_manifests_abandoned(upto);
+                self.schedule_waiting_jobs(now);
+            }
+            Err(error) => {
+                let Some(mut controller) = self.job_controller(job_id, now) else { return };
+                controller.postpone_restore_after_store_error("the job's checkpoints cannot be checked", &error);
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Decides a job's parallelism: from its load while it runs (see [`Autoscaler`]), and from the free slots while it
+//! waits for workers.
+
+use super::sharing::SharingState;
+use crate::autoscale::{Autoscaler, LoadSample, ScalingAdvice};
+use crate::insight::formatting::counted;
+use ef_proto::job_config::AutoscaleOptions;
+
+/// The autoscaling state of one job.
+#[derive(Default)]
+pub struct JobAutoscaler {
+    load_scaler: Autoscaler,
+    /// When the autoscaler has last tried to fit the waiting job to the free slots.
+    last_shrink_ms: u64,
+}
+
+/// The facts about a job from which the autoscaler decides.
+pub struct ScalingInput {
+    pub options: AutoscaleOptions,
+    pub parallelism: u32,
+    /// The slots that the job needs at this parallelism.
+    pub required_slots: u32,
+    /// The slots that the job has or could get now.
+    pub usable_slots: u32,
+    /// For how long the job has waited for slots. None if it does not wait.
+    pub pending_for_ms: Option<u64>,
+    /// None unless the job runs steadily.
+    pub load: Option<LoadSample>,
+}
+
+impl JobAutoscaler {
+    /// Called once a second. Returns the rescale to request now, if any, and records a demand for more slots.
+    pub fn decide_rescale(
+        &mut self,
+        input: ScalingInput,
+        sharing: &mut SharingState,
+        now: u64,
+    ) -> Option<ScalingAdvice> {
+        let for_free_slots = self.advise_shrinking_to_free_slots(&input, now);
+        if for_free_slots.is_some() {
+            self.last_shrink_ms = now;
+        }
+
+        let for_load = self.load_scaler.step(&input.options, input.load, now);
+        if let Some(advice) = self.current_advice()
+            && input.options.acts
+            && advice.parallelism > input.parallelism
+        {
+            sharing.record_slot_demand((input.required_slots * advice.parallelism).div_ceil(input.parallelism), now);
+        }
+
+        for_free_slots.or(for_load)
+    }
+
+    /// The parallelism that the job's load calls for, whether or not the autoscaler may act on it.
+    pub fn current_advice(&self) -> Option<&ScalingAdvice> {
+        self.load_scaler.advice()
+    }
+
+    /// A lower parallelism for a job that has waited for slots throughout its metrics window.
+    fn advise_shrinking_to_free_slots(&self, input: &ScalingInput, now: u64) -> Option<ScalingAdvice> {
+        let options = &input.options;
+        if !options.acts || input.pending_for_ms? < options.window_ms || now < self.last_shrink_ms + options.window_ms {
+            return None;
+        }
+
+        let parallelism = input.parallelism_that_fits().min(options.max_parallelism);
+        if !(options.min_parallelism..input.parallelism).contains(&parallelism) {
+            return None;
+        }
+
+        let reason = format!("only {} can be used", counted(input.usable_slots.into(), "slot"));
+        Some(ScalingAdvice { parallelism, reason })
+    }
+}
+
+impl ScalingInput {
+    /// The highest parallelism for which the usable slots suffice.
+    pub fn parallelism_that_fits(&self) -> u32 {
+        self.usable_slots * self.parallelism / self.required_slots.max(1)
+    }
+}

@@ -1,0 +1,87 @@
+//! Diagnostics that the leader collects for users: subtask rates, sampled rows, and traces of checkpoints and changes.
+//! A standalone binary for a device has no web UI and collects none of them.
+
+use crate::insight::job::is_diagnosed;
+use crate::insight::rows::SampledRows;
+use crate::insight::subtask_rates::{RateTracker, RecentRates};
+use crate::insight::traces::{JobTraces, TraceStep};
+use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
+use ef_proto::ids::OperatorId;
+use ef_proto::rpc::SubtaskLoad;
+use std::collections::BTreeMap;
+
+/// `efctl why` warns that a job loses rows until this long after its count of lost rows last grew.
+const RECENT_LOSS_MS: u64 = 300_000;
+
+/// The diagnostics of one job.
+#[derive(Default)]
+pub struct JobDiagnostics {
+    rates: RateTracker,
+    samples: BTreeMap<OperatorId, SampledRows>,
+    traces: JobTraces,
+    /// When each counter of lost rows last grew.
+    last_loss_ms: BTreeMap<Counter, u64>,
+}
+
+impl JobDiagnostics {
+    /// A new revision keeps only the traces, because its tables may have different columns.
+    pub fn inherit_traces(&mut self, previous: JobDiagnostics) {
+        self.traces = previous.traces;
+    }
+
+    /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it.
+    pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &mut SubtaskLoad, job_count: usize, now: u64) {
+        self.rates.hear(load, now);
+        self.traces.hear(load.subtask, &load.counts);
+        if load.counts[Counter::RowsIn] > 0 {
+            self.traces.change_passed(TraceStep::FirstRow, now);
+        }
+
+        for (counter, total) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
+            if previous.is_none_or(|previous| previous.counts[counter] < total) {
+                self.record_loss_time(counter, now);
+            }
+        }
+
+        if let Some(sample) = load.sample.as_mut().map(std::mem::take)
+            && sample != Default::default()
+        {
+            self.sampled_rows_mut(load.subtask.operator).add(sample, job_count, load.deployment.job.is_preview());
+        }
+    }
+
+    pub fn record_loss_time(&mut self, counter: Counter, now: u64) {
+        self.last_loss_ms.insert(counter, now);
+    }
+
+    pub fn iter_recently_grown_loss_counters(&self, now: u64) -> impl Iterator<Item = Counter> {
+        self.last_loss_ms
+            .iter()
+            .filter(move |(_, grown_ms)| now < *grown_ms + RECENT_LOSS_MS)
+            .map(|(counter, _)| *counter)
+    }
+
+    pub fn rates_reported_since(&self, since_ms: u64) -> RecentRates<'_> {
+        self.rates.since(since_ms)
+    }
+
+    pub fn sampled_rows(&self, operator: OperatorId) -> Option<&SampledRows> {
+        self.samples.get(&operator)
+    }
+
+    pub fn sampled_rows_mut(&mut self, operator: OperatorId) -> &mut SampledRows {
+        self.samples.entry(operator).or_default()
+    }
+
+    pub fn traces(&self) -> &JobTraces {
+        &self.traces
+    }
+
+    #[inline]
+    pub fn update_traces(&mut self, update: impl FnOnce(&mut JobTraces)) {
+        if CLUSTER {
+            update(&mut self.traces);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Skips the periodic checkpoints of a job in which nothing happens, because each one wears a gateway's flash memory.
+//!
+//! Skipping is always safe: it can only delay a commit. Activity is taken from the subtasks' heartbeats, so the first
+//! row after a pause waits at most one heartbeat longer for its checkpoint.
+
+use ef_proto::counters::Counter;
+use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::rpc::SubtaskLoad;
+
+/// The default of `execution.checkpointing.idle-interval` at gateways and devices.
+pub const IDLE_INTERVAL_DEFAULT_MS: u64 = 3_600_000;
+
+/// A job is idle after this time without activity.
+const QUIET_MS: u64 = 15_000;
+
+const ACTIVITY_COUNTERS: [Counter; 6] =
+    [Counter::RowsIn, Counter::RowsOut, Counter::Bytes, Counter::BadRows, Counter::Duplicates, Counter::Tombstones];
+
+/// Tracks whether a job's checkpoints still have anything to record.
+#[derive(Debug, Default)]
+pub struct IdleCheckpoints {
+    /// The interval between the checkpoints of an idle job. If it is 0, no checkpoint is skipped.
+    interval_ms: u64,
+    /// Whether a subtask has reported activity since the last decision.
+    is_active: bool,
+    active_ms: u64,
+    /// The number of completed checkpoints that were triggered after `active_ms`.
+    quiet_checkpoints: usize,
+    completed_ms: u64,
+    /// When a checkpoint was last skipped because the newest one was still current.
+    skipped_ms: u64,
+}
+
+impl IdleCheckpoints {
+    pub fn new(plan: &Plan, interval_ms: u64) -> IdleCheckpoints {
+        let may_skip = !plan.operators.iter().any(|operator| needs_checkpoints_when_idle(&operator.kind));
+        IdleCheckpoints { interval_ms: if may_skip { interval_ms } else { 0 }, ..IdleCheckpoints::default() }
+    }
+
+    pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &SubtaskLoad) {
+        self.is_active |= previous.is_none_or(|previous| has_activity_between(previous, load));
+    }
+
+    pub fn last_skipped_ms(&self) -> u64 {
+        self.skipped_ms
+    }
+
+    pub fn record_completion(&mut self, triggered_ms: u64, now: u64) {
+        self.quiet_checkpoints += usize::from(triggered_ms >= self.active_ms);
+        self.completed_ms = now;
+    }
+
+    /// Returns whether to skip a checkpoint that `is_due`. Logs are trimmed only when all `retained` checkpoints, and
+    /// at least two, have passed their rows.
+    pub fn decide_whether_to_skip(&mut self, is_due: bool, retained: usize, now: u64) -> bool {
+        if std::mem::take(&mut self.is_active) {
+            self.active_ms = now;
+            self.quiet_checkpoints = 0;
+        }
+
+        let is_idle = self.quiet_checkpoints >= retained.max(2) && now >= self.active_ms + QUIET_MS;
+        let should_skip = is_due && is_idle && now < self.completed_ms.saturating_add(self.interval_ms);
+        if should_skip {
+            self.skipped_ms = now;
+        }
+        should_skip
+    }
+}
+
+/// Whether checkpoints do work that no counter shows, such as publishing models.
+fn needs_checkpoints_when_idle(kind: &OperatorKind) -> bool {
+    matches!(kind, OperatorKind::Learn(_) | OperatorKind::Guard(_))
+        || ef_connectors::describe_table(kind).is_some_and(|table| table.needs_idle_checkpoints)
+}
+
+fn has_activity_between(previous: &SubtaskLoad, current: &SubtaskLoad) -> bool {
+    ACTIVITY_COUNTERS.iter().any(|counter| previous.counts[*counter] != current.counts[*counter])
+        || previous.watermark_ms != current.watermark_ms
+        || previous.idle != current.idle
+        || previous.backlog.map(|backlog| backlog.rows) != current.backlog.map(|backlog| backlog.rows)
+        || previous.copy.map(|copy| copy.current_until_ms.is_some())
+            != current.copy.map(|copy| copy.current_until_ms.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_pause_after_the_retained_ones_and_resume_with_activity() {
+        let mut idle = IdleCheckpoints { interval_ms: 100_000, ..IdleCheckpoints::default() };
+        let mut taken = Vec::new();
+        for second in (0..200).step_by(10) {
+            idle.is_active = second == 150;
+            if !idle.decide_whether_to_skip(true, 3, second * 1_000) {
+                idle.record_completion(second * 1_000, second * 1_000);
+                taken.push(second);
+            }
+        }
+        assert_eq!(taken, [0, 10, 20, 120, 150, 160, 170]);
+    }
+}

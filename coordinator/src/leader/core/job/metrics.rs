@@ -1,0 +1,270 @@
+//! The latest metrics of a job's subtasks, and their sums by operator and for the job.
+//!
+//! A subtask's counters reset whenever it is deployed. Its counts of lost rows must not, so they are carried over.
+
+use super::plans::{is_sink, is_source, list_all_subtasks};
+use crate::stall::waits_for_time;
+use ef_proto::compact::CompactCollect;
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
+use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::plan::{Plan, PlanOperator};
+use ef_proto::rpc::{SinkBacklog, SubtaskLoad};
+use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
+use std::collections::{BTreeMap, BTreeSet};
+
+const RATE_INTERVAL_MS: u64 = 1000;
+
+/// The metrics of one job, from its workers' heartbeats.
+#[derive(Default)]
+pub struct ExecutionMetrics {
+    loads: BTreeMap<SubtaskId, SubtaskLoad>,
+    losses_before_restarts: CounterValues,
+    /// How each task's thread spent its time between its last two heartbeats.
+    task_times: BTreeMap<SubtaskId, TaskTime>,
+    /// The slowest task in the latest checkpoint that tasks have reported on.
+    slowest_task: Option<SlowestTask>,
+    rows_per_second: JobRowCounts,
+    /// When `rows_per_second` was last computed, and the totals at that time.
+    measured_ms: u64,
+    measured_rows: JobRowCounts,
+}
+
+/// Rows that a job's sources have read, and that its sinks have received.
+#[derive(Clone, Copy, Default)]
+pub struct JobRowCounts {
+    pub input: u64,
+    pub output: u64,
+}
+
+impl ExecutionMetrics {
+    pub fn new(losses_before_restarts: CounterValues) -> ExecutionMetrics {
+        ExecutionMetrics { losses_before_restarts, ..ExecutionMetrics::default() }
+    }
+
+    /// Stores the latest metrics of a subtask. Those of a whole task are reported by its first operator.
+    pub fn record_load(&mut self, load: &SubtaskLoad, plan: &Plan) {
+        let previous_counts = self.loads.get(&load.subtask).map(|previous| previous.counts).unwrap_or_default();
+        if let Some(time) = compute_task_time(&previous_counts, &load.counts) {
+            self.task_times.insert(load.subtask, time);
+        }
+
+        if let Some(slowest) = find_new_slowest_task(self.slowest_task.as_ref(), load) {
+            let name = plan.operator(load.subtask.operator).map(|operator| operator.name.clone()).unwrap_or_default();
+            self.slowest_task = Some(SlowestTask { name, ..slowest });
+        }
+
+        self.loads.insert(load.subtask, load.clone());
+    }
+
+    /// Forgets the metrics of a subtask that is restarting, except for its counts of lost rows.
+    pub fn reset_subtask(&mut self, subtask: &SubtaskId) {
+        if let Some(load) = self.loads.remove(subtask) {
+            self.losses_before_restarts.add(&load.counts.only(Counter::is_told));
+            self.task_times.remove(subtask);
+        }
+    }
+
+    /// Computes the rows per second, once a second. Returns whether it has.
+    pub fn update_rates_if_due(&mut self, plan: &Plan, now: u64) -> bool {
+        let elapsed_ms = now.saturating_sub(self.measured_ms);
+        if elapsed_ms < RATE_INTERVAL_MS {
+            return false;
+        }
+
+        let rows = self.count_rows(plan);
+        if self.measured_ms > 0 {
+            self.rows_per_second = JobRowCounts {
+                input: rows.input.saturating_sub(self.measured_rows.input) * 1000 / elapsed_ms,
+                output: rows.output.saturating_sub(self.measured_rows.output) * 1000 / elapsed_ms,
+            };
+        }
+        self.measured_ms = now;
+        self.measured_rows = rows;
+        true
+    }
+
+    pub fn rows_per_second(&self) -> JobRowCounts {
+        self.rows_per_second
+    }
+
+    /// The job's rows since its subtasks were deployed.
+    pub fn count_rows(&self, plan: &Plan) -> JobRowCounts {
+        JobRowCounts { input: self.sum_input_rows(plan, is_source), output: self.sum_input_rows(plan, is_sink) }
+    }
+
+    fn sum_input_rows(&self, plan: &Plan, is_selected: fn(&PlanOperator) -> bool) -> u64 {
+        let selected: BTreeSet<OperatorId> = plan
+            .operators
+            .iter()
+            .filter(|operator| is_selected(operator))
+            .map(|operator| operator.id)
+            .compact_collect();
+        self.iter_loads()
+            .filter(|load| selected.contains(&load.subtask.operator))
+            .map(|load| load.counts[Counter::RowsIn])
+            .sum()
+    }
+
+    pub fn subtask_load(&self, subtask: &SubtaskId) -> Option<&SubtaskLoad> {
+        self.loads.get(subtask)
+    }
+
+    pub fn iter_loads(&self) -> impl Iterator<Item = &SubtaskLoad> {
+        self.loads.values()
+    }
+
+    pub fn iter_operator_loads(&self, operator: OperatorId) -> impl Iterator<Item = &SubtaskLoad> {
+        let first = SubtaskId { operator, index: 0 };
+        let last = SubtaskId { operator, index: u32::MAX };
+        self.loads.range(first..=last).map(|(_, load)| load)
+    }
+
+    /// Whether every subtask has reported its counters since it last started.
+    pub fn have_all_subtasks_reported(&self, plan: &Plan) -> bool {
+        list_all_subtasks(plan).iter().all(|subtask| self.loads.contains_key(subtask))
+    }
+
+    pub fn losses_before_restarts(&self) -> CounterValues {
+        self.losses_before_restarts
+    }
+
+    /// The counts of rows that the job has lost in this cluster, excluding edge sites.
+    pub fn count_lost_rows(&self) -> CounterValues {
+        let mut total = self.losses_before_restarts;
+        for load in self.iter_loads() {
+            total.add(&load.counts.only(Counter::is_told));
+        }
+        total
+    }
+
+    /// The time breakdown of the busiest task, optionally among the tasks that begin with the given operator.
+    pub fn busiest_task_time(&self, operator: Option<OperatorId>) -> Option<TaskTime> {
+        self.task_times
+            .iter()
+            .filter(|(task, _)| operator.is_none_or(|id| task.operator == id))
+            .map(|(_, time)| *time)
+            .max_by_key(|time| time.busy_ms)
+    }
+
+    pub fn slowest_checkpoint_task(&self) -> Option<&SlowestTask> {
+        self.slowest_task.as_ref()
+    }
+
+    /// The rows that wait to be sent to the parent coordinator. None if the job sends no rows there.
+    pub fn total_sink_backlog(&self) -> Option<SinkBacklog> {
+        self.iter_loads().filter_map(|load| load.backlog).reduce(merge_backlogs)
+    }
+
+    /// The rows that wait in the job's sources. Those in files are estimated from the size of the rows read so far.
+    pub fn estimate_source_backlog_rows(&self) -> f64 {
+        self.iter_loads()
+            .map(|SubtaskLoad { counts, .. }| {
+                let rows_per_byte = counts[Counter::RowsIn] as f64 / counts[Counter::Bytes].max(1) as f64;
+                counts[Counter::WaitingRows] as f64 + counts[Counter::WaitingBytes] as f64 * rows_per_byte
+            })
+            .sum()
+    }
+
+    /// The sites that the job's windows do not wait for because their clocks are far in the past, each with its event
+    /// time when that was detected.
+    pub fn list_sites_with_slow_clocks(&self, plan: &Plan) -> BTreeMap<&str, i64> {
+        if !plan.operators.iter().any(waits_for_time) {
+            return BTreeMap::new();
+        }
+
+        self.iter_loads()
+            .flat_map(|load| &load.absent)
+            .filter(|absence| absence.slow_clock)
+            .map(|absence| (absence.site.as_str(), absence.since_ms))
+            .compact_collect()
+    }
+}
+
+/// Leaves out the counters that describe a single checkpoint, whose sum has no meaning.
+pub fn sum_counters<'a>(loads: impl Iterator<Item = &'a SubtaskLoad>) -> CounterValues {
+    let mut total = CounterValues::default();
+    for load in loads {
+        total.add(&load.counts);
+        total[Counter::DroppedRows] += load.backlog.map_or(0, |backlog| backlog.dropped_rows);
+    }
+    total.only(|counter| counter.kind() != CounterKind::Checkpoint)
+}
+
+fn merge_backlogs(left: SinkBacklog, right: SinkBacklog) -> SinkBacklog {
+    let oldest_ms = [left.since_ms, right.since_ms].into_iter().filter(|since_ms| *since_ms > 0).min();
+    SinkBacklog {
+        rows: left.rows + right.rows,
+        bytes: left.bytes + right.bytes,
+        since_ms: oldest_ms.unwrap_or(0),
+        limit_bytes: left.limit_bytes + right.limit_bytes,
+        free_bytes: left.free_bytes.min(right.free_bytes),
+        dropped_rows: left.dropped_rows + right.dropped_rows,
+        rows_per_hour: left.rows_per_hour + right.rows_per_hour,
+        bytes_per_hour: left.bytes_per_hour + right.bytes_per_hour,
+    }
+}
+
+/// Computes a task's busy, idle and backpressured milliseconds per second between two heartbeats. The three counters
+/// add up to the elapsed time, so no clock is needed.
+fn compute_task_time(previous: &CounterValues, current: &CounterValues) -> Option<TaskTime> {
+    let spent_ms = [Counter::Busy, Counter::Idle, Counter::Blocked]
+        .map(|counter| current[counter].saturating_sub(previous[counter]));
+    let elapsed_ms: u64 = spent_ms.iter().sum();
+    if elapsed_ms == 0 {
+        return None;
+    }
+
+    let [busy_ms, idle_ms, blocked_ms] = spent_ms.map(|ms| (ms * 1000 / elapsed_ms) as u32);
+    Some(TaskTime { busy_ms, idle_ms, blocked_ms })
+}
+
+/// Returns this subtask as the slowest task if it took longer for the same checkpoint than the slowest so far, or
+/// reports a newer checkpoint.
+fn find_new_slowest_task(slowest_so_far: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTask> {
+    let epoch = load.counts[Counter::Epoch];
+    let durations = load.counts.only(|counter| counter.kind() == CounterKind::Checkpoint && counter != Counter::Epoch);
+    let to_beat =
+        slowest_so_far.map_or((0, 0), |task| (task.epoch, sum_durations_ms(&CounterValues::from(&task.parts))));
+    if (epoch, sum_durations_ms(&durations)) <= to_beat {
+        return None;
+    }
+
+    let operator = load.subtask.operator.to_string();
+    Some(SlowestTask { epoch, operator, index: load.subtask.index, parts: durations.into(), ..Default::default() })
+}
+
+fn sum_durations_ms(durations: &CounterValues) -> u64 {
+    durations.iter().map(|(_, ms)| ms).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ef_proto::ids::{DeploymentId, Incarnation, JobId};
+
+    #[test]
+    fn time_of_a_task_adds_up_to_a_second() {
+        let counts = |busy, idle, blocked| -> CounterValues {
+            [(Counter::Busy, busy), (Counter::Idle, idle), (Counter::Blocked, blocked)].into_iter().collect()
+        };
+        let half = TaskTime { busy_ms: 500, idle_ms: 250, blocked_ms: 250 };
+        assert_eq!(compute_task_time(&counts(100, 900, 0), &counts(300, 1000, 100)), Some(half));
+        assert_eq!(compute_task_time(&counts(100, 900, 0), &counts(100, 900, 0)), None, "nothing was heard since");
+    }
+
+    #[test]
+    fn slowest_task_is_from_the_latest_checkpoint() {
+        let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
+        let load = |operator, epoch, upload| {
+            let load = SubtaskLoad::new(deployment.clone(), SubtaskId { operator: OperatorId(operator), index: 0 });
+            load.with(Counter::Epoch, epoch).with(Counter::Upload, upload)
+        };
+        let mut slowest = None;
+        let mut seen = Vec::new();
+        for load in [load(1, 0, 0), load(1, 7, 50), load(2, 7, 40), load(3, 7, 60), load(1, 8, 5), load(2, 7, 90)] {
+            slowest = find_new_slowest_task(slowest.as_ref(), &load).or(slowest);
+            seen.push(slowest.as_ref().map(|task| (task.epoch, task.parts["upload_ms"])));
+        }
+        assert_eq!(seen, [None, Some((7, 50)), Some((7, 50)), Some((7, 60)), Some((8, 5)), Some((8, 5))]);
+    }
+}

@@ -1,0 +1,136 @@
+//! Resumes an ended job from its saved state, and checks that a new job leaves no such state behind by mistake.
+
+use crate::apply::describe_choices;
+use crate::leader::core::views::{ClusterView, check_job_not_owned_by_parent};
+use crate::meta::{ClusterMetadata, JobEndpoints, JobRecord, SitePartsMode, SubmittedJob, hex};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
+use ef_proto::job_config::find_recovery_path;
+use ef_proto::plan::Plan;
+use ef_proto::wire::generated::control::SubmitRequest;
+use std::collections::BTreeMap;
+
+/// Completes a request that names the job to resume: with that job's saved state, and its SQL unless other is given.
+pub(super) fn fill_in_resume_request(request: &mut SubmitRequest, view: &ClusterView<'_>) -> Result<(), Error> {
+    if !request.from_savepoint.is_empty() {
+        return Err(Error::invalid("a submission cannot have both `resume` and `from_savepoint`"));
+    }
+    let job = view.find_job(&request.resume)?;
+    check_job_not_owned_by_parent(job, "resume")?;
+
+    let keeps_sql = request.sql.is_empty();
+    if let Some(reason) = explain_why_not_resumable(job, keeps_sql, view.meta) {
+        return Err(Error::new(ErrorCode::Conflict, format!("cannot resume job `{}`: {reason}", job.id)));
+    }
+    if keeps_sql {
+        request.name.clone_from(&job.name);
+        request.sql.clone_from(&job.sql);
+        request.vars.clone_from(&job.vars);
+        request.models = decode_hex_models(&job.models);
+        request.parallelism = request.parallelism.or(job.parallelism);
+    }
+
+    // A job that has ended before taking over its predecessor's sites has done nothing, so that one is resumed.
+    let predecessor = job.part.as_ref().and_then(|split| view.meta.held(&split.job));
+    let resumed = if job.completed == 0 { predecessor.unwrap_or(job) } else { job };
+    request.resume.clone_from(&resumed.id.0);
+    request.from_savepoint = view.meta.locate_saved_state(resumed).unwrap_or_default();
+    Ok(())
+}
+
+fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMetadata) -> Option<String> {
+    let has_lost_sites = job.part.is_some() && job.parts != SitePartsMode::Held && job.completed > 0;
+
+    if !job.state.has_ended() {
+        Some(format!("it is {}", job.state.name()))
+    } else if let Some(successor) = meta.find_successor(job) {
+        Some(format!("job `{}` has continued it", successor.id))
+    } else if job.id.is_preview() {
+        Some("it is a preview".into())
+    } else if keeps_sql && job.has_read_all_input() {
+        Some("it has read all its input".into())
+    } else if job.was_drained() || has_lost_sites {
+        let cause = if job.was_drained() { "it was drained" } else { "its sites have deleted their state" };
+        let location = meta.locate_saved_state(job)?;
+        Some(format!("{cause}. To continue anyway, submit its file with --from-savepoint {location}"))
+    } else {
+        None
+    }
+}
+
+/// If a job without state names a savepoint in its SQL, returns the request to plan it again from there.
+pub(super) fn build_request_from_recovery_path(submitted: &SubmittedJob, dry_run: bool) -> Option<SubmitRequest> {
+    if !is_new_job_without_state(submitted) {
+        return None;
+    }
+
+    let plan = Plan::decode(&submitted.plan).ok()?;
+    Some(SubmitRequest {
+        from_savepoint: find_recovery_path(&plan.config)?.into(),
+        name: submitted.name.clone(),
+        sql: submitted.sql.clone(),
+        vars: submitted.vars.clone(),
+        models: decode_hex_models(&submitted.models),
+        parallelism: submitted.parallelism,
+        dry_run,
+        ..SubmitRequest::default()
+    })
+}
+
+/// Refuses a job of `efctl apply` that would write another job's rows again. For any other job that starts beside saved
+/// state, returns a notice.
+pub(super) fn check_for_unused_saved_state(
+    submitted: &SubmittedJob,
+    view: &ClusterView<'_>,
+) -> Result<Option<String>, Error> {
+    let endpoints = JobEndpoints::from_plan(&submitted.plan);
+    let Some(owned) = &submitted.owned else { return Ok(describe_unused_saved_state(submitted, &endpoints, view)) };
+
+    let mut protected_jobs = owned.protected.iter().filter_map(|job_id| view.meta.jobs.get(job_id));
+    let Some(job) = protected_jobs.find(|job| view.caller.sees(&job.name) && endpoints.overlaps(job)) else {
+        return Ok(None);
+    };
+    let has_ended = job.state.has_ended();
+    if has_ended && submitted.restore.as_ref().is_some_and(|(path, _)| view.meta.is_state_of(job, path)) {
+        return Ok(None);
+    }
+
+    let remedy = if has_ended { describe_choices(view.meta, job) } else { "Rename and edit a job in two steps".into() };
+    let state = view.meta.describe_saved_state(job);
+    let message = format!("the job would leave {state} behind, which has the same input and output. {remedy}");
+    Err(Error::new(ErrorCode::Conflict, message).or_kind(ErrorKind::StateLoss))
+}
+
+fn describe_unused_saved_state(
+    submitted: &SubmittedJob,
+    endpoints: &JobEndpoints,
+    view: &ClusterView<'_>,
+) -> Option<String> {
+    if !is_new_job_without_state(submitted) {
+        return None;
+    }
+
+    let job = view
+        .meta
+        .list_user_jobs()
+        .into_iter()
+        .filter(|job| job.state.has_ended() && job.has_state() && view.caller.sees(&job.name))
+        .find(|job| job.name == submitted.name || endpoints.overlaps(job))?;
+    if explain_why_not_resumable(job, true, view.meta).is_some() {
+        return None;
+    }
+
+    let state = view.meta.describe_saved_state(job);
+    Some(format!(
+        "the job starts from scratch, and does not use {state}; `efctl resume {}` would continue from it",
+        job.id
+    ))
+}
+
+fn is_new_job_without_state(submitted: &SubmittedJob) -> bool {
+    let continues_other_job = submitted.part.as_ref().is_some_and(|split| split.job != submitted.job);
+    submitted.restore.is_none() && !submitted.job.is_preview() && !continues_other_job
+}
+
+fn decode_hex_models(models: &BTreeMap<String, String>) -> BTreeMap<String, Vec<u8>> {
+    models.iter().map(|(path, model)| (path.clone(), hex::decode(model).unwrap_or_default())).collect()
+}

@@ -1,0 +1,205 @@
+//! Counts the rows that the parts of a job at sites drop without a result.
+//!
+//! A site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site
+//! in the decision log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
+//!
+//! In a [`SiteJob`], `counted` has the site's counters that reset, `kept` those that survive restarts, and `losses`
+//! the totals that this module computes.
+
+use crate::insight::job::is_diagnosed;
+use crate::leader::core::outbox::{Outbox, event_kind};
+use crate::meta::{ClusterMetadata, JobRecord};
+use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::ids::JobId;
+use ef_proto::wire::generated::control::{Losses, SiteJob};
+
+/// The message prefix of job events about rows lost at a site. These events are limited per job and hour, so that
+/// many sites cannot crowd out all other events.
+const SITE_PREFIX: &str = "site `";
+const SITE_EVENTS_MAX: usize = 20;
+const HOUR_MS: u64 = 3_600_000;
+const MORE_SITES: &str =
+    "more sites have rows that reach no result: `efctl describe site` shows the counts of each site";
+
+/// A counter of a job's lost rows that has just grown at a site.
+pub struct GrownLossCounter {
+    pub job_id: JobId,
+    pub counter: Counter,
+}
+
+/// Sets the totals in `current` to those in `previous`, plus what the site has counted in between.
+pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJob]) {
+    for job in current {
+        let old = find_report_on_same_job(previous, job).cloned().unwrap_or_default();
+        let Some(counted) = &job.counted else {
+            // The report has no counts, because the site runs an older version or the job is restarting.
+            job.losses = old.losses;
+            job.counted = old.counted;
+            job.kept = old.kept;
+            continue;
+        };
+
+        // If a counter has reset, its whole value is new.
+        let volatile_growth = loss_counts_or_zero(&old.counted)
+            .with(&counted.counts(), |old, new| if new < old { new } else { new - old });
+        // These counts survive restarts, so a decrease is not a reset. It means that a send buffer or a child site was
+        // removed, whose lost rows are already in the total.
+        let durable_growth =
+            loss_counts_or_zero(&old.kept).with(&loss_counts_or_zero(&job.kept), |old, new| new.saturating_sub(old));
+
+        let mut totals = loss_counts_or_zero(&old.losses);
+        totals.add(&volatile_growth);
+        totals.add(&durable_growth);
+        job.losses = Some(counted.with_counts(&totals));
+    }
+}
+
+/// Whether a site's totals must be written to the replicated log now: a total has doubled, there is a new loss message,
+/// or a counter has reset (which could not be detected later). Skipping all other updates stops a site that constantly
+/// loses rows from filling the log.
+pub(super) fn must_persist_loss_totals(persisted: &[SiteJob], current: &[SiteJob]) -> bool {
+    current.iter().any(|job| {
+        let old = find_report_on_same_job(persisted, job).cloned().unwrap_or_default();
+        has_any_counter_changed(&old.losses, &job.losses, |old, new| old.leading_zeros() != new.leading_zeros())
+            || loss_messages(&old) != loss_messages(job)
+            || has_any_counter_changed(&old.counted, &job.counted, |old, new| new < old)
+            || has_any_counter_changed(&old.kept, &job.kept, |old, new| new < old)
+    })
+}
+
+fn has_any_counter_changed(old: &Option<Losses>, new: &Option<Losses>, is_change: fn(u64, u64) -> bool) -> bool {
+    let old_counts = loss_counts_or_zero(old);
+    let new_counts = loss_counts_or_zero(new);
+    Counter::ALL.into_iter().any(|counter| is_change(old_counts[counter], new_counts[counter]))
+}
+
+/// Lists only the counters that `efctl why` reports.
+pub(super) fn list_grown_loss_counters(
+    previous: &[SiteJob],
+    current: &[SiteJob],
+    meta: &ClusterMetadata,
+) -> Vec<GrownLossCounter> {
+    let mut grown = Vec::new();
+    for report in current {
+        let old =
+            find_report_on_same_job(previous, report).map(|old| loss_counts_or_zero(&old.losses)).unwrap_or_default();
+        let new = loss_counts_or_zero(&report.losses);
+
+        for counter in Counter::ALL {
+            if is_diagnosed(counter)
+                && new[counter] > old[counter]
+                && let Some(job) = find_active_job_of_report(report, meta)
+            {
+                grown.push(GrownLossCounter { job_id: job.id.clone(), counter });
+            }
+        }
+    }
+    grown
+}
+
+/// Records a site's new messages about lost rows as events of the affected jobs.
+pub(super) fn report_new_loss_messages(
+    site: &str,
+    previous: &[SiteJob],
+    current: &[SiteJob],
+    meta: &ClusterMetadata,
+    outbox: &mut Outbox,
+    now: u64,
+) {
+    for report in current {
+        let old_messages = find_report_on_same_job(previous, report).map(loss_messages).unwrap_or_default();
+        for message in loss_messages(report) {
+            if !old_messages.contains(message)
+                && let Some(job) = find_active_job_of_report(report, meta)
+            {
+                propose_site_loss_event(job, site, message, outbox, now);
+            }
+        }
+    }
+}
+
+fn propose_site_loss_event(job: &JobRecord, site: &str, site_message: &str, outbox: &mut Outbox, now: u64) {
+    let mut recent_events =
+        job.events.iter().filter(|event| event.kind == event_kind::LOSS && event.at_ms + HOUR_MS > now);
+    let site_event_count = recent_events.clone().filter(|event| event.message.starts_with(SITE_PREFIX)).count();
+    let message = if site_event_count < SITE_EVENTS_MAX {
+        format!("{SITE_PREFIX}{site}`: {site_message}")
+    } else {
+        MORE_SITES.to_string()
+    };
+
+    // An earlier leader may have recorded this message already.
+    if !recent_events.any(|event| event.message == message) {
+        outbox.propose_job_event(&job.id, event_kind::LOSS, message, now);
+    }
+}
+
+/// Sites know a job by its original id, assigned where the job was first submitted.
+fn find_active_job_of_report<'a>(report: &SiteJob, meta: &'a ClusterMetadata) -> Option<&'a JobRecord> {
+    meta.jobs
+        .values()
+        .find(|job| !job.state.has_ended() && job.offered().is_some_and(|(_, split)| split.job.0 == report.job))
+}
+
+fn find_report_on_same_job<'a>(reports: &'a [SiteJob], other: &SiteJob) -> Option<&'a SiteJob> {
+    reports.iter().find(|report| report.job == other.job)
+}
+
+pub fn loss_counts_or_zero(losses: &Option<Losses>) -> CounterValues {
+    losses.as_ref().map(Losses::counts).unwrap_or_default()
+}
+
+fn loss_messages(report: &SiteJob) -> &[String] {
+    report.losses.as_ref().map_or(&[], |losses| &losses.said)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report_with_losses(late_rows: u64, dropped_rows: u64) -> SiteJob {
+        let counted = Some(Losses { late_rows, said: vec!["late".into()], ..Losses::default() });
+        let kept = Some(Losses { dropped_rows, ..Losses::default() });
+        SiteJob { job: "a".into(), counted, kept, ..SiteJob::default() }
+    }
+
+    #[test]
+    fn totals_accumulate_across_counter_resets() {
+        let mut known: Vec<SiteJob> = Vec::new();
+        let mut sums = Vec::new();
+        for (late, dropped) in [(5, 0), (81, 0), (81, 7), (3, 7), (4, 9), (0, 9)] {
+            let mut now = vec![report_with_losses(late, dropped)];
+            accumulate_loss_totals(&known, &mut now);
+            let sum = now[0].losses.clone().expect("added up");
+            assert_eq!(sum.said, ["late"]);
+            sums.push((sum.late_rows, sum.dropped_rows));
+            known = now;
+        }
+        assert_eq!(sums, [(5, 0), (81, 0), (81, 7), (84, 7), (85, 9), (85, 9)]);
+        let mut older = vec![SiteJob { job: "a".into(), ..SiteJob::default() }];
+        accumulate_loss_totals(&known, &mut older);
+        assert_eq!(older, known, "a site with an older version is silent, and so is a job that starts again");
+        // The site's count of dropped rows falls from 9 to 1, as happens when new SQL gives the job a new send buffer.
+        // The total must not fall.
+        for (dropped, sum) in [(9, 9), (1, 9), (4, 12)] {
+            let mut now = vec![report_with_losses(2, dropped)];
+            accumulate_loss_totals(&older, &mut now);
+            assert_eq!(now[0].losses.as_ref().map(|losses| losses.dropped_rows), Some(sum));
+            older = now;
+        }
+    }
+
+    #[test]
+    fn totals_are_logged_when_doubled_or_after_a_reset() {
+        let (mut known, mut remembered, mut written) = (Vec::<SiteJob>::new(), Vec::<SiteJob>::new(), 0);
+        for late in (1..10_000).chain(1..100) {
+            let mut now = vec![report_with_losses(late, 0)];
+            accumulate_loss_totals(&known, &mut now);
+            if must_persist_loss_totals(&remembered, &now) {
+                (remembered, written) = (now.clone(), written + 1);
+            }
+            known = now;
+        }
+        assert_eq!(written, 15);
+    }
+}

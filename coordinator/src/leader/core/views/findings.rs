@@ -1,0 +1,192 @@
+//! Diagnoses the problems (findings) of jobs and machines for `efctl why` and the web UI. This module gathers the
+//! facts; most of the wording and the advice is in `crate::insight`.
+
+use super::ClusterView;
+use super::autoscaling::describe_autoscaler_advice;
+use super::losses::{WarningAudience, list_input_warnings};
+use crate::insight::bottleneck::JobLoad;
+use crate::insight::finding::{FindingSeverity, FindingSubject, needs_attention};
+use crate::insight::formatting::quoted;
+use crate::insight::job::JobDiagnosisInput;
+use crate::insight::{self, cluster};
+use crate::leader::core::job::JobExecution;
+use crate::leader::core::job::blocklist::WorkerFailures;
+use crate::leader::core::upgrades::find_latest_upgrade;
+use crate::meta::{JobRecord, JobState};
+use crate::stall::StallKind;
+use ef_proto::counters::Counter;
+use ef_proto::error::ErrorKind;
+use ef_proto::ids::WorkerId;
+use ef_proto::wire::generated::control::{Finding, Site};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of edge site problems of one kind that are listed in a job's diagnosis.
+pub(super) const SITE_FINDINGS_MAX: usize = 5;
+
+/// A site that was restored from an older state is reported for this long.
+const RESTORED_SITE_MS: u64 = 24 * 3_600_000;
+
+/// A failed job is reported for this long, unless a newer job has the same name.
+const FAILED_JOB_MS: u64 = 24 * 3_600_000;
+
+/// Grace period before a problem is reported: every job briefly waits for workers after submission, and a worker
+/// reconnects after a broken stream.
+const GRACE_MS: u64 = 3_000;
+
+impl ClusterView<'_> {
+    pub(super) fn diagnose_job(
+        &self,
+        job: &JobRecord,
+        load: Option<&JobLoad<'_>>,
+        site_findings: Vec<Finding>,
+        now: u64,
+    ) -> Vec<Finding> {
+        let execution = self.find_execution_if_active(job);
+        let explanation = self.explain_job_state(job);
+        let checkpoint_to_resume = if job.state == JobState::Failed { job.newest() } else { None };
+        let slow_clocks =
+            execution.iter().flat_map(|execution| execution.metrics.list_sites_with_slow_clocks(&execution.plan));
+
+        insight::job::findings(JobDiagnosisInput {
+            job: FindingSubject { about: "job", id: &job.id.0, name: &job.name },
+            state: job.state,
+            reason: if explanation.reason.is_empty() { &job.cause } else { &explanation.reason },
+            waits: explanation.stall_kind,
+            cause: self.classify_failure_or_stall(job),
+            is_changing: job.pending.is_some(),
+            checkpoint: checkpoint_to_resume.map(|checkpoint| job.checkpoint_path(checkpoint.epoch)),
+            loads: load,
+            losses: self.list_recent_losses(job, now),
+            input_warnings: execution.map(list_input_warnings).unwrap_or_default(),
+            model_warnings: self.list_model_warnings(job, WarningAudience::ThisCluster),
+            slow_clocks: slow_clocks.take(SITE_FINDINGS_MAX).collect(),
+            restored_sites: execution.map(|execution| list_recently_restored_sites(execution, now)).unwrap_or_default(),
+            sites: site_findings,
+            autoscale: execution.and_then(|execution| describe_autoscaler_advice(job, execution)),
+            plan: execution.map(|execution| &*execution.plan),
+        })
+    }
+
+    fn classify_failure_or_stall(&self, job: &JobRecord) -> ErrorKind {
+        if matches!(job.state, JobState::Failed | JobState::Restarting | JobState::Deploying) {
+            return job.failure_kind();
+        }
+
+        let stall = self.executions.get(&job.id).and_then(|execution| execution.stalls.current_stall());
+        stall.map_or(ErrorKind::Other, |stall| stall.cause)
+    }
+
+    /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
+    fn list_recent_losses(&self, job: &JobRecord, now: u64) -> Vec<(Counter, u64, Option<&str>)> {
+        let Some(execution) = self.find_execution_if_active(job) else { return Vec::new() };
+
+        let mut losses = Vec::new();
+        for counter in execution.diagnostics.iter_recently_grown_loss_counters(now) {
+            let first_bad_row = match counter {
+                Counter::BadRows | Counter::FailedFields => {
+                    execution.metrics.iter_loads().find_map(|load| load.first_bad.as_deref())
+                }
+                _ => None,
+            };
+            losses.push((counter, self.sum_job_losses(job).total.counts()[counter], first_bad_row));
+        }
+        losses
+    }
+
+    pub(super) fn should_show_finding_in_overview(&self, job: &JobRecord, finding: &Finding, now: u64) -> bool {
+        match job.state {
+            JobState::Failed => now < job.since_ms + FAILED_JOB_MS && !self.has_newer_job_with_same_name(job),
+            JobState::Pending if finding.kind == StallKind::Workers.name() => now >= job.since_ms + GRACE_MS,
+            _ => needs_attention(finding),
+        }
+    }
+
+    fn has_newer_job_with_same_name(&self, ended: &JobRecord) -> bool {
+        self.meta.jobs.values().any(|job| job.name == ended.name && job.submitted_at_ms > ended.since_ms)
+    }
+
+    pub(super) fn diagnose_workers_and_sites(&self, sites: &[Site], now: u64) -> Vec<Finding> {
+        let mut findings = self.diagnose_lost_workers(now);
+        findings.extend(self.diagnose_blocklisted_workers(now));
+        findings.extend(sites.iter().filter_map(|site| insight::sites::finding(site, &site.jobs, now)));
+        if let Some(upgrade) = find_latest_upgrade(self.meta) {
+            findings.extend(insight::upgrades::list_findings(upgrade, sites));
+        }
+
+        let worker_versions = self
+            .workers
+            .iter_connected()
+            .map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));
+        let site_versions = sites
+            .iter()
+            .filter(|site| site.is_connected())
+            .map(|site| (FindingSubject::named("site", &site.name), site.version.as_str()));
+        findings.extend(cluster::versions(env!("CARGO_PKG_VERSION"), worker_versions.chain(site_versions)));
+
+        for member in self.meta.access.members.values().filter(|member| !member.revoked) {
+            let holder = FindingSubject::named(member.role.name(), &member.name);
+            findings.extend(cluster::certificate(holder, member.issued_at_ms, member.expires_at_ms, now));
+        }
+        findings
+    }
+
+    /// Cordoned workers are not reported.
+    fn diagnose_lost_workers(&self, now: u64) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for (id, worker) in self.workers.iter().filter(|(id, _)| !self.meta.cordoned.contains(*id)) {
+            if worker.is_lost || (worker.session.is_none() && now >= worker.last_seen_ms + GRACE_MS) {
+                findings.push(cluster::lost_worker(&id.0, now.saturating_sub(worker.last_seen_ms)));
+            }
+        }
+
+        for id in self.list_missing_workers().iter().filter(|id| !self.meta.cordoned.contains(*id)) {
+            findings.push(cluster::lost_worker(&id.0, now.saturating_sub(self.leadership.elected_at_ms())));
+        }
+        findings
+    }
+
+    /// Reports the workers on which a job kept failing that has since completed a checkpoint elsewhere.
+    fn diagnose_blocklisted_workers(&self, now: u64) -> Vec<Finding> {
+        let mut findings = BTreeMap::new();
+        for job in self.iter_visible_jobs() {
+            let Some(JobExecution { blocklist, .. }) = self.find_execution_if_active(job) else { continue };
+
+            // A job that has failed on its present workers too was probably the cause itself.
+            let mut present_workers = job.regions.values().flat_map(|region| region.slots.keys());
+            if job.regions.is_empty() || present_workers.any(|worker| blocklist.has_failures_on(worker)) {
+                continue;
+            }
+
+            for (worker, failures) in blocklist.list_blocked_workers(now) {
+                let accepts_tasks = self.workers.is_connected(worker) && !self.meta.cordoned.contains(worker);
+                let has_recovered =
+                    job.newest().is_some_and(|checkpoint| checkpoint.completed_at_ms > failures.last_ms);
+                if accepts_tasks && has_recovered {
+                    findings.insert(worker, describe_failing_worker(worker, failures, job));
+                }
+            }
+        }
+        findings.into_values().collect()
+    }
+}
+
+fn describe_failing_worker(worker: &WorkerId, failures: &WorkerFailures, job: &JobRecord) -> Finding {
+    let WorkerFailures { count, error, .. } = failures;
+    let message = format!("Job `{}` has left worker `{worker}`, where it failed {count} times: {error}", job.name);
+    let remedy = "Check the worker's disk, memory and network. Cordon it to keep other jobs off it.";
+    let commands = [format!("efctl cordon {}", quoted(&worker.0))];
+
+    let subject = FindingSubject::named("worker", &worker.0);
+    subject.finds(FindingSeverity::Warning, "worker_fails", message, remedy, &commands)
+}
+
+fn list_recently_restored_sites(execution: &JobExecution, now: u64) -> Vec<&str> {
+    let sites: BTreeSet<&str> = execution
+        .metrics
+        .iter_loads()
+        .flat_map(|load| &load.absent)
+        .filter(|notice| notice.rewind.is_some() && now.abs_diff(notice.since_ms.unsigned_abs()) < RESTORED_SITE_MS)
+        .map(|notice| notice.site.as_str())
+        .collect();
+    sites.into_iter().take(SITE_FINDINGS_MAX).collect()
+}

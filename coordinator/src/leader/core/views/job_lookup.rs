@@ -1,0 +1,137 @@
+//! Finds the job that a request names, and checks that the request is allowed in the job's state. An `action` is the
+//! verb for error messages, as in "cannot rescale job `a`".
+
+use super::ClusterView;
+use crate::leader::core::job::JobExecution;
+use crate::meta::{JobRecord, JobState, PlanBasis};
+use ef_proto::error::{Error, ErrorCode};
+use ef_proto::ids::JobId;
+use ef_proto::plan::{Plan, PlanOperator};
+use std::sync::Arc;
+
+impl<'a> ClusterView<'a> {
+    /// Among jobs with the same name, prefers the newest active one, and otherwise the newest.
+    pub fn find_job(&self, id_or_name: &str) -> Result<&'a JobRecord, Error> {
+        if let Some(job) = self.meta.jobs.get(&JobId(id_or_name.to_string()))
+            && self.caller.sees(&job.name)
+        {
+            return Ok(job);
+        }
+
+        self.meta
+            .jobs
+            .values()
+            .filter(|job| job.name == id_or_name && self.caller.sees(&job.name))
+            .max_by_key(|job| (!job.state.has_ended(), job.submitted_at_ms, &job.id))
+            .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{id_or_name}`")))
+    }
+
+    pub fn find_active_job(&self, id_or_name: &str) -> Result<&'a JobRecord, Error> {
+        let job = self.find_job(id_or_name)?;
+        if job.state.has_ended() {
+            let message = format!("job `{}` ({}) is {} already", job.name, job.id, job.state.name());
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+        Ok(job)
+    }
+
+    pub fn find_job_in_state(
+        &self,
+        id_or_name: &str,
+        states: &[JobState],
+        action: &str,
+    ) -> Result<&'a JobRecord, Error> {
+        let job = self.find_active_job(id_or_name)?;
+        if states.contains(&job.state) {
+            return Ok(job);
+        }
+
+        let accepted: Vec<&str> = states.iter().map(|state| state.name()).collect();
+        let reason = if job.reason.is_empty() { String::new() } else { format!(" ({})", job.reason) };
+        let message = format!(
+            "cannot {action} job `{}`: it is {}{reason}; it must be {}",
+            job.name,
+            job.state.name(),
+            accepted.join(" or ")
+        );
+        Err(Error::new(ErrorCode::Conflict, message))
+    }
+
+    /// The jobs that the caller may see, excluding preview jobs (trial runs of SQL) that have ended.
+    pub(super) fn iter_visible_jobs(&self) -> impl Iterator<Item = &'a JobRecord> {
+        self.meta
+            .jobs
+            .values()
+            .filter(|job| self.caller.sees(&job.name) && !(job.id.is_preview() && job.state.has_ended()))
+    }
+
+    pub(super) fn find_execution_if_active(&self, job: &JobRecord) -> Option<&'a JobExecution> {
+        if job.state.has_ended() { None } else { self.executions.get(&job.id) }
+    }
+
+    /// Returns a job's plan, even if the job ended under an earlier leader.
+    pub fn load_plan(&self, job: &JobRecord) -> Result<Arc<Plan>, Error> {
+        match self.executions.get(&job.id) {
+            Some(execution) => Ok(execution.plan.clone()),
+            None => Plan::decode(&job.plan).map(Arc::new),
+        }
+    }
+
+    /// Rejects a checkpoint or savepoint request for a job that runs entirely at edge sites.
+    pub fn check_job_has_local_operators(&self, job: &JobRecord, action: &str) -> Result<(), Error> {
+        if self.executions.get(&job.id).is_some_and(JobExecution::runs_only_at_sites) {
+            let message = format!("cannot {action} job `{}`: it has no operators here; sites run all of it", job.name);
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+        Ok(())
+    }
+
+    /// Rejects a rescale or SQL change while another is pending, because the failover regions to redeploy are found by
+    /// comparing the new plan with the current one.
+    pub fn check_no_plan_change_pending(&self, job: &JobRecord) -> Result<(), Error> {
+        if job.id.is_preview() {
+            let message = format!("job `{}` is a preview, which cannot be changed", job.id);
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+
+        let is_proposed = self.executions.get(&job.id).is_some_and(|execution| execution.change.is_proposed());
+        let detail = match &job.pending {
+            Some(pending) if pending.rescale.is_some() => format!(": {}", pending.message),
+            _ if is_proposed => String::new(),
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorCode::Conflict, format!("job `{}` is being changed already{detail}", job.name)))
+    }
+
+    /// Rejects a change that was planned for `basis` if the job has been changed since, or is about to roll back. The
+    /// plan would undo the other change.
+    pub fn check_job_unchanged_since_planning(&self, job_id: &JobId, basis: &PlanBasis) -> Result<(), Error> {
+        let job = self.find_active_job(&job_id.0)?;
+        self.check_no_plan_change_pending(job)?;
+
+        let is_redeploying = self.executions.get(&job.id).is_some_and(|execution| execution.change.is_redeploying());
+        let may_roll_back = is_redeploying && job.before.is_some();
+        if PlanBasis::of(job) != *basis || may_roll_back {
+            let message = format!("job `{}` was changed while this change was being planned; try again", job.name);
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+        Ok(())
+    }
+}
+
+/// At a site, rejects a change to a job that belongs to the parent coordinator.
+pub fn check_job_not_owned_by_parent(job: &JobRecord, action: &str) -> Result<(), Error> {
+    let Some(parent_job) = job.above() else { return Ok(()) };
+    let message = format!(
+        "cannot {action} job `{}` here: it is a part of job `{parent_job}` of this site's parent coordinator; \
+         {action} it there",
+        job.name
+    );
+    Err(Error::new(ErrorCode::Conflict, message))
+}
+
+pub fn find_operator_by_id<'a>(plan: &'a Plan, id: &str) -> Result<&'a PlanOperator, Error> {
+    plan.operators.iter().find(|operator| operator.id.to_string() == id).ok_or_else(|| {
+        Error::new(ErrorCode::NotFound, format!("job `{}` has no operator with the id `{id}`", plan.name))
+    })
+}

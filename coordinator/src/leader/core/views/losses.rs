@@ -1,0 +1,118 @@
+//! Adds up the rows that a job has dropped without a result, here and at its sites, and collects the warnings about
+//! its inputs and ML models.
+
+use super::ClusterView;
+use crate::leader::core::job::JobExecution;
+use crate::leader::core::job::notices::NOTICE_ROWS_MIN;
+use crate::leader::core::outbox::event_kind;
+use crate::leader::core::sites::loss_counts_or_zero;
+use crate::losses::select_warnings;
+use crate::meta::JobRecord;
+use ef_proto::counters::Counter;
+use ef_proto::features::Feature;
+use ef_proto::plan::OperatorKind;
+use ef_proto::rpc::InputWarning;
+use ef_proto::wire::generated::control::Losses;
+
+/// Maximum number of job events about lost rows that are forwarded to the parent coordinator.
+const FORWARDED_EVENTS_MAX: usize = 4;
+
+const MODEL_WARNINGS_MAX: usize = 8;
+
+/// The counts of a job's lost rows.
+pub(super) struct JobLosses {
+    pub total: Losses,
+    /// The counts that survive a leader change: rows lost at edge sites or dropped from send buffers. None until every
+    /// subtask and site has reported, because a lower total would look like a counter reset.
+    pub durable: Option<Losses>,
+}
+
+/// Where a warning is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WarningAudience {
+    ThisCluster,
+    /// The warning may be forwarded to another tier.
+    Parent,
+}
+
+impl ClusterView<'_> {
+    pub(super) fn sum_job_losses(&self, job: &JobRecord) -> JobLosses {
+        let execution = self.executions.get(&job.id);
+        let parts = self.sites.list_sites_of_job(job);
+
+        let mut durable = loss_counts_or_zero(&job.deleted_losses);
+        for load in execution.iter().flat_map(|execution| execution.metrics.iter_loads()) {
+            durable[Counter::DroppedRows] += load.backlog.map_or(0, |backlog| backlog.dropped_rows);
+        }
+        for losses in parts.iter().filter_map(|part| part.report?.losses.as_ref()) {
+            durable.add(&losses.counts());
+        }
+
+        let mut total = execution.map(|execution| execution.metrics.count_lost_rows()).unwrap_or_default();
+        total.add(&durable);
+
+        let have_subtasks_reported =
+            execution.is_some_and(|execution| execution.metrics.have_all_subtasks_reported(&execution.plan));
+        let awaits_site_reports = self.sites.is_in_reconnect_grace_period()
+            && parts.iter().any(|part| !self.sites.has_reported_jobs(part.site));
+        let model_warnings = self.list_model_warnings(job, WarningAudience::Parent);
+
+        JobLosses {
+            total: Losses { said: list_latest_loss_messages(job), model_warnings, ..Losses::new(&total) },
+            durable: if have_subtasks_reported && !awaits_site_reports { Some(Losses::new(&durable)) } else { None },
+        }
+    }
+
+    /// The current problems of a job's learners, such as a version that is held back. Each warning is a line with the
+    /// problem and a line with its remedy.
+    pub(super) fn list_model_warnings(&self, job: &JobRecord, audience: WarningAudience) -> Vec<String> {
+        if !Feature::Learning.is_built() {
+            return Vec::new();
+        }
+        let Some(execution) = self.find_execution_if_active(job) else { return Vec::new() };
+
+        let mut warnings = Vec::new();
+        for operator in &execution.plan.operators {
+            let OperatorKind::Learn(learn) = &operator.kind else { continue };
+            let loads = execution.metrics.iter_operator_loads(operator.id);
+            for InputWarning { subject, detail, remedy, .. } in loads.flat_map(|load| &load.warnings) {
+                // Only the details can have values of rows.
+                let is_withheld = audience == WarningAudience::Parent && mentions_residency_options(job);
+                let detail = if is_withheld { "`efctl why` at the site has the details" } else { detail };
+                warnings.push(format!("Model `{}`: {subject}: {detail}.\n{remedy}", learn.model.name));
+            }
+        }
+
+        for part in self.sites.list_sites_of_job(job) {
+            let Some(losses) = part.report.and_then(|report| report.losses.as_ref()) else { continue };
+            warnings.extend(losses.model_warnings.iter().map(|warning| format!("Site `{}`: {warning}", part.site)));
+        }
+
+        warnings.truncate(MODEL_WARNINGS_MAX);
+        warnings
+    }
+}
+
+/// The lasting problems of the job's inputs, each with its table.
+pub(super) fn list_input_warnings(execution: &JobExecution) -> Vec<(&str, &InputWarning)> {
+    let mut warnings = Vec::new();
+    for operator in &execution.plan.operators {
+        let OperatorKind::Source(source) = &operator.kind else { continue };
+        let loads: Vec<_> = execution.metrics.iter_operator_loads(operator.id).collect();
+        for warning in select_warnings(&loads, NOTICE_ROWS_MIN) {
+            warnings.push((source.table.as_str(), warning));
+        }
+    }
+    warnings
+}
+
+fn list_latest_loss_messages(job: &JobRecord) -> Vec<String> {
+    let events = job.events.iter().filter(|event| event.kind == event_kind::LOSS);
+    let older_count = events.clone().count().saturating_sub(FORWARDED_EVENTS_MAX);
+    events.skip(older_count).map(|event| event.message.clone()).collect()
+}
+
+/// Whether values of the job's rows may have to stay in their tier. Plans do not keep these options.
+fn mentions_residency_options(job: &JobRecord) -> bool {
+    job.vars.values().chain([&job.sql]).any(|sql| sql.to_ascii_lowercase().contains("residency."))
+}

@@ -1,0 +1,78 @@
+//! The queries of `efctl apply`, whose rules are in `crate::apply`, and of the management of sites.
+
+use super::ClusterView;
+use crate::apply::{self, ApplyContext, ApplyStep};
+use crate::leader::core::leadership::is_feature_level_supported;
+use crate::leader::mailbox::ApplyDecision;
+use crate::meta::JobRecord;
+use ef_proto::error::{Error, ErrorCode};
+use ef_proto::wire::generated::control::JobSpec;
+
+impl ClusterView<'_> {
+    pub fn check_management_commands_supported(&self) -> Result<(), Error> {
+        if self.meta.group.members.is_empty() || is_feature_level_supported(self.meta, 3) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))
+    }
+
+    /// Decides what brings the job with this name closer to its specification. Without a specification, the job is
+    /// removed if it is in `pruned`.
+    pub fn decide_next_apply_step(
+        &self,
+        owner: &str,
+        name: &str,
+        spec: Option<&JobSpec>,
+        pruned: &[String],
+        now: u64,
+    ) -> Result<ApplyDecision, Error> {
+        if self.config.alone || !self.caller.sees(name) {
+            let reason =
+                if self.config.alone { "`efctl run` runs only its own job" } else { "the token is for other jobs" };
+            return Err(Error::new(ErrorCode::Denied, format!("cannot apply `{name}`: {reason}")));
+        }
+
+        let owned_job = self.meta.jobs.values().find(|job| job.name == name && is_owned_by(job, owner));
+        let step = match (spec, owned_job) {
+            (Some(spec), _) => apply::next_step(&ApplyContext { meta: self.meta, owner, pruned, now }, spec),
+            (None, Some(job)) if pruned.contains(&job.name) => apply::removal(job, now),
+            (None, _) => ApplyStep::Done(String::new()),
+        };
+
+        let job = self.meta.specified(name);
+        Ok(ApplyDecision { step, job: job.map(|job| self.summarize_job(job)), text: job.map(JobRecord::text) })
+    }
+
+    pub fn list_names_of_owned_jobs(&self, owner: &str) -> Vec<String> {
+        self.meta
+            .jobs
+            .values()
+            .filter(|job| is_owned_by(job, owner) && self.caller.sees(&job.name))
+            .map(|job| job.name.clone())
+            .collect()
+    }
+
+    /// Whether any job has columns that must stay in this tier, or errors that may quote an image that must.
+    pub fn has_job_with_residency_rules(&self) -> bool {
+        if self.meta.jobs.values().any(mentions_residency_columns) {
+            return true;
+        }
+
+        let mut plans = self.meta.jobs.values().filter_map(|job| self.load_plan(job).ok());
+        plans.any(|plan| plan.operators.iter().any(|operator| plan.has_withheld_errors(operator.id)))
+    }
+}
+
+fn is_owned_by(job: &JobRecord, owner: &str) -> bool {
+    job.ownership.as_ref().is_some_and(|ownership| ownership.owner == owner)
+}
+
+/// Plans do not keep the option, so this searches the SQL. A mention in a comment only withholds more than is needed.
+fn mentions_residency_columns(job: &JobRecord) -> bool {
+    let previous_sql = job.before.as_ref().and_then(|previous| previous.text.as_ref()).map(|revision| &revision.sql);
+    job.vars
+        .values()
+        .chain([&job.sql])
+        .chain(previous_sql)
+        .any(|sql| sql.to_ascii_lowercase().contains("residency.columns"))
+}

@@ -1,0 +1,98 @@
+//! Describes sites, and the streams of rows between a site and its parent.
+
+use super::ClusterView;
+use super::workers::find_worker_of_subtask;
+use crate::leader::core::job::JobExecution;
+use crate::leader::mailbox::StreamSourceLocation;
+use ef_proto::compact::CompactCollect;
+use ef_proto::connector::SourceConnector;
+use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
+use ef_proto::ids::JobId;
+use ef_proto::plan::{OperatorKind, PlanOperator};
+use ef_proto::rpc::SinkBacklog;
+use ef_proto::wire::generated::control::{ListSitesResponse, Site, TableCopy};
+use std::collections::BTreeMap;
+
+impl ClusterView<'_> {
+    pub fn list_sites(&self, now: u64) -> Vec<Site> {
+        let mut sites = self.sites.describe_all_sites(self.caller, now);
+        if CLUSTER {
+            for site in &mut sites {
+                site.release = self.upgrades.describe_site_release(&site.name, self.meta);
+            }
+        }
+        sites
+    }
+
+    pub fn list_existing_and_deleted_sites(&self, now: u64) -> ListSitesResponse {
+        let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
+        ListSitesResponse { sites: self.list_sites(now), deleted }
+    }
+
+    /// Finds the worker that runs the source that reads this stream from sites, or the sink that publishes it to them.
+    pub fn locate_stream_endpoint(&self, stream: &str) -> Result<StreamSourceLocation, Error> {
+        for (job_id, execution) in self.executions.iter().filter(|(_, execution)| !execution.is_over()) {
+            let endpoint = execution.plan.operators.iter().find(|operator| is_endpoint_of_stream(operator, stream));
+            let Some(operator) = endpoint else { continue };
+
+            let worker_id = self
+                .meta
+                .jobs
+                .get(job_id)
+                .and_then(|job| find_worker_of_subtask(job, &execution.tasks, operator.id, 0));
+            let Some(worker) = worker_id.and_then(|id| self.workers.get(id)) else {
+                let message = format!("the source of stream `{stream}` is not deployed yet");
+                return Err(Error::new(ErrorCode::Unavailable, message));
+            };
+
+            return Ok(match worker.hello.data_address.as_str() {
+                "" => StreamSourceLocation::Here,
+                address => StreamSourceLocation::Worker(address.to_string()),
+            });
+        }
+
+        // No job here has the stream, so it belongs to an ancestor coordinator.
+        Ok(StreamSourceLocation::Above)
+    }
+
+    /// For each job at this edge site, the backlog of rows not yet sent to the parent coordinator.
+    pub fn list_job_backlogs(&self) -> BTreeMap<JobId, SinkBacklog> {
+        self.executions
+            .iter()
+            .filter_map(|(id, execution)| Some((id.clone(), unsent_backlog(execution)?)))
+            .compact_collect()
+    }
+}
+
+fn is_endpoint_of_stream(operator: &PlanOperator, stream: &str) -> bool {
+    let OperatorKind::Source(source) = &operator.kind else { return operator.kind.published_stream() == Some(stream) };
+    matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.stream == stream && bridge.listen.is_empty())
+}
+
+/// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.
+pub(super) fn unsent_backlog(execution: &JobExecution) -> Option<SinkBacklog> {
+    if execution.is_over() { None } else { execution.metrics.total_sink_backlog() }
+}
+
+/// The status of the job's copies of tables that the parent broadcasts to its sites.
+pub(super) fn list_broadcast_table_copies(execution: &JobExecution) -> Vec<TableCopy> {
+    if execution.is_over() {
+        return Vec::new();
+    }
+
+    let mut copies = Vec::new();
+    for operator in &execution.plan.operators {
+        let Some(table) = operator.kind.copied_table() else { continue };
+        let mut copy = TableCopy { table: table.to_owned(), ..TableCopy::default() };
+
+        if let Some(status) = execution.metrics.iter_operator_loads(operator.id).next().and_then(|load| load.copy) {
+            copy.rows = status.rows;
+            copy.checksum = format!("{:016x}", status.checksum);
+            copy.changed_ms = status.changed_ms.max(0) as u64;
+            copy.current_until_ms = status.current_until_ms.map_or(0, |ms| ms.max(1) as u64);
+        }
+        copies.push(copy);
+    }
+    copies
+}
