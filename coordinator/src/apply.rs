@@ -107,27 +107,27 @@ fn rollback_of<'a>(job: &'a JobRecord, spec: &JobSpec) -> Option<&'a str> {
     }
 }
 
-#[deprecated(note = "RENAME next_step decide_next_apply_step")]
-pub fn next_step(context: &ApplyContext<'_>, spec: &JobSpec) -> ApplyStep {
+pub fn decide_next_apply_step(context: &ApplyContext<'_>, spec: &JobSpec) -> ApplyStep {
     let ownership = JobOwnership { owner: context.owner.into(), uid: spec.uid.clone(), attempt: None };
     let Some(job) = context.meta.specified(&spec.name) else {
-        return start::JobStart { context, spec, ownership, owned: None }.decide();
+        return start::JobStart { context, spec, ownership, owned: None }.decide_start_step();
     };
 
     match job.ownership.as_deref() {
         Some(other) if other.owner != context.owner => {
             ApplyStep::Refuse(format!("job `{}` has this name, and is managed by `{}`", job.id, other.owner))
         }
-        _ if job.state.has_ended() => start::JobStart { context, spec, ownership, owned: Some(job) }.decide(),
+        _ if job.state.has_ended() => {
+            start::JobStart { context, spec, ownership, owned: Some(job) }.decide_start_step()
+        }
         Some(other) if other.uid == spec.uid => while_active(job, spec, ownership, context.now),
         _ => ApplyStep::Own { job: job.id.clone(), ownership: Some(ownership) },
     }
 }
 
 /// The next step for a job that is suspended, or whose specification is gone. It keeps its state in either case.
-#[deprecated(note = "RENAME removal decide_removal_step")]
-pub fn removal(job: &JobRecord, now: u64) -> ApplyStep {
-    let was_recently_healthy = job.newest().is_some_and(|it| now < it.completed_at_ms + STOP_MS / 10);
+pub fn decide_removal_step(job: &JobRecord, now: u64) -> ApplyStep {
+    let was_recently_healthy = job.latest_checkpoint().is_some_and(|it| now < it.completed_at_ms + STOP_MS / 10);
     match job.state {
         _ if job.state.has_ended() => ApplyStep::Own { job: job.id.clone(), ownership: None },
         JobState::Running if plan_of(job).is_some_and(|plan| !plan.operators.is_empty()) => {
@@ -172,7 +172,7 @@ fn while_active(job: &JobRecord, spec: &JobSpec, ownership: JobOwnership, now: u
     let id = job.id.clone();
     let must_end = spec.suspended || spec.ignore_state_of.contains(&id.0);
     if must_end && job.state != JobState::Running {
-        return removal(job, now);
+        return decide_removal_step(job, now);
     }
     if let Some(pending) = job.pending.as_ref().filter(|pending| pending.rescale.is_some()) {
         return ApplyStep::Wait(format!("{}, after the next checkpoint", pending.message));
@@ -185,7 +185,7 @@ fn while_active(job: &JobRecord, spec: &JobSpec, ownership: JobOwnership, now: u
         _ if job.before.is_some() && (is_current || must_end) => {
             ApplyStep::Wait(format!("revision {} waits for its first checkpoint", job.revision))
         }
-        _ if must_end => removal(job, now),
+        _ if must_end => decide_removal_step(job, now),
         _ if !is_current => match rollback_of(job, spec) {
             Some(reason) => ApplyStep::Refuse(format!(
                 "the job has gone back to revision {}, and this SQL is not tried again until it changes: {reason}",
@@ -223,7 +223,7 @@ mod tests {
     }
 
     fn decide(meta: &ClusterMetadata, spec: &JobSpec) -> ApplyStep {
-        next_step(&ApplyContext { meta, owner: "git", pruned: &[], now: 0 }, spec)
+        decide_next_apply_step(&ApplyContext { meta, owner: "git", pruned: &[], now: 0 }, spec)
     }
 
     /// The command for the next step of `spec`, which must be a submission, and where that starts from.
@@ -316,8 +316,14 @@ mod tests {
     fn removal_never_waits_for_ever() {
         let job = JobId("a".into());
         for state in [JobState::Pending, JobState::Deploying, JobState::Restarting, JobState::Stopping] {
-            assert_eq!(removal(&with_job(state).jobs[&job], STOP_MS), ApplyStep::Suspend { job: job.clone() });
+            assert_eq!(
+                decide_removal_step(&with_job(state).jobs[&job], STOP_MS),
+                ApplyStep::Suspend { job: job.clone() }
+            );
         }
-        assert!(matches!(removal(&with_job(JobState::Stopping).jobs[&job], STOP_MS - 1), ApplyStep::Wait(_)));
+        assert!(matches!(
+            decide_removal_step(&with_job(JobState::Stopping).jobs[&job], STOP_MS - 1),
+            ApplyStep::Wait(_)
+        ));
     }
 }

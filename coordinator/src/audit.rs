@@ -70,8 +70,7 @@ impl AuditChainHead {
 }
 
 /// Parses an audit log line and returns the kind of change and what it acts on, such as `cancel` and a job name.
-#[deprecated(note = "RENAME subject parse_action_and_target")]
-pub fn subject(line: &str) -> (String, String) {
+pub fn parse_action_and_target(line: &str) -> (String, String) {
     serde_json::from_str(line).map(|line: Line| (line.what, line.on)).unwrap_or_default()
 }
 
@@ -160,8 +159,7 @@ impl AuditLog {
     }
 
     /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`AuditLog::sync`].
-    #[deprecated(note = "RENAME write append_audit_line")]
-    pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
+    pub fn append_audit_line(&mut self, index: u64, line: &str) -> Result<(), Error> {
         match &mut self.gap {
             Some(gap) if gap.later.len() < LATER_MAX => gap.later.push((index, line.into())),
             _ => {
@@ -285,7 +283,7 @@ mod tests {
             let author = AuditAuthor { name: format!("anna{index}"), call: "c".into(), at_ms: index };
             let line = head.extend(index, &author, &json!({ "cancel": { "job": "hot", "sql": "secret" } }));
             assert!(!line.contains("secret"), "{line}");
-            audit.write(index, &line).expect("writable");
+            audit.append_audit_line(index, &line).expect("writable");
         }
         head
     }
@@ -336,7 +334,9 @@ mod tests {
         let mut audit = AuditLog::open(&own).expect("writable");
         audit.expect_lines(&snapshot);
         let whole = std::fs::read_to_string(&peer).expect("readable");
-        (8..).zip(whole.lines().skip(7)).for_each(|(index, line)| audit.write(index, line).expect("writable"));
+        (8..)
+            .zip(whole.lines().skip(7))
+            .for_each(|(index, line)| audit.append_audit_line(index, line).expect("writable"));
         while let Some(after) = audit.missing_after() {
             let (lines, cut_at) = lines_after(&peer, after, 200).expect("readable");
             audit.fill(&lines, cut_at.unwrap_or(head.index)).expect("writable");

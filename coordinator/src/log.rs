@@ -49,8 +49,7 @@ pub trait DecisionLog: Send + Sync {
     fn compact(&self, index: u64, state: Bytes);
 
     /// The operations of a log that can have several members.
-    #[deprecated(note = "RENAME replicated as_replicated_log")]
-    fn replicated(&self) -> Option<&dyn ReplicatedLog> {
+    fn as_replicated_log(&self) -> Option<&dyn ReplicatedLog> {
         None
     }
 }
@@ -61,14 +60,11 @@ pub trait ReplicatedLog {
     fn is_sole_voter(&self) -> bool;
 
     /// Asks a majority whether this node is still the leader. The answer is a `Confirmed` or a `Follower` output.
-    #[deprecated(note = "RENAME confirm request_leadership_confirmation")]
-    fn confirm(&self, term: u64, round: u64);
+    fn request_leadership_confirmation(&self, term: u64, round: u64);
 
     /// Changes the log's members step by step, until they are these.
-    #[deprecated(note = "RENAME reconfigure reconfigure_members")]
-    fn reconfigure(&self, term: u64, members: LogMembers);
+    fn reconfigure_members(&self, term: u64, members: LogMembers);
 
     /// Ends this node's leadership, so that an election follows.
-    #[deprecated(note = "RENAME resign resign_leadership")]
-    fn resign(&self, term: u64);
+    fn resign_leadership(&self, term: u64);
 }

@@ -24,8 +24,7 @@ pub struct LossNotice {
 }
 
 /// Returns the warnings about lost rows for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
-#[deprecated(note = "RENAME notices list_lost_row_notices")]
-pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNotice> {
+pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNotice> {
     let mut notices = Vec::new();
     for op in &plan.operators {
         let mine: Vec<&SubtaskLoad> = loads.iter().copied().filter(|load| load.subtask.operator == op.id).collect();
@@ -225,7 +224,7 @@ mod tests {
     }
 
     fn messages(loads: &[SubtaskLoad], rows_min: u64) -> Vec<String> {
-        let notices = notices(&plan(), &loads.iter().collect::<Vec<_>>(), rows_min);
+        let notices = list_lost_row_notices(&plan(), &loads.iter().collect::<Vec<_>>(), rows_min);
         assert!(notices.iter().all(|notice| notice.message.starts_with(&notice.key)));
         notices.into_iter().map(|notice| notice.message).collect()
     }
@@ -237,7 +236,10 @@ mod tests {
         window.phase = AggregationPhase::Global;
         let messages = |late_rows| -> Vec<String> {
             let loads = [load(2, 10), load(5, 0).with(Counter::LateRows, late_rows)];
-            notices(&plan, &loads.iter().collect::<Vec<_>>(), 100).into_iter().map(|notice| notice.message).collect()
+            list_lost_row_notices(&plan, &loads.iter().collect::<Vec<_>>(), 100)
+                .into_iter()
+                .map(|notice| notice.message)
+                .collect()
         };
         assert_eq!(messages(4), Vec::<String>::new());
         assert_eq!(messages(540), ["late rows of table `b`: 540 are in no window (op 5)"]);
@@ -251,7 +253,7 @@ mod tests {
         plan.operators[4].kind = OperatorKind::Over(sort);
         let first_late = Some(LateRow { window_end_ms: 1_000, event_time_ms: 3_500 });
         let loads = [load(2, 10), SubtaskLoad { first_late, ..load(5, 0).with(Counter::LateRows, 4) }];
-        let notices = notices(&plan, &loads.iter().collect::<Vec<_>>(), 0);
+        let notices = list_lost_row_notices(&plan, &loads.iter().collect::<Vec<_>>(), 0);
         let text = "late rows of table `b`: 4 of 10 arrived after newer rows had been emitted (op 5); the first late row had the \
                     time 1970-01-01 00:00:01, and event time was at 1970-01-01 00:00:03.500; a greater delay in WATERMARK \
                     FOR keeps such rows";

@@ -26,7 +26,7 @@ mod state_mapping;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use describe::{contents, describe};
+pub use describe::{describe_manifest, summarize_operator_state};
 pub use shared::{describe_expulsion, fence_path};
 
 type Result<T> = std::result::Result<T, Error>;
@@ -55,7 +55,7 @@ struct ExclusiveClaim {
 
 impl ManifestStore {
     /// Opens a job's checkpoint directory, `jobs/<job>`, exclusively. On a file system a lock keeps other processes
-    /// out; in an object store a numbered claim (incarnation) fences them off, see [`ManifestStore::put`].
+    /// out; in an object store a numbered claim (incarnation) fences them off, see [`ManifestStore::write_manifest`].
     pub fn open(state: &StoreRoot, job: JobId) -> Result<ManifestStore> {
         let shared = ManifestStore::open_shared(state, job)?;
         let lock = shared.root.local.as_ref().map(|local| lock(&local.join("lock"))).transpose()?;
@@ -73,8 +73,7 @@ impl ManifestStore {
 
     /// Writes a checkpoint's manifest durably. Idempotent. Fails with [`ErrorCode::Conflict`] if the epoch already has a
     /// different manifest, or if another process has claimed the job and fenced this one off.
-    #[deprecated(note = "RENAME put write_manifest")]
-    pub async fn put(&self, manifest: &Manifest) -> Result<()> {
+    pub async fn write_manifest(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
         self.create(&path::manifest(manifest.epoch), manifest.encode()).await?;
         // After writing the manifest, check again that no other process has taken over the job. A new owner lists
@@ -100,8 +99,7 @@ impl ManifestStore {
     }
 
     /// The epochs of all manifests in ascending order, including unreadable ones.
-    #[deprecated(note = "RENAME list list_manifest_epochs")]
-    pub async fn list(&self) -> Result<Vec<Epoch>> {
+    pub async fn list_manifest_epochs(&self) -> Result<Vec<Epoch>> {
         let mut epochs: Vec<Epoch> =
             self.root.names("chk").await?.iter().filter_map(|name| path::manifest_epoch(name)).collect();
         epochs.compact_sort();
@@ -109,13 +107,13 @@ impl ManifestStore {
     }
 
     /// Reads the manifest of the latest checkpoint. Call it only after this process has fenced off earlier ones (see
-    /// [`ManifestStore::put`]). An unreadable manifest is an error.
+    /// [`ManifestStore::write_manifest`]). An unreadable manifest is an error.
     pub async fn latest(&self) -> Result<Option<Manifest>> {
-        let epochs = self.list().await?;
+        let epochs = self.list_manifest_epochs().await?;
         if self.root.local.is_some() {
             // With a file lock there is only one writer at a time, so the checkpoint with the highest id (epoch) is the latest.
             return match epochs.last() {
-                Some(newest) => Ok(Some(self.get(*newest).await?)),
+                Some(newest) => Ok(Some(self.read_manifest(*newest).await?)),
                 None => Ok(None),
             };
         }
@@ -124,7 +122,7 @@ impl ManifestStore {
         // with a higher epoch whose rows were never committed.
         let mut newest: Option<Manifest> = None;
         for epoch in epochs {
-            let manifest = self.get(epoch).await?;
+            let manifest = self.read_manifest(epoch).await?;
             if newest.as_ref().is_none_or(|m| (m.incarnation, m.epoch) < (manifest.incarnation, manifest.epoch)) {
                 newest = Some(manifest);
             }
@@ -132,23 +130,21 @@ impl ManifestStore {
         Ok(newest)
     }
 
-    #[deprecated(note = "RENAME get read_manifest")]
-    pub async fn get(&self, epoch: Epoch) -> Result<Manifest> {
+    pub async fn read_manifest(&self, epoch: Epoch) -> Result<Manifest> {
         let name = path::manifest(epoch);
         decode(&self.root.read(&name).await?, epoch, &self.root.show(&name))
     }
 
     /// The highest epoch of any object in the store, including failed checkpoints. New epochs must be higher.
     pub async fn highest_epoch(&self) -> Result<Option<Epoch>> {
-        let completed = self.list().await?.last().copied();
+        let completed = self.list_manifest_epochs().await?.last().copied();
         let tried =
             self.root.names("shared").await?.iter().filter_map(|name| path::state_file_origin(name)).map(|o| o.1).max();
         Ok(completed.max(tried))
     }
 
     /// Records that the job has ended with this checkpoint and that its sinks have committed everything.
-    #[deprecated(note = "RENAME finish mark_job_finished")]
-    pub async fn finish(&self, epoch: Epoch) -> Result<()> {
+    pub async fn mark_job_finished(&self, epoch: Epoch) -> Result<()> {
         self.create(&finished(epoch), Bytes::new()).await
     }
 
@@ -160,8 +156,7 @@ impl ManifestStore {
 
     /// Takes over the job by exclusively creating the next numbered claim (incarnation) in the store. `nonce`
     /// identifies this process, so that it recognizes its own claim if the store's response was lost.
-    #[deprecated(note = "RENAME next_incarnation claim_next_incarnation")]
-    pub async fn next_incarnation(&self, nonce: u64) -> Result<Incarnation> {
+    pub async fn claim_next_incarnation(&self, nonce: u64) -> Result<Incarnation> {
         let mut claimed = match &self.claim {
             Some(claim) => Some(claim.incarnation.lock().await),
             None => None,
@@ -258,7 +253,7 @@ pub async fn unfinished_jobs(state: &StoreRoot) -> Result<Vec<JobId>> {
     let mut unfinished = Vec::new();
     for job in jobs(state).await? {
         let store = ManifestStore::open_shared(state, job.clone())?;
-        if let Some(epoch) = store.list().await?.last()
+        if let Some(epoch) = store.list_manifest_epochs().await?.last()
             && !store.is_finished(*epoch).await?
         {
             unfinished.push(job);

@@ -96,8 +96,7 @@ impl StallKind {
 }
 
 /// The stall reason of a failed job that will restart.
-#[deprecated(note = "RENAME failure stall_reason_for_failure")]
-pub fn failure(message: &str, cause: ErrorKind) -> StallReason {
+pub fn stall_reason_for_failure(message: &str, cause: ErrorKind) -> StallReason {
     let kind = if cause == ErrorKind::DiskFull { StallKind::Disk } else { StallKind::Failure };
     StallReason::new(kind, "failure", message.into()).caused_by(cause)
 }
@@ -126,8 +125,7 @@ impl StallReason {
 }
 
 /// Formats a time for a stall message: `2026-03-14 06:59:00`, in UTC.
-#[deprecated(note = "RENAME since format_stall_time")]
-pub fn since(ms: u64) -> String {
+pub fn format_stall_time(ms: u64) -> String {
     format_timestamp((ms - ms % 1000) as i64)
 }
 
@@ -145,8 +143,7 @@ fn gist(why: &str) -> String {
 }
 
 /// Returns the most severe stall reason among the subtasks, once it has lasted long enough.
-#[deprecated(note = "RENAME obstacle find_worst_subtask_stall")]
-pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<StallReason> {
+pub fn find_worst_subtask_stall(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<StallReason> {
     let met = loads.iter().filter_map(|load| Some((load.obstacle.as_ref()?, load.subtask)));
     // Use the absolute difference, so that a clock that was set back does not hide the stall.
     let lasting = met.filter(|(obstacle, _)| now_ms.abs_diff(obstacle.since_ms) >= LASTS_MS);
@@ -162,7 +159,7 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stal
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));
     let whose = if has_table { "table " } else { "" };
     let name = table(op);
-    let text = format!("{whose}`{name}`: {}, since {}", obstacle.what, since(obstacle.since_ms));
+    let text = format!("{whose}`{name}`: {}, since {}", obstacle.what, format_stall_time(obstacle.since_ms));
     let cause = if obstacle.is_state_store { ErrorKind::StateStoreUnreachable } else { ErrorKind::Other };
     Some(StallReason::new(kind, name, text).caused_by(cause))
 }
@@ -223,8 +220,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
 
 /// Finds the table that holds back event time, and why its watermark does not advance. `sites` holds the stall reasons
 /// that connected sites report for this job. `interval_ms` is the checkpoint interval.
-#[deprecated(note = "RENAME event_time find_event_time_stall")]
-pub fn event_time(
+pub fn find_event_time_stall(
     plan: &Plan,
     loads: &[&SubtaskLoad],
     clocks: &SourceWatermarks,
@@ -257,7 +253,7 @@ pub fn event_time(
             || (at == i64::MIN && hand.rows > 0);
         let is_silent = now_ms.saturating_sub(hand.since_ms) >= usual_ms + SILENT_MS;
         let silent = |who: &str| {
-            let since = since(hand.since_ms);
+            let since = format_stall_time(hand.since_ms);
             format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time advance")
         };
 
@@ -274,7 +270,7 @@ pub fn event_time(
                 cause = ErrorKind::SiteOffline;
                 match sites.get(site) {
                     Some(why) => format!("site `{site}`: {why}"),
-                    None => format!("site `{site}` is offline since {}", since(*offline_ms)),
+                    None => format!("site `{site}` is offline since {}", format_stall_time(*offline_ms)),
                 }
             }
             Some(LaggingSite { site, .. }) if lag_ms >= SITE_BEHIND_MS && reported(site).is_none() => {
@@ -302,8 +298,7 @@ pub fn event_time(
 }
 
 /// Combines the stall reasons that the job's sites report into one.
-#[deprecated(note = "RENAME at_sites combine_site_stalls")]
-pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<StallReason> {
+pub fn combine_site_stalls(sites: &BTreeMap<String, String>) -> Option<StallReason> {
     let (site, why) = sites.first_key_value()?;
     let more = match sites.len() - 1 {
         0 => String::new(),

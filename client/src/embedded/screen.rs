@@ -81,14 +81,14 @@ impl Screen {
         for m in metered {
             let OperatorRole::Source { table } = &m.role else { continue };
             for note in m.metrics.notes() {
-                let line = format!("table `{table}`: {}: {}", note.place, note.what);
-                lines.push((format!("{table}: {}", note.what), line));
+                let line = format!("table `{table}`: {}: {}", note.location, note.message);
+                lines.push((format!("{table}: {}", note.message), line));
             }
         }
 
         let deployment = DeploymentId { job: JobId(String::new()), region: 0, incarnation: Incarnation(0) };
-        let loads: Vec<SubtaskLoad> = metered.iter().map(|metered| metered.load(&deployment)).collect();
-        let notices = losses::notices(&self.plan, &loads.iter().collect::<Vec<_>>(), rows_min);
+        let loads: Vec<SubtaskLoad> = metered.iter().map(|metered| metered.to_subtask_load(&deployment)).collect();
+        let notices = losses::list_lost_row_notices(&self.plan, &loads.iter().collect::<Vec<_>>(), rows_min);
         lines.extend(notices.into_iter().map(|notice| (notice.key, notice.message)));
         for (key, line) in lines {
             if self.printed_notices.insert(key) {
@@ -110,7 +110,7 @@ impl Screen {
             summary.failed_field = summary.failed_field.or_else(|| m.metrics.field_error.get().cloned());
             if summary.ahead_time.is_none() && counts[Counter::AheadRows] > 0 {
                 summary.ahead_time =
-                    Some(ef_proto::clock::format_timestamp(m.metrics.ahead_ms.load(Ordering::Relaxed)));
+                    Some(ef_proto::clock::format_timestamp(m.metrics.first_future_time_ms.load(Ordering::Relaxed)));
             }
 
             let late = counts[Counter::LateRows];

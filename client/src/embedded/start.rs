@@ -50,16 +50,16 @@ impl Start {
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
         let manifests = ManifestStore::open(&state, id.clone())?;
-        // Claim a new incarnation (the job's fencing number) before reading any checkpoint manifest: see `ManifestStore::put`.
-        let incarnation = manifests.next_incarnation(nonce).await?;
+        // Claim a new incarnation (the job's fencing number) before reading any checkpoint manifest: see `ManifestStore::write_manifest`.
+        let incarnation = manifests.claim_next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
             Resume::From(path) => Some(manifests.load(path, &directories.state, &options).await?),
             Resume::Fresh => None,
         };
         if let (Resume::Last, None, Some(path)) = (resume, &restore, find_recovery_path(&plan.config)) {
-            let (root, manifest) = savepoint::load(path, &options).await?;
-            manifests.import(&root, &manifest).await?;
+            let (root, manifest) = savepoint::load_root_and_manifest(path, &options).await?;
+            manifests.import_savepoint_files(&root, &manifest).await?;
             restore = Some(Manifest { terminal: false, ..manifest });
         }
 
@@ -74,7 +74,7 @@ impl Start {
             ));
         }
 
-        let completed = manifests.list().await?;
+        let completed = manifests.list_manifest_epochs().await?;
         if let (Resume::From(_), Some(restored), Some(newest)) = (resume, &restore, completed.last())
             && restored.job == id
         {
@@ -126,7 +126,7 @@ impl Start {
 
 /// Prints what changed SQL does to the restored state.
 fn report_changes(manifest: &Manifest, plan: &Plan) {
-    let StateLoss { lost, changed } = left(&savepoint::mapping(manifest, plan));
+    let StateLoss { lost, changed } = left(&savepoint::list_state_mappings(manifest, plan));
     savepoint::list_notices(manifest, plan).iter().chain(&changed).for_each(tell);
     if let Some(lost) = summary(lost) {
         tell(format_args!("this version of the job has no operator for part of the saved state: {lost}"));

@@ -60,8 +60,8 @@ const LEADER_STREAMS: [&str; 4] = [
 ];
 
 /// How long a request waits for a leader. gRPC clients retry by themselves, possibly at a coordinator that has one.
-const GRPC_QUICK_TIMEOUT: Duration = Duration::from_millis(500);
-const HTTP_QUICK_TIMEOUT: Duration = Duration::from_secs(4);
+const GRPC_LEADER_WAIT: Duration = Duration::from_millis(500);
+const HTTP_LEADER_WAIT: Duration = Duration::from_secs(4);
 const CONNECT: Duration = Duration::from_secs(2);
 /// Pause before connecting again to a leader that could not be reached.
 const REDIAL: Duration = Duration::from_millis(50);
@@ -259,7 +259,7 @@ impl LeaderForwarder {
     }
 
     async fn forwarded_page(&self, mut request: Request<Body>, target: &str) -> Response<Body> {
-        let is_here = self.route(Instant::now() + HTTP_QUICK_TIMEOUT).await == Some(LeaderRoute::Here);
+        let is_here = self.route(Instant::now() + HTTP_LEADER_WAIT).await == Some(LeaderRoute::Here);
         let Some(uri) = target.parse().ok().filter(|_| is_here) else {
             return ApiError(not_leader()).into_response().map(Body::new);
         };
@@ -284,11 +284,11 @@ impl LeaderForwarder {
             if let Some(target) = target.map(String::from) {
                 return Ok(self.forwarded_page(request, &target).await);
             }
-            if self.route(Instant::now() + GRPC_QUICK_TIMEOUT).await != Some(LeaderRoute::Here) {
+            if self.route(Instant::now() + GRPC_LEADER_WAIT).await != Some(LeaderRoute::Here) {
                 return refuse(not_leader());
             }
         } else if needs(&path).is_some() && !OWN_CALLS.contains(&path.as_str()) {
-            match self.connect(GRPC_QUICK_TIMEOUT).await {
+            match self.connect(GRPC_LEADER_WAIT).await {
                 Err(error) => return refuse(error),
                 Ok(None) => {}
                 Ok(Some(leader)) => {
@@ -317,7 +317,7 @@ pub async fn page(
         return Ok(next.run(request).await);
     }
 
-    let Some(leader) = forwarder.connect(HTTP_QUICK_TIMEOUT).await? else {
+    let Some(leader) = forwarder.connect(HTTP_LEADER_WAIT).await? else {
         let page = async { Ok::<_, ApiError>(next.run(request).await.map(Body::new)) };
         return Ok(forwarder.serve(&path, Protocol::Http, page).await?.into_response());
     };

@@ -40,16 +40,25 @@ impl ApiContext {
             .extend(self.read_disk_space().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.api_config.security {
             let (issued_at_ms, expires_at_ms) = security.current.get().credentials.read_validity_ms();
-            findings.extend(cluster::certificate(FindingSubject::COORDINATOR, issued_at_ms, expires_at_ms, now_ms));
+            findings.extend(cluster::diagnose_certificate_expiry(
+                FindingSubject::COORDINATOR,
+                issued_at_ms,
+                expires_at_ms,
+                now_ms,
+            ));
         }
 
-        findings.extend(crate::insight::coordinators::findings(&self.api_config.group().borrow(), sees_all, now_ms));
+        findings.extend(crate::insight::coordinators::diagnose_coordinator_group(
+            &self.api_config.group().borrow(),
+            sees_all,
+            now_ms,
+        ));
         let outage = self.api_config.parent_outage.as_ref().and_then(|outage| outage.borrow().clone());
         findings.extend(outage.and_then(|outage| cluster::no_parent(outage.since_ms, &outage.reason, now_ms)));
 
         // The reason why an API call was refused may mention any job, so it is shown only to callers who may see all jobs.
         if sees_all {
-            findings.extend(cluster::refused(&self.calls.refused(), now_ms));
+            findings.extend(cluster::diagnose_refused_calls(&self.calls.refused(), now_ms));
         }
         Ok((overview, findings))
     }

@@ -16,7 +16,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// after the checkpoint completes.
 const SETTLED_MS: u64 = 2_500;
 
-const QUICK_TIMEOUT: Duration = Duration::from_secs(10);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 const TRACES_IN_A_REQUEST: usize = 200;
@@ -58,7 +58,7 @@ impl OtlpExporter {
             }
         }
 
-        let client = reqwest::Client::builder().default_headers(headers).timeout(QUICK_TIMEOUT).build();
+        let client = reqwest::Client::builder().default_headers(headers).timeout(EXPORT_TIMEOUT).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
         Ok(Some(OtlpExporter {

@@ -28,8 +28,7 @@ pub(super) struct JobStart<'a> {
 }
 
 impl<'a> JobStart<'a> {
-    #[deprecated(note = "RENAME decide decide_start_step")]
-    pub fn decide(&self) -> ApplyStep {
+    pub fn decide_start_step(&self) -> ApplyStep {
         let meta = self.context.meta;
         let predecessor = self.find_predecessor();
         let savepoint = predecessor.and_then(|job| meta.find_stop_savepoint(job));

@@ -82,8 +82,7 @@ pub struct Autoscaler {
 
 impl Autoscaler {
     /// The latest conclusion. None while the parallelism is right, or not known to be wrong.
-    #[deprecated(note = "RENAME advice latest_advice")]
-    pub fn advice(&self) -> Option<&ScalingAdvice> {
+    pub fn latest_advice(&self) -> Option<&ScalingAdvice> {
         self.advice.as_ref()
     }
 

@@ -72,7 +72,7 @@ impl Job {
     }
 
     fn reason(&self) -> &str {
-        self.scaler.advice().map_or("", |advice| &advice.reason)
+        self.scaler.latest_advice().map_or("", |advice| &advice.reason)
     }
 }
 
@@ -135,7 +135,7 @@ fn scale_up_waits_for_workers_and_then_takes_what_is_free() {
     let mut job = Job::new(1, 1);
     job.template.fits = 2;
     assert_eq!(job.run(40, 4000.0), [0; 0]);
-    assert!(job.scaler.advice().is_some_and(|advice| advice.parallelism > 4));
+    assert!(job.scaler.latest_advice().is_some_and(|advice| advice.parallelism > 4));
     assert_eq!(job.run(100, 4000.0), [2]);
 }
 
@@ -144,5 +144,7 @@ fn advising_changes_nothing() {
     let mut job = Job::new(1, 1);
     job.options.acts = false;
     assert_eq!(job.run(300, 4000.0), [0; 0]);
-    assert!(job.scaler.advice().is_some_and(|advice| advice.parallelism > 4 && advice.reason.contains("its lag")));
+    assert!(
+        job.scaler.latest_advice().is_some_and(|advice| advice.parallelism > 4 && advice.reason.contains("its lag"))
+    );
 }

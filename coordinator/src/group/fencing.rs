@@ -55,7 +55,7 @@ async fn list_newest_epochs(meta: &ClusterMetadata) -> Result<Vec<Epoch>, Error>
     let mut epochs = Vec::new();
     for job in list_active(meta) {
         if let Some(store) = open_existing(job).map_err(|error| add_job_context(job, error))? {
-            epochs.extend(store.list().await.map_err(|error| add_job_context(job, error))?.pop());
+            epochs.extend(store.list_manifest_epochs().await.map_err(|error| add_job_context(job, error))?.pop());
         }
     }
     Ok(epochs)

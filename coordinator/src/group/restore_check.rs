@@ -45,10 +45,12 @@ async fn check_job(job: &JobRecord, now_ms: u64) -> Result<String, Error> {
     if job.state == JobState::Failed {
         return Err(Error::invalid(&job.reason));
     }
-    let Some(checkpoint) = job.newest() else { return Ok("has no checkpoint, and would start without state".into()) };
+    let Some(checkpoint) = job.latest_checkpoint() else {
+        return Ok("has no checkpoint, and would start without state".into());
+    };
 
     let store = open_existing(job)?.ok_or_else(|| report_missing(&job.checkpoint_path(checkpoint.epoch)))?;
-    let manifest = store.get(checkpoint.epoch).await?;
+    let manifest = store.read_manifest(checkpoint.epoch).await?;
     let stored: BTreeSet<String> = store.root().names("shared").await?.into_iter().collect();
     if let Some(file) = manifest.files().find(|file| !stored.contains(&file.path)) {
         return Err(report_missing(&store.root().show(&file.path)));

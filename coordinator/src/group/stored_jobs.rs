@@ -39,8 +39,8 @@ async fn read_checkpoints(job: &JobRecord) -> Result<StoredCheckpoints, Error> {
     let highest = store.highest_epoch().await?.unwrap_or_default();
     let epochs = store.list_restorable().await?;
 
-    let newer = match epochs.last().filter(|epoch| job.newest().is_none_or(|known| known.epoch < **epoch)) {
-        Some(epoch) => Some(store.get(*epoch).await?),
+    let newer = match epochs.last().filter(|epoch| job.latest_checkpoint().is_none_or(|known| known.epoch < **epoch)) {
+        Some(epoch) => Some(store.read_manifest(*epoch).await?),
         None => None,
     };
     Ok(StoredCheckpoints { epochs, highest, newer })

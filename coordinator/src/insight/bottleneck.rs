@@ -2,7 +2,7 @@
 //! task downstream, and within that task the operator that takes most of the time.
 
 use super::finding::{FindingSeverity, FindingSubject};
-use super::formatting::{counted, percent, quoted};
+use super::formatting::{format_count_with_noun, percent, quote_for_shell};
 use super::subtask_rates::{RecentRates, SubtaskRates};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, PlanTask, TaskGraph};
@@ -39,10 +39,9 @@ pub struct TaskLoad<'a> {
 
 impl<'a> TaskLoad<'a> {
     /// Computes a task's load from the rates of its subtasks. None if no subtask has been measured.
-    #[deprecated(note = "RENAME of from_subtask_rates")]
-    pub fn of(task: &'a PlanTask, paces: RecentRates<'_>) -> Option<TaskLoad<'a>> {
+    pub fn from_subtask_rates(task: &'a PlanTask, paces: RecentRates<'_>) -> Option<TaskLoad<'a>> {
         let weight = |pace: &SubtaskRates| if pace.busy >= BUSY { 2.0 + pace.busy } else { pace.busy + pace.blocked };
-        let mut subtasks = paces.of(task.root);
+        let mut subtasks = paces.list_subtask_rates(task.root);
         let (index, pace) = subtasks.next()?;
         let mut load = TaskLoad { task, index, pace, hottest: (index, pace.rows_in), rows: pace.rows_in, measured: 1 };
 
@@ -59,20 +58,18 @@ impl<'a> TaskLoad<'a> {
     }
 
     /// The input rate of the hottest subtask, divided by the mean of all subtasks.
-    #[deprecated(note = "RENAME skew input_skew_ratio")]
-    pub fn skew(&self) -> Option<f64> {
+    pub fn input_skew_ratio(&self) -> Option<f64> {
         let is_known = self.measured > 1 && self.measured == self.task.parallelism && self.hottest.1 >= SKEW_ROWS_MIN;
         is_known.then(|| self.hottest.1 * f64::from(self.measured) / self.rows)
     }
 
     fn is_skewed(&self) -> bool {
         let others = (self.rows - self.hottest.1) / f64::from(self.measured.max(2) - 1);
-        self.skew().is_some() && self.hottest.1 >= SKEW * others
+        self.input_skew_ratio().is_some() && self.hottest.1 >= SKEW * others
     }
 
     /// Splits the busy time of the most loaded subtask among the task's operators.
-    #[deprecated(note = "RENAME shares split_busy_time_by_operator")]
-    pub fn shares(&self, plan: &Plan, paces: RecentRates<'_>) -> Vec<(OperatorId, f64)> {
+    pub fn split_busy_time_by_operator(&self, plan: &Plan, paces: RecentRates<'_>) -> Vec<(OperatorId, f64)> {
         let TaskLoad { task, index, pace, .. } = *self;
         let is_inside = |edge: &&PlanEdge| edge.to != task.root && task.operators.contains(&edge.to);
         let with_callees = |id: OperatorId| {
@@ -112,26 +109,28 @@ pub struct JobLoad<'a> {
 
 impl<'a> JobLoad<'a> {
     pub fn new(plan: &'a Plan, tasks: &'a TaskGraph, paces: RecentRates<'a>) -> JobLoad<'a> {
-        JobLoad { plan, tasks, paces, loads: tasks.tasks.iter().filter_map(|task| TaskLoad::of(task, paces)).collect() }
+        JobLoad {
+            plan,
+            tasks,
+            paces,
+            loads: tasks.tasks.iter().filter_map(|task| TaskLoad::from_subtask_rates(task, paces)).collect(),
+        }
     }
 
     /// The busy ratio of the busiest task.
-    #[deprecated(note = "RENAME busiest highest_busy_ratio")]
-    pub fn busiest(&self) -> Option<f64> {
+    pub fn highest_busy_ratio(&self) -> Option<f64> {
         self.loads.iter().map(|load| load.pace.busy.min(1.0)).reduce(f64::max)
     }
 
-    #[deprecated(note = "RENAME most_blocked highest_blocked_ratio")]
-    pub fn most_blocked(&self) -> Option<f64> {
+    pub fn highest_blocked_ratio(&self) -> Option<f64> {
         self.loads.iter().map(|load| load.pace.blocked.min(1.0)).reduce(f64::max)
     }
 
     /// Total rows per second that the sources read, and that the sinks receive.
-    #[deprecated(note = "RENAME rows source_and_sink_row_rates")]
-    pub fn rows(&self) -> (Option<f64>, Option<f64>) {
+    pub fn source_and_sink_row_rates(&self) -> (Option<f64>, Option<f64>) {
         let sum = |is: fn(&OperatorKind) -> bool| {
             let operators = self.plan.operators.iter().filter(|op| is(&op.kind));
-            operators.filter_map(|op| self.paces.sum(op.id, |pace| pace.rows_in)).reduce(|a, b| a + b)
+            operators.filter_map(|op| self.paces.sum_over_subtasks(op.id, |pace| pace.rows_in)).reduce(|a, b| a + b)
         };
         (sum(|kind| matches!(kind, OperatorKind::Source(_))), sum(|kind| matches!(kind, OperatorKind::Sink(_))))
     }
@@ -141,8 +140,7 @@ impl<'a> JobLoad<'a> {
     }
 
     /// Why raising the job's `parallelism` would not raise its throughput, if it would not.
-    #[deprecated(note = "RENAME scaling_obstacle explain_why_scaling_cannot_help")]
-    pub fn scaling_obstacle(&self, parallelism: u32) -> Option<String> {
+    pub fn explain_why_scaling_cannot_help(&self, parallelism: u32) -> Option<String> {
         let is_sink = |op: &&PlanOperator| matches!(op.kind, OperatorKind::Sink(_));
         let slow = |op: &PlanOperator| {
             Some(format!("`{}` waits for its server or disk, and more subtasks would add to their load", op.name))
@@ -153,7 +151,7 @@ impl<'a> JobLoad<'a> {
         }
 
         let load = self.busiest_task()?;
-        let (id, share) = *load.shares(self.plan, self.paces).first()?;
+        let (id, share) = *load.split_busy_time_by_operator(self.plan, self.paces).first()?;
         let op = self.plan.operator(id)?;
         if share >= SERVER_BOUND && matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::LookupJoin(_)) {
             return slow(op);
@@ -167,8 +165,7 @@ impl<'a> JobLoad<'a> {
     }
 
     /// Diagnoses the job's bottleneck or, if there is none, a data skew that does not limit throughput yet.
-    #[deprecated(note = "RENAME finding diagnose_bottleneck_or_skew")]
-    pub fn finding(&self, job: FindingSubject<'_>) -> Option<Finding> {
+    pub fn diagnose_bottleneck_or_skew(&self, job: FindingSubject<'_>) -> Option<Finding> {
         if let Some(load) = self.loads.iter().rfind(|load| load.pace.busy >= BUSY) {
             return self.busy(job, load);
         }
@@ -185,12 +182,12 @@ impl<'a> JobLoad<'a> {
         let load = self.loads.iter().rfind(|load| load.is_skewed() && self.key(load.task).is_some())?;
         let op = self.plan.operator(load.task.root)?;
         let text = format!("`{}` keeps up, but its keys are skewed: {}.", op.name, hot_subtask(load));
-        let finding = job.finds(FindingSeverity::Notice, "skew", text, &self.skew_remedy(load.task), &[]);
+        let finding = job.build_finding(FindingSeverity::Notice, "skew", text, &self.skew_remedy(load.task), &[]);
         Some(Finding { operator: op.id.to_string(), subtask: Some(load.hottest.0), ..finding })
     }
 
     fn busy(&self, job: FindingSubject<'_>, load: &TaskLoad<'_>) -> Option<Finding> {
-        let shares = load.shares(self.plan, self.paces);
+        let shares = load.split_busy_time_by_operator(self.plan, self.paces);
         let (id, share) = *shares.first()?;
         let op = self.plan.operator(id)?;
         let mut text = match shares.len() {
@@ -213,15 +210,15 @@ impl<'a> JobLoad<'a> {
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
                 remedy += " Or give the sink a parallelism of its own, which spreads the rows over its subtasks; rows \
                  of the same key may then be written out of order.";
-                let operator = quoted(&format!("{}={}", op.name, op.parallelism + 1));
+                let operator = quote_for_shell(&format!("{}={}", op.name, op.parallelism + 1));
                 commands.push(format!("efctl rescale {} --operator {operator}", job.id));
             }
-            let finding = job.finds(FindingSeverity::Warning, "skew", text, &remedy, &commands);
+            let finding = job.build_finding(FindingSeverity::Warning, "skew", text, &remedy, &commands);
             Finding { subtask: Some(load.index), ..finding }
         } else {
             let wider = (op.parallelism * 2).min(self.plan.max_parallelism.into());
             let rescale = (wider > op.parallelism).then(|| format!("efctl rescale {} -p {wider}", job.id));
-            job.finds(FindingSeverity::Warning, "bottleneck", text, remedy(op), rescale.as_slice())
+            job.build_finding(FindingSeverity::Warning, "bottleneck", text, remedy(op), rescale.as_slice())
         };
 
         if !finding.commands.is_empty() {
@@ -257,7 +254,7 @@ impl<'a> JobLoad<'a> {
 
         Some(Finding {
             operator: op.id.to_string(),
-            ..job.finds(FindingSeverity::Warning, "bottleneck", text, remedy, &[])
+            ..job.build_finding(FindingSeverity::Warning, "bottleneck", text, remedy, &[])
         })
     }
 
@@ -293,7 +290,7 @@ impl<'a> JobLoad<'a> {
 
 fn hot_subtask(load: &TaskLoad<'_>) -> String {
     let (index, rows) = load.hottest;
-    let all = counted(load.measured.into(), "subtask");
+    let all = format_count_with_noun(load.measured.into(), "subtask");
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
 }
 

@@ -2,7 +2,7 @@
 //! coordinator's disk.
 
 use super::finding::{FindingSeverity, FindingSubject};
-use super::formatting::{counted, quoted, size, span};
+use super::formatting::{format_byte_size, format_count_with_noun, quote_for_shell, span};
 use crate::meta::access::GRACE_MS;
 use ef_proto::wire::generated::control::Finding;
 use std::path::Path;
@@ -24,12 +24,14 @@ const REFUSED_MS: u64 = 300_000;
 const FREE_SHARE_MIN: f64 = 0.05;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-#[deprecated(note = "RENAME lost_worker diagnose_lost_worker")]
-pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
+pub fn diagnose_lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
     let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, delete it.";
-    let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl delete worker {}", quoted(id))];
-    FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
+    let commands = [
+        format!("efctl describe worker {}", quote_for_shell(id)),
+        format!("efctl delete worker {}", quote_for_shell(id)),
+    ];
+    FindingSubject::named("worker", id).build_finding(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
 }
 
 /// Since when, and why, a site is not connected to its parent.
@@ -46,18 +48,20 @@ pub fn no_parent(since_ms: u64, reason: &str, now_ms: u64) -> Option<Finding> {
     let remedy = "Jobs keep running, and their rows wait here. Check the link and the parent. If the parent has lost its data \
      directory or has revoked this site, certificates are no longer accepted: create a token there, and restart this site \
      with --join TOKEN.";
-    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "no_parent", text, remedy, &[]))
+    Some(FindingSubject::COORDINATOR.build_finding(FindingSeverity::Warning, "no_parent", text, remedy, &[]))
 }
 
 /// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with
 /// their versions.
-#[deprecated(note = "RENAME versions diagnose_version_mismatch")]
-pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a>, &'a str)>) -> Option<Finding> {
+pub fn diagnose_version_mismatch<'a>(
+    own: &str,
+    machines: impl Iterator<Item = (FindingSubject<'a>, &'a str)>,
+) -> Option<Finding> {
     let mut others = machines.filter(|(_, version)| !version.is_empty() && *version != own);
     let (first, version) = others.next()?;
     let more = match others.count() as u64 {
         0 => String::new(),
-        more => format!(" The version differs on {}, too.", counted(more, "more machine")),
+        more => format!(" The version differs on {}, too.", format_count_with_noun(more, "more machine")),
     };
     let text = format!(
         "An upgrade is half done: {} `{}` runs {version}, and the coordinator {own}.{more}",
@@ -66,11 +70,15 @@ pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a
     let remedy =
         "Install the same version everywhere and start the processes again. Drain each worker before you restart it.";
     let commands = ["efctl get workers -o wide".to_string(), "efctl get sites -o wide".into()];
-    Some(first.finds(FindingSeverity::Warning, "versions", text, remedy, &commands))
+    Some(first.build_finding(FindingSeverity::Warning, "versions", text, remedy, &commands))
 }
 
-#[deprecated(note = "RENAME certificate diagnose_certificate_expiry")]
-pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms: u64, now_ms: u64) -> Option<Finding> {
+pub fn diagnose_certificate_expiry(
+    holder: FindingSubject<'_>,
+    issued_at_ms: u64,
+    expires_at_ms: u64,
+    now_ms: u64,
+) -> Option<Finding> {
     let left_ms = expires_at_ms.saturating_sub(now_ms);
     if expires_at_ms == 0 || left_ms as f64 >= expires_at_ms.saturating_sub(issued_at_ms) as f64 * LIFE_MIN {
         return None;
@@ -88,7 +96,7 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         };
         let remedy =
             "Put a new certificate into the file that --tls-cert names; the coordinator reads it without a restart.";
-        return Some(holder.finds(severity, "certificate", text, remedy, &[]));
+        return Some(holder.build_finding(severity, "certificate", text, remedy, &[]));
     }
 
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
@@ -98,17 +106,18 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         if holder.about == "site" {
             remedy +=
                 "Create a token for exactly this site: while that is valid, the site is readmitted with its own key.";
-            command += &format!(" --site {}", quoted(holder.name));
+            command += &format!(" --site {}", quote_for_shell(holder.name));
         } else {
             remedy += "Create a token, and start the machine with --join TOKEN.";
         }
-        return Some(holder.finds(severity, "certificate", text, &remedy, &[command]));
+        return Some(holder.build_finding(severity, "certificate", text, &remedy, &[command]));
     }
 
     let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \
      check its clock. If it is gone for good, revoke it.";
-    let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];
-    Some(holder.finds(severity, "certificate", text, remedy, &commands))
+    let commands =
+        ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quote_for_shell(holder.name))];
+    Some(holder.build_finding(severity, "certificate", text, remedy, &commands))
 }
 
 /// Statistics on calls that were refused for an invalid token or certificate.
@@ -121,13 +130,12 @@ pub struct RefusedCalls {
     pub reason: String,
 }
 
-#[deprecated(note = "RENAME refused diagnose_refused_calls")]
-pub fn refused(refused: &RefusedCalls, now_ms: u64) -> Option<Finding> {
+pub fn diagnose_refused_calls(refused: &RefusedCalls, now_ms: u64) -> Option<Finding> {
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);
     let remedy = "Give that person, script or machine a valid token. If the address is unknown, block it.";
     let commands = ["efctl token list".to_string(), "efctl token create --role ROLE".into()];
-    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "refused", text, remedy, &commands))
+    Some(FindingSubject::COORDINATOR.build_finding(FindingSeverity::Warning, "refused", text, remedy, &commands))
 }
 
 /// Reports low disk space. `directory` is the data directory, or None if the caller may not see paths.
@@ -136,10 +144,10 @@ pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> 
         let path = directory.map_or(String::new(), |directory| format!(" `{}`", directory.display()));
         let text = format!(
             "The disk of the coordinator's data directory{path} has only {} free. When it is full, all jobs wait.",
-            size(free)
+            format_byte_size(free)
         );
         let remedy = DISK_REMEDY;
         let commands = ["efctl savepoint list".to_string(), "efctl savepoint dispose ID".into()];
-        FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "disk", text, remedy, &commands)
+        FindingSubject::COORDINATOR.build_finding(FindingSeverity::Warning, "disk", text, remedy, &commands)
     })
 }

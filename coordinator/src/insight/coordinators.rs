@@ -2,13 +2,12 @@
 
 use super::cluster;
 use super::finding::{FindingSeverity::Warning, FindingSubject};
-use super::formatting::{quoted, size};
+use super::formatting::{format_byte_size, quote_for_shell};
 use crate::group_summary::{GroupSummary, LEARNER, STORE_FAILURES_MAX, UNREACHABLE};
 use ef_proto::wire::generated::control::{Coordinator, Finding};
 
 /// `sees_all` is whether the caller may see paths.
-#[deprecated(note = "RENAME findings diagnose_coordinator_group")]
-pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Finding> {
+pub fn diagnose_coordinator_group(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Finding> {
     let listed = &group.listing.coordinators;
     let list = "efctl get coordinators -o wide".to_string();
     let voters = listed.iter().filter(|it| it.role != LEARNER).count();
@@ -21,8 +20,8 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
         let text = format!("Coordinator `{}` does not answer at {}{cause}.{risk}", lost.name, lost.address);
         let remedy = "Start the coordinator again, or check the network and its --advertise. If its disk is lost, join a new \
              one with the same --id.";
-        let commands = [list.clone(), format!("efctl delete coordinator {}", quoted(&lost.name))];
-        findings.push(FindingSubject::named("coordinator", &lost.name).finds(
+        let commands = [list.clone(), format!("efctl delete coordinator {}", quote_for_shell(&lost.name))];
+        findings.push(FindingSubject::named("coordinator", &lost.name).build_finding(
             Warning,
             "coordinator_lost",
             text,
@@ -37,7 +36,7 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
     }
 
     let mut add = |kind, text: String, remedy, commands: &[String]| {
-        findings.push(FindingSubject::COORDINATOR.finds(Warning, kind, text, remedy, commands));
+        findings.push(FindingSubject::COORDINATOR.build_finding(Warning, kind, text, remedy, commands));
     };
     if voters == 2 {
         let text = "The cluster has two coordinators, so the failure of either stops it.".into();
@@ -66,7 +65,7 @@ pub fn findings(group: &GroupSummary, sees_all: bool, now_ms: u64) -> Vec<Findin
 fn diagnose_peer(peer: &Coordinator, now_ms: u64) -> Vec<Finding> {
     let Some(health) = peer.health else { return Vec::new() };
     let subject = FindingSubject::named("coordinator", &peer.name);
-    let mut findings = Vec::from_iter(cluster::certificate(
+    let mut findings = Vec::from_iter(cluster::diagnose_certificate_expiry(
         subject,
         health.certificate_issued_at_ms,
         health.certificate_expires_at_ms,
@@ -74,17 +73,17 @@ fn diagnose_peer(peer: &Coordinator, now_ms: u64) -> Vec<Finding> {
     ));
 
     if cluster::disk(None, health.disk_free_bytes, health.disk_size_bytes).is_some() {
-        let free = size(health.disk_free_bytes);
+        let free = format_byte_size(health.disk_free_bytes);
         let text = format!(
             "The disk of coordinator `{}` has only {free} free. With a full disk, it does not vote.",
             peer.name
         );
-        findings.push(subject.finds(Warning, "disk", text, cluster::DISK_REMEDY, &[]));
+        findings.push(subject.build_finding(Warning, "disk", text, cluster::DISK_REMEDY, &[]));
     }
     if health.store_failures >= STORE_FAILURES_MAX {
         let text = format!("Coordinator `{}` cannot reach the state store, so it could not lead.", peer.name);
         let remedy = "Check its network and the credentials in its environment. Its log has the error.";
-        findings.push(subject.finds(Warning, "coordinator_store", text, remedy, &[]));
+        findings.push(subject.build_finding(Warning, "coordinator_store", text, remedy, &[]));
     }
     findings
 }

@@ -6,8 +6,7 @@ use crate::meta::{EventDetail, JobEventRecord};
 use ef_proto::wire::generated::control::Failure;
 
 /// Lists the failures, newest first. Consecutive identical failures are merged into one entry.
-#[deprecated(note = "RENAME failures list_failures_from_events")]
-pub fn failures<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec<Failure> {
+pub fn list_failures_from_events<'a>(events: impl IntoIterator<Item = &'a JobEventRecord>) -> Vec<Failure> {
     let mut failures: Vec<Failure> = Vec::new();
     for event in events {
         let (JobFailure { message, detail }, is_final) = match event.detail() {

@@ -46,8 +46,7 @@ impl<'a> FindingSubject<'a> {
         FindingSubject { about, id: name, name }
     }
 
-    #[deprecated(note = "RENAME finds build_finding")]
-    pub fn finds(
+    pub fn build_finding(
         self,
         severity: FindingSeverity,
         kind: &str,
@@ -70,8 +69,7 @@ impl<'a> FindingSubject<'a> {
 }
 
 /// Sorts diagnosed problems by severity, worst first. The sort is stable.
-#[deprecated(note = "RENAME sort sort_findings_by_severity")]
-pub fn sort(findings: &mut [Finding]) {
+pub fn sort_findings_by_severity(findings: &mut [Finding]) {
     findings
         .sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));
 }
@@ -81,7 +79,7 @@ pub fn needs_attention(finding: &Finding) -> bool {
 }
 
 pub fn listed(mut findings: Vec<Finding>) -> Findings {
-    sort(&mut findings);
+    sort_findings_by_severity(&mut findings);
     let more = findings.len().saturating_sub(LISTED_MAX) as u32;
     findings.truncate(LISTED_MAX);
     Findings { findings, more }

@@ -10,8 +10,7 @@ pub fn span(ms: u64) -> String {
     }
 }
 
-#[deprecated(note = "RENAME size format_byte_size")]
-pub fn size(bytes: u64) -> String {
+pub fn format_byte_size(bytes: u64) -> String {
     match bytes as f64 {
         bytes @ ..1e6 => format!("{:.0} kB", bytes / 1e3),
         bytes @ ..1e9 => format!("{:.1} MB", bytes / 1e6),
@@ -25,14 +24,12 @@ pub fn percent(share: f64) -> String {
 }
 
 /// Formats a count with its noun: `1 row`, `2 rows`.
-#[deprecated(note = "RENAME counted format_count_with_noun")]
-pub fn counted(count: u64, noun: &str) -> String {
+pub fn format_count_with_noun(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Quotes a name, if necessary, so that a shell treats it as one word.
-#[deprecated(note = "RENAME quoted quote_for_shell")]
-pub fn quoted(name: &str) -> String {
+pub fn quote_for_shell(name: &str) -> String {
     if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
         name.into()
     } else {

@@ -28,8 +28,7 @@ const NAMES: [(&str, &[&str]); 3] = [
 ];
 
 /// Builds one point of a web UI chart from metric values, given in the order of the metric names in `NAMES`.
-#[deprecated(note = "RENAME values build_chart_values")]
-pub fn values(known: &[Option<f64>]) -> ChartValues {
+pub fn build_chart_values(known: &[Option<f64>]) -> ChartValues {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }
 
@@ -97,7 +96,7 @@ impl MetricHistory {
             let points = self.0.get(key).into_iter().flat_map(Series::points);
             let known =
                 points.map(|(at_ms, values)| (*at_ms, f64::from(values[index]))).filter(|(_, value)| value.is_finite());
-            let (at_ms, values) = known.map(|(at_ms, value)| (at_ms, super::subtask_rates::rounded(value))).unzip();
+            let (at_ms, values) = known.map(|(at_ms, value)| (at_ms, super::subtask_rates::round_rate(value))).unzip();
             Chart { name: name.to_string(), at_ms, values }
         };
         Charts { charts: names.iter().enumerate().map(chart).collect() }

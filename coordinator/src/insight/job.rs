@@ -2,7 +2,7 @@
 
 use super::bottleneck::JobLoad;
 use super::finding::{self, FindingSeverity, FindingSubject};
-use super::formatting::counted;
+use super::formatting::format_count_with_noun;
 use crate::stall::StallKind;
 use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::error::ErrorKind;
@@ -44,8 +44,7 @@ pub struct JobDiagnosisInput<'a> {
 }
 
 /// Diagnoses the job and returns the results, worst first. There is always at least one.
-#[deprecated(note = "RENAME findings diagnose_job_problems")]
-pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
+pub fn diagnose_job_problems(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     // A problem diagnosed at a site is more specific than the job's stall reason, so report only the site's problem.
     let is_explained = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
@@ -53,7 +52,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
 
     // A task that waits for a server counts as busy, so look for a bottleneck only if rows are flowing.
     let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= StallKind::Checkpoint);
-    found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
+    found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.diagnose_bottleneck_or_skew(facts.job)));
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.input_warnings.iter().map(|(table, warning)| describe_input(facts.job, table, warning)));
@@ -68,7 +67,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
              bottleneck operator."
             .into();
         let commands = [format!("efctl get checkpoints {}", facts.job.id)];
-        found.push(facts.job.finds(
+        found.push(facts.job.build_finding(
             FindingSeverity::Notice,
             "change",
             text,
@@ -81,18 +80,20 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
         found.push(well(&facts));
     }
 
-    finding::sort(&mut found);
+    finding::sort_findings_by_severity(&mut found);
     found
 }
 
 fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
     (facts.state == JobState::Failed).then(|| {
-        let from =
-            facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::formatting::quoted(path)));
+        let from = facts
+            .checkpoint
+            .as_ref()
+            .map(|path| format!(" --from-savepoint {}", super::formatting::quote_for_shell(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
         let mend = format!("{} Then submit the job again.", failure_remedy(facts.cause));
-        facts.job.finds(
+        facts.job.build_finding(
             FindingSeverity::Critical,
             "failed",
             format!("The job has failed: {}", facts.reason),
@@ -223,14 +224,14 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
     let severity =
         if is_slow || kind >= StallKind::EventTime { FindingSeverity::Warning } else { FindingSeverity::Critical };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();
-    job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
+    job.build_finding(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }
 
 fn slow_clock(job: FindingSubject<'_>, site: &str, time_ms: i64) -> Finding {
     let text = format!("The job skips some input: {}.", super::sites::slow_clock_message(site, time_ms));
     let mend = "Set the clock of the site or its devices. If the old times are correct, give the table \
          'watermark.max-behind' = 'off'.";
-    job.finds(FindingSeverity::Warning, "site_clock", text, mend, &[format!("efctl events {}", job.id)])
+    job.build_finding(FindingSeverity::Warning, "site_clock", text, mend, &[format!("efctl events {}", job.id)])
 }
 
 fn describe_restored_site(job: FindingSubject<'_>, site: &str) -> Finding {
@@ -238,18 +239,18 @@ fn describe_restored_site(job: FindingSubject<'_>, site: &str) -> Finding {
         "Site `{site}` has gone back to an older state, or has a new disk. Some of its rows may be missing or repeated."
     );
     let remedy = "The job's events tell which rows are affected. Check the results of that period.";
-    job.finds(FindingSeverity::Warning, "site_restored", text, remedy, &[format!("efctl events {}", job.id)])
+    job.build_finding(FindingSeverity::Warning, "site_restored", text, remedy, &[format!("efctl events {}", job.id)])
 }
 
 fn describe_input(job: FindingSubject<'_>, table: &str, warning: &InputWarning) -> Finding {
     let severity = if warning.is_urgent { FindingSeverity::Warning } else { FindingSeverity::Notice };
     let text = format!("Table `{table}`: {}, {}.", warning.subject, warning.detail);
-    job.finds(severity, "input", text, &warning.remedy, &[format!("efctl describe job {}", job.id)])
+    job.build_finding(severity, "input", text, &warning.remedy, &[format!("efctl describe job {}", job.id)])
 }
 
 fn describe_learner(job: FindingSubject<'_>, warning: &str) -> Finding {
     let (text, remedy) = warning.rsplit_once('\n').unwrap_or((warning, ""));
-    job.finds(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl model list".into()])
+    job.build_finding(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl model list".into()])
 }
 
 /// Whether the growth of a counter is a finding.
@@ -260,7 +261,7 @@ pub fn is_diagnosed(counter: Counter) -> bool {
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
     if counter == Counter::FlatImages {
         let text = format!("Models may find nothing in {sum} {counter}.");
-        return job.finds(FindingSeverity::Notice, "input", text, counter.help(), &[]);
+        return job.build_finding(FindingSeverity::Notice, "input", text, counter.help(), &[]);
     }
 
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
@@ -286,23 +287,24 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
         _ => "The job's events and log show which rows are skipped.",
     };
     let text = format!("The job skips some input: {sum} {counter}. {}{first}", counter.help());
-    job.finds(FindingSeverity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
+    job.build_finding(FindingSeverity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
 }
 
 fn well(facts: &JobDiagnosisInput<'_>) -> Finding {
     let loads = facts.loads.filter(|_| facts.state == JobState::Running);
-    let (kind, text) = match loads.map(|loads| (loads.busiest(), loads.rows().0, loads.loads.len())) {
-        Some((Some(_), rows, _)) if rows.is_none_or(|rows| rows < 0.005) => {
-            ("idle", "The job is idle: no rows are arriving.".into())
-        }
-        Some((Some(busy), _, tasks)) => {
-            let busy = super::formatting::percent(busy.max(0.01));
-            let tasks = counted(tasks as u64, "task");
-            ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
-        }
-        Some((None, ..)) => ("unmeasured", "The job is running; no load is measured in this cluster.".into()),
-        None if facts.reason.is_empty() => ("state", format!("The job is {}.", facts.state.name().to_lowercase())),
-        None => ("state", format!("The job is {}: {}.", facts.state.name().to_lowercase(), facts.reason)),
-    };
-    facts.job.finds(FindingSeverity::Ok, kind, text, "", &[])
+    let (kind, text) =
+        match loads.map(|loads| (loads.highest_busy_ratio(), loads.source_and_sink_row_rates().0, loads.loads.len())) {
+            Some((Some(_), rows, _)) if rows.is_none_or(|rows| rows < 0.005) => {
+                ("idle", "The job is idle: no rows are arriving.".into())
+            }
+            Some((Some(busy), _, tasks)) => {
+                let busy = super::formatting::percent(busy.max(0.01));
+                let tasks = format_count_with_noun(tasks as u64, "task");
+                ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
+            }
+            Some((None, ..)) => ("unmeasured", "The job is running; no load is measured in this cluster.".into()),
+            None if facts.reason.is_empty() => ("state", format!("The job is {}.", facts.state.name().to_lowercase())),
+            None => ("state", format!("The job is {}: {}.", facts.state.name().to_lowercase(), facts.reason)),
+        };
+    facts.job.build_finding(FindingSeverity::Ok, kind, text, "", &[])
 }

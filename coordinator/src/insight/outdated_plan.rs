@@ -15,7 +15,7 @@ pub fn list_findings(job: FindingSubject<'_>, plan: &Plan) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut report = |fault: String, remedy: &str, commands: &[String]| {
         let text = format!("The job has the plan of an earlier version: {fault}.");
-        findings.push(job.finds(FindingSeverity::Warning, "outdated_plan", text, remedy, commands));
+        findings.push(job.build_finding(FindingSeverity::Warning, "outdated_plan", text, remedy, commands));
     };
 
     let inserting = plan.inserting();

@@ -24,8 +24,7 @@ pub struct SampledRows {
 impl SampledRows {
     /// Stores sampled rows of a table for the web UI. The memory limit is shared among `jobs` jobs. With `keeps_first`,
     /// the earliest rows are retained and later ones only counted.
-    #[deprecated(note = "RENAME add store_row_sample")]
-    pub fn add(&mut self, sample: RowSample, jobs: usize, keeps_first: bool) {
+    pub fn store_row_sample(&mut self, sample: RowSample, jobs: usize, keeps_first: bool) {
         self.skipped += sample.skipped;
         for row in sample.rows {
             if keeps_first && self.rows.len() >= RowSample::ROWS as usize {

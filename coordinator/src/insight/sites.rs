@@ -1,7 +1,7 @@
 //! Builds the rows of the site list, and the diagnosed problems of sites: offline, cloned, or running out of disk space.
 
 use super::finding::{FindingSeverity, FindingSubject};
-use super::formatting::{percent, quoted, size, span};
+use super::formatting::{format_byte_size, percent, quote_for_shell, span};
 use crate::stall::StallKind;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::status::{JobStatus, SiteStatus};
@@ -16,8 +16,7 @@ const FILLED: f64 = 0.5;
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// Builds an edge site's entry in the web UI's table of sites, including how many rows the given jobs have not sent yet.
-#[deprecated(note = "RENAME row build_site_row")]
-pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
+pub fn build_site_row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
     let (backlog, known) = by_now(site, jobs, now_ms);
     let wanted = || jobs.iter().filter(|job| job.wanted > 0);
     let reason = |job: &SiteJob| (!job.reason.is_empty()).then(|| format!("{}: {}", job.name, job.reason));
@@ -51,12 +50,11 @@ pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
 }
 
 /// Returns the most severe problem of a site, considering only the given jobs.
-#[deprecated(note = "RENAME finding diagnose_worst_site_problem")]
-pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
+pub fn diagnose_worst_site_problem(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let name = &site.name;
     let subject = FindingSubject::named("site", &site.name);
     let is_offline = site.status() == SiteStatus::Offline;
-    let describe = || format!("efctl describe site {}", quoted(name));
+    let describe = || format!("efctl describe site {}", quote_for_shell(name));
     let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
 
     match site.status() {
@@ -66,7 +64,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             let text =
                 format!("Site `{name}` has sent no heartbeat for {}.", span(now_ms.saturating_sub(site.seen_at_ms)));
             let remedy = "Check whether the site's process is frozen, or its link is down or overloaded.";
-            return Some(subject.finds(FindingSeverity::Warning, "site_away", text, remedy, &[describe()]));
+            return Some(subject.build_finding(FindingSeverity::Warning, "site_away", text, remedy, &[describe()]));
         }
         _ => {}
     }
@@ -75,17 +73,17 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_offline) {
         let text = format!("Site `{name}` is out of space: {}", job.reason);
-        return Some(subject.finds(FindingSeverity::Critical, "site_disk", text, disk_remedy, &[describe()]));
+        return Some(subject.build_finding(FindingSeverity::Critical, "site_disk", text, disk_remedy, &[describe()]));
     }
 
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
-        let waiting = size(by_now(site, jobs, now_ms).0.bytes);
+        let waiting = format_byte_size(by_now(site, jobs, now_ms).0.bytes);
         let text = format!(
             "{}, and its disk fills: about {waiting} of rows wait there, and the site is out of space {when}.",
             offline_for()
         );
-        return Some(subject.finds(
+        return Some(subject.build_finding(
             FindingSeverity::Critical,
             "site_disk",
             text,
@@ -98,9 +96,15 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let remedy = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
          come back.";
         // A site can be deleted only at its own parent.
-        let delete = site.parent.is_empty().then(|| format!("efctl delete site {}", quoted(name)));
+        let delete = site.parent.is_empty().then(|| format!("efctl delete site {}", quote_for_shell(name)));
         let commands: Vec<String> = [describe()].into_iter().chain(delete).collect();
-        return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
+        return Some(subject.build_finding(
+            FindingSeverity::Warning,
+            "site_away",
+            offline_for() + ".",
+            remedy,
+            &commands,
+        ));
     }
 
     let fails = |job: &&SiteJob| {
@@ -110,7 +114,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let text = format!("Job `{}` fails at site `{name}`: {}", job.name, job.reason);
         let remedy = "Correct the rule, the site's labels or the job's SQL; the site then resumes automatically. With \
                       'error.expressions', rows whose expressions fail go to the error table instead.";
-        return Some(subject.finds(FindingSeverity::Critical, "site_job", text, remedy, &[describe()]));
+        return Some(subject.build_finding(FindingSeverity::Critical, "site_job", text, remedy, &[describe()]));
     }
 
     if site.clock_offset_ms != 0 {
@@ -121,7 +125,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         );
         let remedy =
             "Set the clock of the site, or of its parent if that is the wrong one. Jobs follow it within seconds.";
-        return Some(subject.finds(FindingSeverity::Warning, "site_clock", text, remedy, &[describe()]));
+        return Some(subject.build_finding(FindingSeverity::Warning, "site_clock", text, remedy, &[describe()]));
     }
 
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
@@ -131,12 +135,12 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             format!("The disk of site `{name}` is filling up: its log of waiting rows is {} full.", percent(filled));
         let remedy =
             format!("The site's link is too slow, or the job in this cluster does not accept the rows. {disk_remedy}");
-        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &remedy, &[describe()]));
+        return Some(subject.build_finding(FindingSeverity::Warning, "site_disk", text, &remedy, &[describe()]));
     }
 
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
-        let text = format!("The disk of site `{name}` is filling up: {} are free.", size(site.free_bytes));
-        return Some(subject.finds(
+        let text = format!("The disk of site `{name}` is filling up: {} are free.", format_byte_size(site.free_bytes));
+        return Some(subject.build_finding(
             FindingSeverity::Warning,
             "site_disk",
             text,
@@ -148,6 +152,6 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     (site.status() == SiteStatus::Cloned).then(|| {
         let text = format!("Two machines connect as site `{name}`.");
         let remedy = "Give one of the two machines a different --site name and an empty data directory.";
-        subject.finds(FindingSeverity::Warning, "site_cloned", text, remedy, &[describe()])
+        subject.build_finding(FindingSeverity::Warning, "site_cloned", text, remedy, &[describe()])
     })
 }

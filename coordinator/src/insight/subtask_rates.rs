@@ -50,8 +50,7 @@ struct MovingAverages {
 pub struct RateTracker(BTreeMap<SubtaskId, MovingAverages>);
 
 impl RateTracker {
-    #[deprecated(note = "RENAME hear record_subtask_load")]
-    pub fn hear(&mut self, load: &SubtaskLoad, now_ms: u64) {
+    pub fn record_subtask_load(&mut self, load: &SubtaskLoad, now_ms: u64) {
         let [rows_in, rows_out, busy, blocked] =
             [Counter::RowsIn, Counter::RowsOut, Counter::Busy, Counter::Blocked].map(|name| load.counts[name] as f64);
         let counted = [rows_in, rows_out, busy, blocked, load.work_us as f64 / 1000.0];
@@ -73,8 +72,7 @@ impl RateTracker {
     }
 
     /// Returns a view of the rates of the subtasks that have reported since `since_ms`.
-    #[deprecated(note = "RENAME since rates_reported_since")]
-    pub fn since(&self, since_ms: u64) -> RecentRates<'_> {
+    pub fn rates_reported_since(&self, since_ms: u64) -> RecentRates<'_> {
         RecentRates { paces: self, since_ms }
     }
 }
@@ -98,22 +96,19 @@ impl<'a> RecentRates<'a> {
     }
 
     /// The measured subtasks of an operator, by index.
-    #[deprecated(note = "RENAME of list_subtask_rates")]
-    pub fn of(self, operator: OperatorId) -> impl Iterator<Item = (u32, SubtaskRates)> + 'a {
+    pub fn list_subtask_rates(self, operator: OperatorId) -> impl Iterator<Item = (u32, SubtaskRates)> + 'a {
         let all = SubtaskId { operator, index: 0 }..=SubtaskId { operator, index: u32::MAX };
         self.paces.0.range(all).filter_map(move |(subtask, track)| Some((subtask.index, self.pace(track)?)))
     }
 
     /// Sums a rate over an operator's subtasks. None if no subtask has been measured.
-    #[deprecated(note = "RENAME sum sum_over_subtasks")]
-    pub fn sum(self, operator: OperatorId, rate: fn(&SubtaskRates) -> f64) -> Option<f64> {
-        self.of(operator).map(|(_, pace)| rate(&pace)).reduce(|a, b| a + b)
+    pub fn sum_over_subtasks(self, operator: OperatorId, rate: fn(&SubtaskRates) -> f64) -> Option<f64> {
+        self.list_subtask_rates(operator).map(|(_, pace)| rate(&pace)).reduce(|a, b| a + b)
     }
 }
 
 /// Rounds a rate to about three significant digits, so that a moving average that has almost decayed shows as 0.
-#[deprecated(note = "RENAME rounded round_rate")]
-pub fn rounded(rate: f64) -> f64 {
+pub fn round_rate(rate: f64) -> f64 {
     let scale = if rate >= 100.0 { 1.0 } else { 100.0 };
     (rate * scale).round() / scale
 }

@@ -1,9 +1,9 @@
 //! Tests of diagnoses from synthetic loads, failures parsed from events, and the metric history over a simulated hour.
 
 use super::bottleneck::JobLoad;
-use super::failures::failures;
+use super::failures::list_failures_from_events;
 use super::finding::FindingSubject;
-use super::history::{MetricHistory, STEP_MS, values};
+use super::history::{MetricHistory, STEP_MS, build_chart_values};
 use super::rows::{ROWS_MAX, SampledRows};
 use super::subtask_rates::RateTracker;
 use super::{formatting, sites};
@@ -75,9 +75,10 @@ fn watch(seconds: u64, does: impl Fn(u64, u64, u32) -> Second) -> Vec<Option<Fin
                 [0, 1, 2, 3].map(|part| (0..second).map(|at| does(at, operator, index)[part]).sum::<u64>());
             let load = SubtaskLoad::new(deployment.clone(), SubtaskId { operator: OperatorId(operator), index });
             let load = load.with(Counter::RowsIn, rows).with(Counter::Busy, busy).with(Counter::Blocked, blocked);
-            paces.hear(&SubtaskLoad { work_us: work * 1000, ..load }, second * 1000);
+            paces.record_subtask_load(&SubtaskLoad { work_us: work * 1000, ..load }, second * 1000);
         }
-        JobLoad::new(&plan, &plan.tasks(), paces.since(0)).finding(FindingSubject::named("job", "j"))
+        JobLoad::new(&plan, &plan.tasks(), paces.rates_reported_since(0))
+            .diagnose_bottleneck_or_skew(FindingSubject::named("job", "j"))
     };
     (0..=seconds).map(after).collect()
 }
@@ -151,7 +152,7 @@ fn failures_have_location_causes_and_outcome() {
         sequence: 0,
         detail: None,
     };
-    let [last, first] = &failures(&(1..).zip(events).map(event).collect::<Vec<_>>())[..] else {
+    let [last, first] = &list_failures_from_events(&(1..).zip(events).map(event).collect::<Vec<_>>())[..] else {
         panic!("two are expected")
     };
     assert_eq!((last.worker.as_str(), last.operator.as_str()), ("w1", "Source(a: b)"));
@@ -166,7 +167,7 @@ fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
     let backlog = Backlog { limit_bytes: 10_000, bytes_per_hour: 1_000, rows_per_hour: 10, ..Backlog::default() };
     let jobs = [SiteJob { state: "RUNNING".into(), backlog: Some(backlog), ..SiteJob::default() }];
     let site = Site { name: "a b'; reboot".into(), state: "AWAY".into(), seen_at_ms: HOUR, ..Site::default() };
-    let after = |hours: u64| sites::finding(&site, &jobs, (1 + hours) * HOUR).expect("it is away");
+    let after = |hours: u64| sites::diagnose_worst_site_problem(&site, &jobs, (1 + hours) * HOUR).expect("it is away");
     assert_eq!([3, 5, 20].map(|hours| after(hours).kind), ["site_away", "site_disk", "site_disk"]);
     assert!(
         after(5).text.ends_with("about 5 kB of rows wait there, and the site is out of space in 5 h."),
@@ -174,15 +175,15 @@ fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
         after(5).text
     );
     assert_eq!(after(5).commands, [r"efctl describe site 'a b'\''; reboot'"]);
-    assert_eq!(sites::finding(&Site { state: "CONNECTED".into(), ..site }, &jobs, 9 * HOUR), None);
-    assert_eq!(formatting::quoted("plant-a/line-3"), "plant-a/line-3");
+    assert_eq!(sites::diagnose_worst_site_problem(&Site { state: "CONNECTED".into(), ..site }, &jobs, 9 * HOUR), None);
+    assert_eq!(formatting::quote_for_shell("plant-a/line-3"), "plant-a/line-3");
 }
 
 #[test]
 fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
     let (mut history, end_ms) = (MetricHistory::default(), 3 * 3_600_000);
     for at_ms in (0..=end_ms).step_by(STEP_MS as usize) {
-        history.add("job/a", at_ms, values(&[Some((at_ms / STEP_MS % 2 * 10) as f64), None]));
+        history.add("job/a", at_ms, build_chart_values(&[Some((at_ms / STEP_MS % 2 * 10) as f64), None]));
     }
     let charts = history.charts("job/a").charts;
     assert!(charts[0].at_ms.len() <= 222 && end_ms - charts[0].at_ms[0] >= 3_570_000, "{:?}", charts[0].at_ms);
@@ -191,7 +192,7 @@ fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
     let lines = history.lines() + "10805000\tjob/a\t1\n\u{0}\u{0}\n99999999999999999999\tjob/a\t\t\t\t\t\t\t\t\n";
     lines.lines().for_each(|line| read.read_line(line));
     assert_eq!(read.charts("job/a"), history.charts("job/a"));
-    history.add("job/a", end_ms - 60_000, values(&[Some(1.0)]));
+    history.add("job/a", end_ms - 60_000, build_chart_values(&[Some(1.0)]));
     assert!(history.charts("job/a").charts[0].at_ms.is_sorted(), "the clock was set back");
     history.age(2 * end_ms);
     assert_eq!(history.lines(), "");
@@ -202,7 +203,7 @@ fn rows_of_all_jobs_share_a_budget() {
     let sample = |length: usize| RowSample { rows: vec!["x".repeat(length); 1000], skipped: 0 };
     for (length, jobs, kept) in [(10, 1, ROWS_MAX), (2048, 1, 128), (2048, 1024, 16)] {
         let mut rows = SampledRows::default();
-        rows.add(sample(length), jobs, false);
+        rows.store_row_sample(sample(length), jobs, false);
         assert_eq!((rows.rows.len(), rows.first as usize), (kept, 1000 - kept));
     }
 }

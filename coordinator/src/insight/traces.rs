@@ -71,8 +71,7 @@ pub struct RecordedTrace {
 
 impl RecordedTrace {
     /// Starts the timing trace of a job change, such as a rescale, that has just been planned.
-    #[deprecated(note = "RENAME change for_planned_change")]
-    pub fn change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> RecordedTrace {
+    pub fn for_planned_change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> RecordedTrace {
         RecordedTrace {
             kind,
             request,
@@ -141,8 +140,7 @@ pub struct JobTraces {
 }
 
 impl JobTraces {
-    #[deprecated(note = "RENAME trigger start_checkpoint_trace")]
-    pub fn trigger(&mut self, epoch: Epoch, now_ms: u64) {
+    pub fn start_checkpoint_trace(&mut self, epoch: Epoch, now_ms: u64) {
         self.checkpoints.drain(..self.checkpoints.len().saturating_sub(CHECKPOINTS_MAX - 1));
         self.checkpoints.push_back(RecordedTrace {
             kind: "checkpoint",
@@ -156,19 +154,16 @@ impl JobTraces {
         self.checkpoints.iter_mut().rfind(|steps| steps.epoch == epoch)
     }
 
-    #[deprecated(note = "RENAME checkpoint_passed record_checkpoint_step")]
-    pub fn checkpoint_passed(&mut self, epoch: Epoch, step: TraceStep, now_ms: u64) {
+    pub fn record_checkpoint_step(&mut self, epoch: Epoch, step: TraceStep, now_ms: u64) {
         self.checkpoint(epoch.0).into_iter().for_each(|steps| steps.pass(step, now_ms));
     }
 
-    #[deprecated(note = "RENAME checkpoint_failed fail_checkpoint_trace")]
-    pub fn checkpoint_failed(&mut self, epoch: Epoch, error: &str, now_ms: u64) {
+    pub fn fail_checkpoint_trace(&mut self, epoch: Epoch, error: &str, now_ms: u64) {
         self.checkpoint(epoch.0).into_iter().for_each(|steps| (steps.end_ms, steps.error) = (now_ms, error.into()));
     }
 
     /// Reads the phase durations of the latest checkpoint from the counters of a task's head operator.
-    #[deprecated(note = "RENAME hear record_phase_durations")]
-    pub fn hear(&mut self, subtask: SubtaskId, counts: &CounterValues) {
+    pub fn record_phase_durations(&mut self, subtask: SubtaskId, counts: &CounterValues) {
         let epoch = counts[Counter::Epoch];
         let Some(steps) = (epoch > 0).then(|| self.checkpoint(epoch)).flatten() else { return };
         let parts = PARTS.map(|(part, _)| counts[part].min(u64::from(u32::MAX / 4)) as u32);
@@ -181,16 +176,14 @@ impl JobTraces {
     }
 
     /// Adds the timing trace of a job change, such as a rescale, that the replicated log has just committed.
-    #[deprecated(note = "RENAME change add_change_trace")]
-    pub fn change(&mut self, mut steps: RecordedTrace, now_ms: u64) {
-        self.change_ended("", now_ms);
+    pub fn add_change_trace(&mut self, mut steps: RecordedTrace, now_ms: u64) {
+        self.end_change_trace("", now_ms);
         steps.pass(TraceStep::Decide, now_ms);
         self.changes.drain(..self.changes.len().saturating_sub(CHANGES_MAX - 1));
         self.changes.push_back(steps);
     }
 
-    #[deprecated(note = "RENAME change_passed record_change_step")]
-    pub fn change_passed(&mut self, step: TraceStep, now_ms: u64) {
+    pub fn record_change_step(&mut self, step: TraceStep, now_ms: u64) {
         let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) else { return };
         // Record a trace step only if the preceding step was the last one recorded. Otherwise a restart of the job's
         // old tasks, which are still running, could be mistaken for progress of the change.
@@ -208,8 +201,7 @@ impl JobTraces {
     }
 
     /// Ends the timing trace of the job change (such as a rescale) in progress, if there is one. `error` is empty on success.
-    #[deprecated(note = "RENAME change_ended end_change_trace")]
-    pub fn change_ended(&mut self, error: &str, now_ms: u64) {
+    pub fn end_change_trace(&mut self, error: &str, now_ms: u64) {
         if let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) {
             (steps.end_ms, steps.error) = (now_ms, error.into());
         }
@@ -217,8 +209,7 @@ impl JobTraces {
 
     /// Returns the timing traces of the job's changes (such as rescales), then of its checkpoints, each oldest first.
     /// `wanted` filters by end time, which is 0 for a trace in progress.
-    #[deprecated(note = "RENAME show export_traces")]
-    pub fn show(&self, job: &JobId, job_name: &str, plan: &Plan, wanted: impl Fn(u64) -> bool) -> Vec<Trace> {
+    pub fn export_traces(&self, job: &JobId, job_name: &str, plan: &Plan, wanted: impl Fn(u64) -> bool) -> Vec<Trace> {
         let all = self.changes.iter().chain(&self.checkpoints).filter(|steps| wanted(steps.end_ms));
         all.map(|steps| steps.show(job, job_name, plan)).collect()
     }

@@ -84,7 +84,7 @@ impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
     }
 
     fn as_replicated_log(&self) -> Option<&dyn ReplicatedLog> {
-        self.log.replicated()
+        self.log.as_replicated_log()
     }
 
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
@@ -132,7 +132,7 @@ pub fn replay(outputs: Vec<LogOutput>, audit: &mut crate::audit::AuditLog) -> Re
             LogOutput::Applied { index, data: entry, .. } => {
                 if let Some(author) = &entry.author {
                     let audit_line = meta.audit.extend(index, author, &entry.command);
-                    audit.write(index, &audit_line)?;
+                    audit.append_audit_line(index, &audit_line)?;
                 }
                 meta.apply(entry.command);
             }

@@ -201,7 +201,7 @@ impl LeaderLoop {
             }
         }
 
-        if self.core.supports(REPLICATION_FEATURE_LEVEL) {
+        if self.core.supports_feature_level(REPLICATION_FEATURE_LEVEL) {
             // Leave only a snapshot behind: after a downgrade, the older version may not know the commands in the log.
             self.compact_log(self.applied_index);
         }
@@ -249,10 +249,10 @@ impl LeaderLoop {
         self.flush_proposals();
 
         let now = (self.options.clock)();
-        let request_id = event.request();
+        let request_id = event.request_id();
         let caller = request_id.and_then(|id| self.find_caller(id));
         let effects = match &caller {
-            Some(caller) => self.core.step_for(caller, event, now),
+            Some(caller) => self.core.step_as_caller(caller, event, now),
             None => self.core.step(event, now),
         };
 
@@ -276,7 +276,7 @@ impl LeaderLoop {
 
     fn publish_job_progress(&self) {
         let Some((job, sender)) = &self.single_job else { return };
-        let progress = self.core.progress(job);
+        let progress = self.core.job_progress(job);
         sender.send_if_modified(|published| {
             let has_changed = *published != progress;
             *published = progress;

@@ -164,7 +164,7 @@ impl DecisionRecorder {
                 let target = regions.values().map(|region| region.incarnation).max().unwrap_or_default();
                 if !self.try_claim_incarnations_up_to(target).await {
                     let failure = JobFailure::new(ErrorKind::Other, "another process runs this job now".to_string());
-                    *command = MetaCommand::failure(job, *at_ms, JobState::Failed, failure);
+                    *command = MetaCommand::for_job_failure(job, *at_ms, JobState::Failed, failure);
                 }
             }
             MetaCommand::Complete { checkpoint, .. } => self.newest_checkpoint = Some(checkpoint.epoch),
@@ -177,7 +177,7 @@ impl DecisionRecorder {
     async fn try_claim_incarnations_up_to(&mut self, target: Incarnation) -> bool {
         while self.incarnation < target {
             let next = Incarnation(self.incarnation.0 + 1);
-            match self.manifests.next_incarnation(self.nonce).await {
+            match self.manifests.claim_next_incarnation(self.nonce).await {
                 Ok(claimed) if claimed == next => self.incarnation = next,
                 Ok(_) => return false,
                 Err(error) => {
@@ -194,7 +194,7 @@ impl DecisionRecorder {
 
     async fn write_finished_marker(&self) {
         let Some(epoch) = self.newest_checkpoint else { return };
-        match tokio::time::timeout(FINISHED_MARKER_TIMEOUT, self.manifests.finish(epoch)).await {
+        match tokio::time::timeout(FINISHED_MARKER_TIMEOUT, self.manifests.mark_job_finished(epoch)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the end of the job could not be recorded"),
             Err(_) => tracing::warn!("the end of the job could not be recorded: the state store timed out"),

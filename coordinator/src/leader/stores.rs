@@ -145,7 +145,7 @@ impl CheckpointStores {
     /// Writes a manifest. Its checkpoint may be completed only if this succeeds.
     pub async fn write_manifest(&self, location: CheckpointLocation, manifest: &Manifest) -> Result<()> {
         let manifests = self.open_job_store(&manifest.job, location).await?;
-        manifests.put(manifest).await?;
+        manifests.write_manifest(manifest).await?;
         self.check_not_fenced(&manifests).await
     }
 
@@ -164,8 +164,11 @@ impl CheckpointStores {
         }
 
         let manifests = self.open_job_store(job, location).await?;
-        for epoch in
-            manifests.list().await?.into_iter().filter(|epoch| last_completed < *epoch && *epoch <= last_abandoned)
+        for epoch in manifests
+            .list_manifest_epochs()
+            .await?
+            .into_iter()
+            .filter(|epoch| last_completed < *epoch && *epoch <= last_abandoned)
         {
             manifests.mark_abandoned(epoch).await?;
         }
@@ -181,7 +184,7 @@ impl CheckpointStores {
         }
 
         location.check_job_directory_exists(job)?;
-        self.open_job_store(job, location).await?.get(epoch).await
+        self.open_job_store(job, location).await?.read_manifest(epoch).await
     }
 
     pub async fn open_job_store(&self, job: &JobId, location: CheckpointLocation) -> Result<Arc<ManifestStore>> {
@@ -207,9 +210,9 @@ impl CheckpointStores {
     ) -> Result<Manifest> {
         let manifests = self.open_job_store(job, location).await?;
         loop {
-            match manifests.get(epoch).await {
+            match manifests.read_manifest(epoch).await {
                 Ok(manifest) => return Ok(manifest),
-                Err(error) => match manifests.list().await?.last() {
+                Err(error) => match manifests.list_manifest_epochs().await?.last() {
                     Some(later) if error.code == ErrorCode::NotFound && *later > epoch => epoch = *later,
                     _ => return Err(error),
                 },
@@ -278,7 +281,7 @@ impl CheckpointStores {
         }
 
         self.check_not_fenced(&manifests).await?;
-        let deleted = manifests.sweep(&retained, last_completed).await?;
+        let deleted = manifests.delete_unretained_files(&retained, last_completed).await?;
         Ok(deleted.manifests.len() + deleted.files.len())
     }
 
@@ -293,15 +296,15 @@ impl CheckpointStores {
     ) -> Result<u64> {
         let target = StoreRoot::open(&StoreLocation::parse(path)?, &location.options, RetryBudget::Full)?;
         let manifests = self.open_job_store(job, location).await?;
-        let manifest = manifests.get(epoch).await?;
+        let manifest = manifests.read_manifest(epoch).await?;
         let metadata =
             metadata.unwrap_or(SavepointMetadata { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
-        savepoint::copy(manifests.root(), &manifest, &metadata, &target).await
+        savepoint::copy_from_checkpoint(manifests.root(), &manifest, &metadata, &target).await
     }
 
     pub async fn delete_savepoint(&self, path: &str, options: &StoreOptions) -> Result<()> {
-        match savepoint::open(path, options)? {
-            Some(root) => savepoint::dispose(&root).await,
+        match savepoint::open_if_exists(path, options)? {
+            Some(root) => savepoint::delete_savepoint_files(&root).await,
             None => Ok(()),
         }
     }

@@ -5,8 +5,7 @@ use ef_proto::wire::generated::control::{OperatorStateDescription, StateDescript
 
 /// Describes a manifest. The caller must fill in `path` and `job_name`, which the manifest does not contain. It has no
 /// row counts either.
-#[deprecated(note = "RENAME describe describe_manifest")]
-pub fn describe(manifest: &Manifest) -> StateDescription {
+pub fn describe_manifest(manifest: &Manifest) -> StateDescription {
     let operators: Vec<_> = manifest.operators.iter().map(operator).collect();
     StateDescription {
         path: String::new(),
@@ -42,8 +41,7 @@ pub(super) fn bytes(state: &OperatorState) -> u64 {
 
 /// Summarizes what an operator's checkpointed state contains, as counted by the workers. None if dropping it would lose
 /// nothing that matters to users.
-#[deprecated(note = "RENAME contents summarize_operator_state")]
-pub fn contents(state: &OperatorState) -> Option<StateSummary> {
+pub fn summarize_operator_state(state: &OperatorState) -> Option<StateSummary> {
     let of = |subtask: &SubtaskState| match subtask.contents {
         // An older worker version wrote this state without counting its contents.
         None if !subtask.keyed.is_empty() => Some(StateSummary { at_least: true, ..StateSummary::default() }),
@@ -72,7 +70,7 @@ mod tests {
         manifest.operators[0].subtasks[0].key_groups = 0..44;
         let blob = SubtaskState { index: 1, blob: vec![0; 5], ..SubtaskState::default() };
         manifest.operators[0].subtasks.push(blob);
-        let described = describe(&manifest);
+        let described = describe_manifest(&manifest);
         assert_eq!((described.epoch, described.bytes, described.files, described.max_parallelism), (9, 11, 2, 128));
         assert_eq!(described.operators[0].key_groups, ["0..43", ""]);
         assert_eq!(described.operators[0].id, "0000000000000007");

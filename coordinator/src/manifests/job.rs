@@ -32,7 +32,7 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
 /// If only a plan made with an earlier version of the planning rules can restore all of the checkpoint's state,
 /// replaces `plan` with that plan and returns true.
 pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
-    let fits = |plan: &Plan| state_mapping::lost(manifest, plan).next().is_none();
+    let fits = |plan: &Plan| state_mapping::list_unrestored_states(manifest, plan).next().is_none();
     let mut earlier = std::mem::take(&mut plan.earlier);
     let editions = || std::iter::once(&*plan).chain(&earlier);
     let with_guards = editions().position(|plan| fits(plan) && state_mapping::has_guards(manifest, plan));

@@ -12,7 +12,7 @@ impl ManifestStore {
     /// it belongs to another job, its files are copied into this job's directory under `state`, so that later
     /// checkpoints can reuse them.
     pub async fn load(&self, location: &str, state: &StoreLocation, options: &StoreOptions) -> Result<Manifest> {
-        let (given, epoch) = split(location).ok_or_else(|| {
+        let (given, epoch) = split_checkpoint_path(location).ok_or_else(|| {
             Error::invalid(format!(
                 "`{location}` is not a checkpoint; a path like `.../chk/00000000000000000042` is expected"
             ))
@@ -52,8 +52,7 @@ impl ManifestStore {
 }
 
 /// Splits a checkpoint's path into the job's checkpoint directory and the checkpoint id (epoch).
-#[deprecated(note = "RENAME split split_checkpoint_path")]
-pub(super) fn split(location: &str) -> Option<(&str, Epoch)> {
+pub(super) fn split_checkpoint_path(location: &str) -> Option<(&str, Epoch)> {
     let directory = location.trim_end_matches('/');
     let directory = directory.strip_suffix("/manifest").unwrap_or(directory);
     let (chk, digits) = directory.rsplit_once('/')?;

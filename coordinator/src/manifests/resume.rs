@@ -41,7 +41,7 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
     job.reserved = Epoch(job.reserved.max(stored.highest).0 + JUMP);
     job.incarnation = Incarnation(newer.as_ref().map_or(job.incarnation, |manifest| manifest.incarnation).0 + JUMP);
     job.scoring.next = None;
-    job.event(
+    job.append_event(
         now_ms,
         "RESTORE",
         "the cluster has been restored; the job continues from its newest checkpoint in the state store",
@@ -56,7 +56,7 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
 
     if is_redeployed && !fits(&job.plan) {
         if pending.is_some_and(|change| fits(&change.plan)) {
-            job.proceed(now_ms, manifest.epoch)
+            job.apply_pending_change(now_ms, manifest.epoch)
         } else {
             mismatch = Some(format!(
                 "checkpoint {} belongs to SQL that is missing from the restored metadata; submit that SQL with --from-savepoint \
@@ -75,11 +75,16 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
     meta.apply(MetaCommand::Complete {
         job: id.clone(),
         at_ms: now_ms,
-        checkpoint: CheckpointRecord::restored(&manifest, now_ms),
+        checkpoint: CheckpointRecord::from_restored_manifest(&manifest, now_ms),
     });
 
     if let Some(reason) = mismatch {
-        meta.apply(MetaCommand::failure(id, now_ms, JobState::Failed, JobFailure::new(ErrorKind::StateLoss, reason)));
+        meta.apply(MetaCommand::for_job_failure(
+            id,
+            now_ms,
+            JobState::Failed,
+            JobFailure::new(ErrorKind::StateLoss, reason),
+        ));
     }
 }
 
@@ -93,7 +98,7 @@ mod tests {
     /// Resumes a job that the metadata knows in incarnation 2 with checkpoint 5, while the store has `newer`.
     fn resumed(epochs: &[u64], newer: Manifest) -> JobRecord {
         let (name, sql, vars, models, plan, state) = Default::default();
-        let restore = Some((String::new(), CheckpointRecord::restored(&manifest(5, 1, []), 0)));
+        let restore = Some((String::new(), CheckpointRecord::from_restored_manifest(&manifest(5, 1, []), 0)));
         let submitted = SubmittedJob {
             job: job(),
             at_ms: 0,

@@ -5,10 +5,10 @@
 //! order, so a savepoint that looks complete always is. The caller must pin the checkpoint while copying it from a
 //! job's root.
 
-pub use super::state_mapping::{check, has_guards, list_notices, mapping};
+pub use super::state_mapping::{check_state_fits_plan, has_guards, list_notices, list_state_mappings};
 
-use super::restore::split;
-use super::{ManifestStore, Result, decode, describe};
+use super::restore::split_checkpoint_path;
+use super::{ManifestStore, Result, decode, describe_manifest};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::Epoch;
@@ -28,8 +28,12 @@ pub struct SavepointMetadata {
 }
 
 /// Copies a checkpoint from its job's root to the unused location `to`. Returns the savepoint's size in bytes.
-#[deprecated(note = "RENAME copy copy_from_checkpoint")]
-pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &SavepointMetadata, to: &StoreRoot) -> Result<u64> {
+pub async fn copy_from_checkpoint(
+    from: &StoreRoot,
+    manifest: &Manifest,
+    about: &SavepointMetadata,
+    to: &StoreRoot,
+) -> Result<u64> {
     let place = ManifestStore { job: manifest.job.clone(), root: to.clone(), claim: None };
     place.create(MARK, mark(manifest, about)).await?;
     ef_store::copy(from, to, manifest.files()).await?;
@@ -40,7 +44,7 @@ pub async fn copy(from: &StoreRoot, manifest: &Manifest, about: &SavepointMetada
 }
 
 fn mark(manifest: &Manifest, about: &SavepointMetadata) -> Vec<u8> {
-    let mut state = describe(manifest);
+    let mut state = describe_manifest(manifest);
     state.job_name = about.job_name.clone();
     state.path = path::manifest(manifest.epoch);
     let mark = json!({ "created_at_ms": about.created_at_ms, "state": state, "sql": about.sql });
@@ -49,9 +53,8 @@ fn mark(manifest: &Manifest, about: &SavepointMetadata) -> Vec<u8> {
 
 /// Opens a savepoint or a checkpoint by its directory. `<path>` means the latest checkpoint in `<path>/chk`;
 /// `<path>/chk/<epoch>` and `<path>/chk/<epoch>/manifest` mean that specific one.
-#[deprecated(note = "RENAME load load_root_and_manifest")]
-pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, Manifest)> {
-    let (place, epoch) = match split(location) {
+pub async fn load_root_and_manifest(location: &str, options: &StoreOptions) -> Result<(StoreRoot, Manifest)> {
+    let (place, epoch) = match split_checkpoint_path(location) {
         Some((place, epoch)) => (place, Some(epoch)),
         None => (location, None),
     };
@@ -62,7 +65,7 @@ pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, 
         )
     };
 
-    let root = open(place, options)?.ok_or_else(|| missing(&format!("`{place}`")))?;
+    let root = open_if_exists(place, options)?.ok_or_else(|| missing(&format!("`{place}`")))?;
     let epoch: Epoch = match epoch {
         Some(epoch) => epoch,
         None => {
@@ -81,8 +84,7 @@ pub async fn load(location: &str, options: &StoreOptions) -> Result<(StoreRoot, 
 }
 
 /// Opens an existing location. Returns None for a missing directory, without creating it.
-#[deprecated(note = "RENAME open open_if_exists")]
-pub fn open(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
+pub fn open_if_exists(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
     let location = StoreLocation::parse(place)?;
     if let StoreLocation::Directory(directory) = &location
         && !directory.is_dir()
@@ -94,8 +96,7 @@ pub fn open(place: &str, options: &StoreOptions) -> Result<Option<StoreRoot>> {
 
 /// Deletes a savepoint, or the remains of an interrupted copy or disposal. Refuses anything that is not a savepoint, in
 /// particular a running job's root.
-#[deprecated(note = "RENAME dispose delete_savepoint_files")]
-pub async fn dispose(root: &StoreRoot) -> Result<()> {
+pub async fn delete_savepoint_files(root: &StoreRoot) -> Result<()> {
     let names = root.names("").await?;
     let manifests: Vec<&String> = names.iter().filter(|name| path::manifest_epoch(name).is_some()).collect();
     let files = names.iter().filter(|name| path::state_file_origin(name).is_some());
@@ -142,8 +143,7 @@ impl ManifestStore {
     /// Copies the files of another job's savepoint into this job's root, so that the job restores from there and reuses
     /// them in its checkpoints. The job's own epochs must then be higher than the savepoint's, because file names
     /// contain the epoch and must not collide with the copied ones.
-    #[deprecated(note = "RENAME import import_savepoint_files")]
-    pub async fn import(&self, root: &StoreRoot, manifest: &Manifest) -> Result<()> {
+    pub async fn import_savepoint_files(&self, root: &StoreRoot, manifest: &Manifest) -> Result<()> {
         let canonical = |root: &StoreRoot| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
         let same = canonical(root).is_some_and(|place| canonical(&self.root) == Some(place));
         // In an object store, copying skips files that already exist with the same content.
@@ -187,7 +187,7 @@ mod tests {
         }
         upload(&manifests, &file(1, 4, "not-in-it")).await;
         let manifest = manifest(4, 1, files);
-        manifests.put(&manifest).await.expect("puts");
+        manifests.write_manifest(&manifest).await.expect("puts");
         (manifests, manifest)
     }
 
@@ -198,9 +198,13 @@ mod tests {
         for state in [memory(), directory(&scratch.path().join("state"))] {
             let (manifests, manifest) = checkpoint(&state).await;
             let to = directory(&place);
-            let bytes = copy(manifests.root(), &manifest, &about(), &to).await.expect("copies");
+            let bytes = copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await.expect("copies");
             assert_eq!(bytes, 6 + manifest.encode().len() as u64);
-            assert_eq!(copy(manifests.root(), &manifest, &about(), &to).await, Ok(bytes), "the same again");
+            assert_eq!(
+                copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await,
+                Ok(bytes),
+                "the same again"
+            );
             for name in manifests.root().names("").await.expect("lists") {
                 manifests.root().delete(&name).await.expect("deletes");
             }
@@ -208,18 +212,18 @@ mod tests {
             let epoch = format!("{place}/chk/00000000000000000004");
             for given in [place, &format!("{place}/"), &format!("file://{place}"), &epoch, &format!("{epoch}/manifest")]
             {
-                let (root, loaded) = load(given, &StoreOptions::default()).await.expect(given);
+                let (root, loaded) = load_root_and_manifest(given, &StoreOptions::default()).await.expect(given);
                 assert_eq!(loaded, manifest);
                 let other = ManifestStore::open_shared(&memory(), JobId("other".into())).expect("opens");
                 assert_eq!(present(&other, &loaded).await, 0);
-                other.import(&root, &loaded).await.expect("imports");
-                other.import(&root, &loaded).await.expect("the same again");
+                other.import_savepoint_files(&root, &loaded).await.expect("imports");
+                other.import_savepoint_files(&root, &loaded).await.expect("the same again");
                 assert_eq!(present(&other, &loaded).await, 2);
             }
             let text = String::from_utf8(to.read(MARK).await.expect("is there").to_vec()).expect("utf-8");
             let json: serde_json::Value = serde_json::from_str(&text).expect("json");
             assert_eq!((&json["state"]["job_name"], &json["sql"]), (&json!("pumps"), &json!("SELECT 1;\n")));
-            dispose(&to).await.expect("disposes");
+            delete_savepoint_files(&to).await.expect("disposes");
         }
     }
 
@@ -232,20 +236,27 @@ mod tests {
         for name in ["one", "two"] {
             let place = scratch.path().join(name);
             let to = directory(&place);
-            let error = copy(manifests.root(), &manifest, &about(), &to).await.expect_err("a file is missing");
+            let error =
+                copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await.expect_err("a file is missing");
             assert!(error.message.contains(&lost.path), "{error}");
             // Simulate an interrupted savepoint copy by leaving a partially written file.
             std::fs::write(place.join(format!("{}#1", lost.path)), "half").expect("writable");
             let given = place.to_str().expect("utf-8");
-            assert_eq!(load(given, &StoreOptions::default()).await.expect_err("incomplete").code, ErrorCode::NotFound);
+            assert_eq!(
+                load_root_and_manifest(given, &StoreOptions::default()).await.expect_err("incomplete").code,
+                ErrorCode::NotFound
+            );
             if name == "two" {
                 upload(&manifests, &lost).await;
-                copy(manifests.root(), &manifest, &about(), &to).await.expect("it is there again");
-                assert!(load(given, &StoreOptions::default()).await.is_ok());
+                copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await.expect("it is there again");
+                assert!(load_root_and_manifest(given, &StoreOptions::default()).await.is_ok());
             }
-            dispose(&to).await.expect("disposes");
+            delete_savepoint_files(&to).await.expect("disposes");
             assert!(!place.exists(), "nothing is left");
-            assert_eq!(load(given, &StoreOptions::default()).await.expect_err("gone").code, ErrorCode::NotFound);
+            assert_eq!(
+                load_root_and_manifest(given, &StoreOptions::default()).await.expect_err("gone").code,
+                ErrorCode::NotFound
+            );
             assert!(!place.exists(), "looking makes no directory");
         }
     }
@@ -255,28 +266,28 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (manifests, manifest) = checkpoint(&directory(&scratch.path().join("state"))).await;
         let before = present(&manifests, &manifest).await;
-        let error = dispose(manifests.root()).await.expect_err("it is a job's root");
+        let error = delete_savepoint_files(manifests.root()).await.expect_err("it is a job's root");
         assert!(error.code == ErrorCode::Invalid && error.message.contains(MARK), "{error}");
         assert_eq!((before, present(&manifests, &manifest).await), (2, 2));
-        assert_eq!(manifests.list().await, Ok(vec![manifest.epoch]));
+        assert_eq!(manifests.list_manifest_epochs().await, Ok(vec![manifest.epoch]));
         let to = memory();
-        copy(manifests.root(), &manifest, &about(), &to).await.expect("copies");
+        copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await.expect("copies");
         to.create("notes.txt", "mine".into()).await.expect("creates");
-        dispose(&to).await.expect("disposes");
+        delete_savepoint_files(&to).await.expect("disposes");
         assert_eq!(to.names("").await, Ok(vec!["notes.txt".into()]));
-        dispose(&to).await.expect("again");
+        delete_savepoint_files(&to).await.expect("again");
     }
 
     #[tokio::test]
     async fn damage_is_found_when_a_savepoint_is_imported() {
         let (manifests, manifest) = checkpoint(&memory()).await;
         let to = memory();
-        copy(manifests.root(), &manifest, &about(), &to).await.expect("copies");
+        copy_from_checkpoint(manifests.root(), &manifest, &about(), &to).await.expect("copies");
         let damaged = manifest.files().next().expect("two files").path.clone();
         to.delete(&damaged).await.expect("deletes");
         to.create(&damaged, "xxx".into()).await.expect("creates");
         let other = ManifestStore::open_shared(&memory(), JobId("other".into())).expect("opens");
-        let error = other.import(&to, &manifest).await.expect_err("damaged");
+        let error = other.import_savepoint_files(&to, &manifest).await.expect_err("damaged");
         assert!(error.code == ErrorCode::Corrupt && error.message.contains(&damaged), "{error}");
     }
 }

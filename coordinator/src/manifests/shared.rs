@@ -46,11 +46,14 @@ impl ManifestStore {
 
     /// Garbage collects the job's checkpoint files, manifests first, and returns what it deleted. If it is interrupted,
     /// the next call deletes the rest.
-    #[deprecated(note = "RENAME sweep delete_unretained_files")]
-    pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<CheckpointGarbage> {
+    pub async fn delete_unretained_files(
+        &self,
+        retained: &[Manifest],
+        last_completed: Option<Epoch>,
+    ) -> Result<CheckpointGarbage> {
         // If another process has taken over the job, it may have restored from objects that this garbage collection would delete.
         self.check_claim().await?;
-        let on_disk = self.list().await?;
+        let on_disk = self.list_manifest_epochs().await?;
         let objects = self.state_files().await?;
         let garbage = gc::sweep(retained, objects, on_disk, last_completed);
         for epoch in &garbage.manifests {
@@ -78,7 +81,7 @@ impl ManifestStore {
 
     /// The epochs of the manifests, without the abandoned ones at the end.
     pub async fn list_restorable(&self) -> Result<Vec<Epoch>> {
-        let mut epochs = self.list().await?;
+        let mut epochs = self.list_manifest_epochs().await?;
         while let Some(last) = epochs.last()
             && self.root.exists(&locate_abandon_mark(*last)).await?
         {
@@ -114,16 +117,16 @@ mod tests {
         for location in [StoreLocation::Memory, StoreLocation::Directory(scratch.path().into())] {
             let state = state(&location).await;
             let [old, new] = [(); 2].map(|()| ManifestStore::open_shared(&state, job()).expect("no lock"));
-            old.put(&manifest(1, 1, [])).await.expect("puts");
-            new.put(&manifest(1, 1, [])).await.expect("the same again");
-            let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
+            old.write_manifest(&manifest(1, 1, [])).await.expect("puts");
+            new.write_manifest(&manifest(1, 1, [])).await.expect("the same again");
+            let error = new.write_manifest(&manifest(1, 2, [])).await.expect_err("another content");
             assert_eq!(error.code, ErrorCode::Conflict);
             // A new claim on the job would fence off a manifest store that was opened exclusively, but has no effect on
             // one opened as shared.
-            old.next_incarnation(1).await.expect("claims");
-            new.next_incarnation(2).await.expect("claims");
-            old.put(&manifest(2, 1, [])).await.expect("the log decides");
-            assert_eq!(new.get(Epoch(2)).await, Ok(manifest(2, 1, [])));
+            old.claim_next_incarnation(1).await.expect("claims");
+            new.claim_next_incarnation(2).await.expect("claims");
+            old.write_manifest(&manifest(2, 1, [])).await.expect("the log decides");
+            assert_eq!(new.read_manifest(Epoch(2)).await, Ok(manifest(2, 1, [])));
         }
         assert_eq!(
             ManifestStore::open_shared(&state(&StoreLocation::Memory).await, JobId("a/b".into())).err().map(|e| e.code),
@@ -143,13 +146,18 @@ mod tests {
         let second = manifest(2, 1, [files[0].clone()]);
         let third = manifest(3, 1, [files[0].clone(), files[2].clone()]);
         for manifest in [&manifest(1, 1, []), &second, &third, &manifest(4, 1, [])] {
-            manifests.put(manifest).await.expect("puts");
+            manifests.write_manifest(manifest).await.expect("puts");
         }
-        let gone = manifests.sweep(std::slice::from_ref(&third), Some(Epoch(3))).await.expect("sweeps");
+        let gone =
+            manifests.delete_unretained_files(std::slice::from_ref(&third), Some(Epoch(3))).await.expect("sweeps");
         assert_eq!(gone, CheckpointGarbage { manifests: vec![Epoch(1), Epoch(2)], files: vec![files[1].path.clone()] });
-        assert_eq!(manifests.list().await, Ok(vec![Epoch(3), Epoch(4)]), "4 may be about to be recorded");
+        assert_eq!(
+            manifests.list_manifest_epochs().await,
+            Ok(vec![Epoch(3), Epoch(4)]),
+            "4 may be about to be recorded"
+        );
         assert!(!scratch.path().join("jobs/main/chk/00000000000000000001").exists());
-        assert_eq!(manifests.sweep(&[third], Some(Epoch(3))).await, Ok(CheckpointGarbage::default()));
+        assert_eq!(manifests.delete_unretained_files(&[third], Some(Epoch(3))).await, Ok(CheckpointGarbage::default()));
     }
 
     #[tokio::test]
@@ -159,21 +167,22 @@ mod tests {
         let manifests = ManifestStore::open_shared(&state, job()).expect("no lock");
         let root = scratch.path().join("jobs/main");
         let newest = manifest(3, 1, []);
-        manifests.put(&newest).await.expect("puts");
+        manifests.write_manifest(&newest).await.expect("puts");
         let left = [2, 3, 4].map(|epoch| [file(1, epoch, "a.sst").path + "#1", path::manifest(Epoch(epoch)) + "#12"]);
         for path in left.iter().flatten().map(|path| root.join(path)) {
             std::fs::create_dir_all(path.parent().expect("it has one")).expect("writable");
             std::fs::write(path, "hal").expect("writable");
         }
         let there = || left.each_ref().map(|paths| paths.each_ref().map(|path| root.join(path).exists()));
-        let gone = manifests.sweep(std::slice::from_ref(&newest), Some(Epoch(3))).await.expect("sweeps");
+        let gone =
+            manifests.delete_unretained_files(std::slice::from_ref(&newest), Some(Epoch(3))).await.expect("sweeps");
         assert_eq!(gone.files.len(), 2, "{gone:?}");
         assert_eq!(there(), [[false; 2], [false; 2], [true; 2]], "of 4 a put may be under way");
         assert!(!root.join("chk/00000000000000000002").exists());
         // After the job has ended, garbage collection may delete every unretained manifest, because none can still be
         // being written.
-        manifests.sweep(std::slice::from_ref(&newest), None).await.expect("sweeps");
+        manifests.delete_unretained_files(std::slice::from_ref(&newest), None).await.expect("sweeps");
         assert_eq!(there(), [[false; 2]; 3]);
-        assert_eq!(manifests.get(Epoch(3)).await, Ok(newest));
+        assert_eq!(manifests.read_manifest(Epoch(3)).await, Ok(newest));
     }
 }

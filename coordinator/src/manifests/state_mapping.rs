@@ -1,6 +1,6 @@
 //! Maps a savepoint's state to the operators of a plan, and checks that all of it is restored. No I/O.
 
-use super::{Result, describe};
+use super::{Result, describe_manifest};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
@@ -14,8 +14,7 @@ pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with -
 
 /// Lists how a savepoint's state maps to a plan: one entry for each of the plan's stateful operators, in order, then
 /// one for each operator whose state is not restored.
-#[deprecated(note = "RENAME mapping list_state_mappings")]
-pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
+pub fn list_state_mappings(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
     let transfer = plan_state_transfer(manifest, plan);
     let mut mapping = Vec::new();
     for operator in &plan.operators {
@@ -33,7 +32,7 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
             new_parallelism: operator.parallelism,
             bytes: old.map_or(0, describe::bytes),
             starts_empty: old.is_none(),
-            holds: old.and_then(describe::contents).as_ref().map(Into::into),
+            holds: old.and_then(describe::summarize_operator_state).as_ref().map(Into::into),
             gone,
             fresh,
             refiltered,
@@ -41,13 +40,13 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
         });
     }
 
-    mapping.extend(lost(manifest, plan).map(|old| StateMapping {
+    mapping.extend(list_unrestored_states(manifest, plan).map(|old| StateMapping {
         operator: old.id.to_string(),
         name: old.name.clone(),
         old_parallelism: old.parallelism,
         new_parallelism: 0,
         bytes: describe::bytes(old),
-        holds: describe::contents(old).as_ref().map(Into::into),
+        holds: describe::summarize_operator_state(old).as_ref().map(Into::into),
         ..StateMapping::default()
     }));
     mapping
@@ -55,8 +54,7 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
 
 /// Rejects a savepoint with a different number of key groups. Unless `allow_non_restored` is set, also rejects one with
 /// state for which the plan has no operator.
-#[deprecated(note = "RENAME check check_state_fits_plan")]
-pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
+pub fn check_state_fits_plan(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let was = manifest.max_parallelism;
         let is = plan.max_parallelism;
@@ -188,8 +186,10 @@ pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
 }
 
 /// The operator states for which the plan has no operator.
-#[deprecated(note = "RENAME lost list_unrestored_states")]
-pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a OperatorState> {
+pub(super) fn list_unrestored_states<'a>(
+    manifest: &'a Manifest,
+    plan: &Plan,
+) -> impl Iterator<Item = &'a OperatorState> {
     let transfer = plan_state_transfer(manifest, plan);
     let is_dropped = move |id| transfer.list_heirs(id).next().is_none() && !transfer.disposable.contains(&id);
     manifest.operators.iter().filter(move |old| has_state(old) && is_dropped(old.id))
@@ -197,7 +197,8 @@ pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Ite
 
 /// The names of the operators whose state is not restored, for a message. None if there are none.
 pub(super) fn lost_names(manifest: &Manifest, plan: &Plan) -> Option<String> {
-    let names: Vec<String> = lost(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
+    let names: Vec<String> =
+        list_unrestored_states(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }
 
@@ -251,28 +252,28 @@ mod tests {
     fn state_maps_by_operator_id_at_any_parallelism() {
         let held = manifest(5, 1, [file(1, 5, "a")]);
         let plan = plan(&[(1, calc(), 1), (7, aggregate(), 4), (8, aggregate(), 2)]);
-        let mapping = mapping(&held, &plan);
+        let mapping = list_state_mappings(&held, &plan);
         let of = |id: u64| mapping.iter().find(|m| m.operator == OperatorId(id).to_string());
         let line = of(7).expect("it has state");
         assert_eq!((line.old_parallelism, line.new_parallelism, line.bytes, line.starts_empty), (1, 4, 3, false));
         let line = of(8).expect("it may have state");
         assert_eq!((line.old_parallelism, line.new_parallelism, line.bytes, line.starts_empty), (0, 2, 0, true));
         assert!(of(1).is_none(), "a filter has no state");
-        assert_eq!(check(&held, &plan, false), Ok(()));
+        assert_eq!(check_state_fits_plan(&held, &plan, false), Ok(()));
     }
 
     #[test]
     fn state_without_an_operator_is_refused_by_name_or_left_behind() {
         let held = manifest(5, 1, [file(1, 5, "a")]);
         let plan = plan(&[(8, aggregate(), 2)]);
-        assert_eq!(mapping(&held, &plan).last().map(|m| (m.new_parallelism, m.bytes)), Some((0, 3)));
-        let error = check(&held, &plan, false).expect_err("it would be lost");
+        assert_eq!(list_state_mappings(&held, &plan).last().map(|m| (m.new_parallelism, m.bytes)), Some((0, 3)));
+        let error = check_state_fits_plan(&held, &plan, false).expect_err("it would be lost");
         assert!(error.message.contains("WindowAggregate(by key)"), "{error}");
         assert!(error.message.contains("--allow-non-restored-state"), "{error}");
-        assert_eq!(check(&held, &plan, true), Ok(()));
-        assert_eq!(check(&manifest(5, 1, []), &plan, false), Ok(()), "nothing would be lost");
+        assert_eq!(check_state_fits_plan(&held, &plan, true), Ok(()));
+        assert_eq!(check_state_fits_plan(&manifest(5, 1, []), &plan, false), Ok(()), "nothing would be lost");
         let other = Plan { max_parallelism: 64, ..plan };
-        assert!(check(&held, &other, true).expect_err("other key groups").message.contains("128"));
+        assert!(check_state_fits_plan(&held, &other, true).expect_err("other key groups").message.contains("128"));
     }
 
     #[test]
@@ -287,7 +288,7 @@ mod tests {
             };
             Plan { heirs: vec![heir], ..plan(&[(8, aggregate(), 2)]) }
         };
-        let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;
+        let lost = |held: &Manifest, plan: &Plan| left(&list_state_mappings(held, plan)).lost;
         let older =
             ["some state of `WindowAggregate(by key)` is lost; its size is unknown, because an older version of \
              EdgeFlow did not count this state"];

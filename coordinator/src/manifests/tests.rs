@@ -55,19 +55,19 @@ async fn newest_checkpoint_is_found_again_after_a_restart() {
     let manifests = open(location).await.expect("opens");
     assert_eq!(manifests.latest().await, Ok(None));
     assert_eq!(manifests.highest_epoch().await, Ok(None));
-    assert_eq!(manifests.next_incarnation(1).await, Ok(Incarnation(1)));
+    assert_eq!(manifests.claim_next_incarnation(1).await, Ok(Incarnation(1)));
     for epoch in [9, 10, 11] {
-        manifests.put(&manifest(epoch, 1, [])).await.expect("puts");
+        manifests.write_manifest(&manifest(epoch, 1, [])).await.expect("puts");
     }
     upload(&manifests, &file(1, 12, "000001.sst")).await;
     drop(manifests);
     let manifests = open(&format!("file://{location}")).await.expect("opens");
-    assert_eq!(manifests.list().await, Ok(vec![Epoch(9), Epoch(10), Epoch(11)]));
+    assert_eq!(manifests.list_manifest_epochs().await, Ok(vec![Epoch(9), Epoch(10), Epoch(11)]));
     assert_eq!(manifests.latest().await, Ok(Some(manifest(11, 1, []))));
     assert_eq!(manifests.highest_epoch().await, Ok(Some(Epoch(12))), "a failed epoch is not reused");
-    assert_eq!(manifests.next_incarnation(1).await, Ok(Incarnation(2)));
-    manifests.put(&manifest(11, 1, [])).await.expect("the same again");
-    let error = manifests.put(&manifest(11, 2, [])).await.expect_err("another content");
+    assert_eq!(manifests.claim_next_incarnation(1).await, Ok(Incarnation(2)));
+    manifests.write_manifest(&manifest(11, 1, [])).await.expect("the same again");
+    let error = manifests.write_manifest(&manifest(11, 2, [])).await.expect_err("another content");
     assert_eq!(error.code, ErrorCode::Conflict);
 }
 
@@ -75,7 +75,7 @@ async fn newest_checkpoint_is_found_again_after_a_restart() {
 async fn damaged_newest_manifest_is_an_error_that_names_it() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let manifests = open(scratch.path().to_str().expect("utf-8")).await.expect("opens");
-    manifests.put(&manifest(1, 1, [])).await.expect("puts");
+    manifests.write_manifest(&manifest(1, 1, [])).await.expect("puts");
     let mut bytes = manifest(2, 1, []).encode();
     bytes[6] ^= 1;
     manifests.create(&path::manifest(Epoch(2)), bytes).await.expect("writes");
@@ -99,7 +99,7 @@ async fn two_claims_never_get_one_incarnation() {
     let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
         .expect("memory only");
     let [one, two] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
-    let (a, b) = tokio::join!(one.next_incarnation(1), two.next_incarnation(2));
+    let (a, b) = tokio::join!(one.claim_next_incarnation(1), two.claim_next_incarnation(2));
     assert_ne!(a.expect("claims"), b.expect("claims"));
     assert_eq!(jobs(&state).await, Ok(vec![job()]));
     assert_eq!(ManifestStore::open(&state, JobId("../x".into())).expect_err("leaves").code, ErrorCode::Invalid);
@@ -110,20 +110,20 @@ async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
     let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
         .expect("memory only");
     let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
-    old.next_incarnation(1).await.expect("claims");
+    old.claim_next_incarnation(1).await.expect("claims");
     for epoch in [1, 2] {
-        old.put(&manifest(epoch, 1, [])).await.expect("puts");
+        old.write_manifest(&manifest(epoch, 1, [])).await.expect("puts");
     }
-    old.next_incarnation(1).await.expect("claims for a restart of its own");
-    old.put(&manifest(3, 2, [])).await.expect("still its job");
-    new.next_incarnation(2).await.expect("claims");
-    let error = old.put(&manifest(4, 2, [])).await.expect_err("it was replaced");
+    old.claim_next_incarnation(1).await.expect("claims for a restart of its own");
+    old.write_manifest(&manifest(3, 2, [])).await.expect("still its job");
+    new.claim_next_incarnation(2).await.expect("claims");
+    let error = old.write_manifest(&manifest(4, 2, [])).await.expect_err("it was replaced");
     assert!(error.code == ErrorCode::Conflict && error.message.contains("another process"), "{error}");
-    let error = old.sweep(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect_err("it was replaced");
+    let error = old.delete_unretained_files(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect_err("it was replaced");
     assert_eq!(error.code, ErrorCode::Conflict);
-    assert_eq!(new.list().await, Ok(vec![Epoch(1), Epoch(2), Epoch(3)]));
-    new.sweep(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect("sweeps");
-    assert_eq!(new.list().await, Ok(vec![Epoch(3)]));
+    assert_eq!(new.list_manifest_epochs().await, Ok(vec![Epoch(1), Epoch(2), Epoch(3)]));
+    new.delete_unretained_files(&[manifest(3, 2, [])], Some(Epoch(3))).await.expect("sweeps");
+    assert_eq!(new.list_manifest_epochs().await, Ok(vec![Epoch(3)]));
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn checkpoint_of_another_root_is_copied_with_its_files() {
     let old = open(&at("old")).await.expect("opens");
     let held = file(1, 1, "000001.sst");
     upload(&old, &held).await;
-    old.put(&manifest(1, 1, [held.clone()])).await.expect("puts");
+    old.write_manifest(&manifest(1, 1, [held.clone()])).await.expect("puts");
     let checkpoint = old.root.local.as_ref().expect("local").join("chk/00000000000000000001");
     let new = open(&at("new")).await.expect("opens");
     for given in [checkpoint.clone(), checkpoint.join("manifest")] {
@@ -180,8 +180,8 @@ async fn claims_of_earlier_starts_do_not_pile_up() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for start in 1..=20 {
         let manifests = open(scratch.path().to_str().expect("utf-8")).await.expect("opens");
-        assert_eq!(manifests.next_incarnation(start).await, Ok(Incarnation(start)));
-        manifests.put(&manifest(start, start, [])).await.expect("it is still its job");
+        assert_eq!(manifests.claim_next_incarnation(start).await, Ok(Incarnation(start)));
+        manifests.write_manifest(&manifest(start, start, [])).await.expect("it is still its job");
         assert_eq!(manifests.root.names("incarnations").await, Ok(vec![incarnation(Incarnation(start))]));
     }
 }

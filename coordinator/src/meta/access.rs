@@ -191,10 +191,9 @@ fn denied(message: String) -> Error {
 
 impl TokenRecord {
     /// Checks that the token is usable. A wrong secret gives the same error as an unknown id.
-    #[deprecated(note = "RENAME check check_token_is_usable")]
-    pub fn check(&self, hash: &str, now_ms: u64) -> Result<(), Error> {
+    pub fn check_token_is_usable(&self, hash: &str, now_ms: u64) -> Result<(), Error> {
         if self.hash != hash {
-            return Err(unknown_token());
+            return Err(unknown_token_error());
         }
 
         if self.revoked {
@@ -230,8 +229,7 @@ impl TokenRecord {
     }
 }
 
-#[deprecated(note = "RENAME unknown_token unknown_token_error")]
-pub fn unknown_token() -> Error {
+pub fn unknown_token_error() -> Error {
     denied("this token is not known here".into())
 }
 
@@ -277,7 +275,7 @@ impl AccessState {
             return Err(Error::new(ErrorCode::Conflict, message));
         }
 
-        let token = token.ok_or_else(unknown_token)?;
+        let token = token.ok_or_else(unknown_token_error)?;
         if token.is_used_up() {
             return Err(denied(format!("token `{}` has been used up", token.id)));
         }
@@ -472,10 +470,10 @@ mod tests {
     #[test]
     fn token_is_known_by_its_secret_alone() {
         let mut token = token("t", 1);
-        assert_eq!(token.check("hash of t", 0), Ok(()));
-        assert_eq!(token.check("hash of u", 0), Err(unknown_token()));
-        assert!(token.check("hash of t", DAY).is_err_and(|e| e.message.contains("expired")));
+        assert_eq!(token.check_token_is_usable("hash of t", 0), Ok(()));
+        assert_eq!(token.check_token_is_usable("hash of u", 0), Err(unknown_token_error()));
+        assert!(token.check_token_is_usable("hash of t", DAY).is_err_and(|e| e.message.contains("expired")));
         token.revoked = true;
-        assert!(token.check("hash of t", 0).is_err_and(|e| e.message.contains("revoked")));
+        assert!(token.check_token_is_usable("hash of t", 0).is_err_and(|e| e.message.contains("revoked")));
     }
 }

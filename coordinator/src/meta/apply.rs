@@ -84,7 +84,7 @@ impl ClusterMetadata {
                     job.regions.insert(region, deployed);
                 }
                 let from = restore.map_or("without state".to_string(), |epoch| format!("from checkpoint {epoch}"));
-                job.event(at_ms, "DEPLOY", format!("failover region {} is deployed {from}", numbers.join(", ")));
+                job.append_event(at_ms, "DEPLOY", format!("failover region {} is deployed {from}", numbers.join(", ")));
                 job.detail_event(EventDetail::Deployed { epoch: restore.map_or(0, |epoch| epoch.0) });
                 if job.state != JobState::Stopping {
                     set(job, at_ms, JobState::Deploying, String::new());
@@ -103,7 +103,7 @@ impl ClusterMetadata {
 
                 job.restarts += 1;
                 let then = if back { String::new() } else { format!("; restarts in {delay_ms} ms") };
-                job.event(at_ms, "FAILURE", format!("{cause}{then}"));
+                job.append_event(at_ms, "FAILURE", format!("{cause}{then}"));
                 let failure = Box::new(JobFailure::from_log(cause.clone(), detail));
                 if job.cause.is_empty() {
                     (job.cause, job.cause_kind) = (cause.clone(), Some(failure.detail.kind));
@@ -132,26 +132,30 @@ impl ClusterMetadata {
                 let Some(job) = self.running(&job) else { return };
                 let message = format!("checkpoint {} is complete: {} bytes", checkpoint.epoch, checkpoint.bytes);
                 if checkpoint.cause != "periodic" {
-                    job.event(at_ms, "CHECKPOINT", message);
+                    job.append_event(at_ms, "CHECKPOINT", message);
                 }
 
                 job.completed += 1;
                 job.switch(at_ms, checkpoint.epoch, checkpoint.generation);
-                job.confirm(at_ms, checkpoint.epoch);
+                job.confirm_new_revision(at_ms, checkpoint.epoch);
                 if job.completed == 1 {
                     job.end_inheritance();
                 }
 
                 job.checkpoints.push(checkpoint);
                 if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
-                    job.event(at_ms, "SITE", "the job has taken over the parts that an earlier job left at the sites");
+                    job.append_event(
+                        at_ms,
+                        "SITE",
+                        "the job has taken over the parts that an earlier job left at the sites",
+                    );
                     let line = job.part.as_ref().map(|part| part.job.clone());
                     line.iter().for_each(|line| self.release(line));
                 }
             }
             MetaCommand::Assign { job, at_ms, assigned } => {
                 let Some(job) = self.running(&job).filter(|_| Feature::Learning.is_built()) else { return };
-                job.assign(at_ms, assigned);
+                job.apply_model_assignment(at_ms, assigned);
             }
             MetaCommand::Retire { job, epochs } => {
                 if let Some(job) = self.jobs.get_mut(&job) {
@@ -169,7 +173,7 @@ impl ClusterMetadata {
                     first.alone |= stopping.alone;
                     // A repeated stop request changes nothing else: the sources have already ended, and any second
                     // savepoint is copied from the same checkpoint.
-                    return job.event(at_ms, "STATE", "the job is already stopping");
+                    return job.append_event(at_ms, "STATE", "the job is already stopping");
                 }
 
                 job.stopping = Some(stopping);
@@ -187,22 +191,22 @@ impl ClusterMetadata {
             MetaCommand::Rescale { job, at_ms, plan, parallelism, overrides, text, regions, message } => {
                 let Some(job) = self.running(&job) else { return };
                 let change = PlanChange { plan, parallelism, overrides, text: text.map(|text| *text) };
-                job.pend(at_ms, PendingJobChange { regions, rescale: Some(change), message });
+                job.add_pending_change(at_ms, PendingJobChange { regions, rescale: Some(change), message });
             }
             MetaCommand::Move { job, at_ms, regions, reason } => {
                 let Some(job) = self.running(&job) else { return };
-                job.pend(at_ms, PendingJobChange { regions, rescale: None, message: reason });
+                job.add_pending_change(at_ms, PendingJobChange { regions, rescale: None, message: reason });
             }
             MetaCommand::Hold { job, at_ms, regions } => {
                 let Some(job) = self.running(&job) else { return };
                 job.parts = SitePartsMode::Held;
                 let message = "stopped with the parent's job, which has a savepoint".into();
-                job.pend(at_ms, PendingJobChange { regions, rescale: None, message });
+                job.add_pending_change(at_ms, PendingJobChange { regions, rescale: None, message });
             }
             MetaCommand::Resume { job, at_ms } => {
                 let Some(job) = self.running(&job) else { return };
                 job.parts = SitePartsMode::Follow;
-                job.event(at_ms, "STATE", "resumes with the parent's job");
+                job.append_event(at_ms, "STATE", "resumes with the parent's job");
             }
             MetaCommand::GiveUp { job, at_ms, reason } => {
                 let Some(job) = self.running(&job) else { return };
@@ -210,8 +214,8 @@ impl ClusterMetadata {
             }
             MetaCommand::Proceed { job, at_ms, epoch } => {
                 let Some(job) = self.running(&job) else { return };
-                job.proceed(at_ms, epoch);
-                if job.is_held() {
+                job.apply_pending_change(at_ms, epoch);
+                if job.is_paused_for_parent() {
                     set(
                         job,
                         at_ms,
@@ -294,7 +298,7 @@ impl ClusterMetadata {
         };
 
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
-        job.event(at_ms, "STATE", format!("submitted{from}"));
+        job.append_event(at_ms, "STATE", format!("submitted{from}"));
         // A job normally takes over an earlier job's operators at edge sites at its first checkpoint. A job that runs
         // only at sites takes no checkpoints here, so it takes over immediately.
         let takes_over =
@@ -331,7 +335,7 @@ impl ClusterMetadata {
 
     fn event(&mut self, job: &JobId, at_ms: u64, kind: &str, message: String) {
         if let Some(job) = self.jobs.get_mut(job) {
-            job.event(at_ms, kind, message);
+            job.append_event(at_ms, kind, message);
         }
     }
 
@@ -361,13 +365,14 @@ impl ClusterMetadata {
 
             // A failed job's state at sites is retained, so that another job can take it over by starting from the last
             // checkpoint.
-            let has_failed = state == JobState::Failed && job.parts == SitePartsMode::Follow && job.newest().is_some();
-            let holds = (is_continued || has_failed) && job.part.is_some() && job.above().is_none();
+            let has_failed =
+                state == JobState::Failed && job.parts == SitePartsMode::Follow && job.latest_checkpoint().is_some();
+            let holds = (is_continued || has_failed) && job.part.is_some() && job.job_id_at_parent().is_none();
             job.parts = if holds { SitePartsMode::Held } else { SitePartsMode::Follow };
             if holds && has_failed {
                 let kept = "the sites keep their state and rows for a job that starts from this job's last checkpoint; \
                  to delete them, cancel the job";
-                job.event(at_ms, "SITE", kept);
+                job.append_event(at_ms, "SITE", kept);
             }
         }
 
@@ -385,7 +390,7 @@ impl ClusterMetadata {
     fn relocate(&mut self, id: &JobId, at_ms: u64, state: String) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         let old = std::mem::replace(&mut job.state_root, state.clone());
-        job.event(at_ms, "STATE", format!("the job's checkpoints are in `{state}`, and no longer in `{old}`"));
+        job.append_event(at_ms, "STATE", format!("the job's checkpoints are in `{state}`, and no longer in `{old}`"));
         let below = format!("{}/", old.trim_end_matches('/'));
         for savepoint in self.savepoints.values_mut().filter(|savepoint| savepoint.job == *id) {
             if let Some(rest) = savepoint.path.strip_prefix(&below) {
@@ -396,7 +401,7 @@ impl ClusterMetadata {
 
     fn create_savepoint(&mut self, id: String, job: JobId, path: String, at_ms: u64) {
         let Some(of) = self.jobs.get_mut(&job) else { return };
-        of.event(at_ms, "SAVEPOINT", format!("savepoint {id} is being taken"));
+        of.append_event(at_ms, "SAVEPOINT", format!("savepoint {id} is being taken"));
         let savepoint = SavepointRecord {
             id: id.clone(),
             job_name: of.name.clone(),
@@ -431,7 +436,7 @@ impl ClusterMetadata {
 fn set(job: &mut JobRecord, at_ms: u64, state: JobState, reason: String) {
     if job.state != state || job.reason != reason {
         let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-        job.event(at_ms, "STATE", format!("{}{why}", state.name()));
+        job.append_event(at_ms, "STATE", format!("{}{why}", state.name()));
     }
     if job.state != state {
         job.since_ms = at_ms;

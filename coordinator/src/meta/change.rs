@@ -72,8 +72,7 @@ impl ReplacementStage {
 
 impl PendingJobChange {
     /// The new SQL that is waiting to replace the job's current SQL, if any.
-    #[deprecated(note = "RENAME text pending_sql_revision")]
-    pub fn text(&self) -> Option<&JobRevision> {
+    pub fn pending_sql_revision(&self) -> Option<&JobRevision> {
         self.rescale.as_ref()?.text.as_ref()
     }
 
@@ -93,13 +92,12 @@ impl JobRecord {
 
     /// Adds a pending change, merged with any that is already pending: a job can be rescaled and moved at once. The
     /// later plan wins. A stopping job aborts all pending changes immediately.
-    #[deprecated(note = "RENAME pend add_pending_change")]
-    pub fn pend(&mut self, at_ms: u64, more: PendingJobChange) {
-        if let Some(text) = more.text() {
+    pub fn add_pending_change(&mut self, at_ms: u64, more: PendingJobChange) {
+        if let Some(text) = more.pending_sql_revision() {
             self.replacement = Some(ReplacementStatus { revision: text.revision, stage: ReplacementStage::Waiting });
         }
 
-        self.event(at_ms, more.kind(), format!("{}; takes effect after the next checkpoint", more.message));
+        self.append_event(at_ms, more.kind(), format!("{}; takes effect after the next checkpoint", more.message));
         if let Some(pending) = &mut self.pending {
             pending.regions.extend(more.regions);
             pending.regions.compact_sort();
@@ -118,17 +116,16 @@ impl JobRecord {
     /// Aborts the job's pending rescale, SQL change or move, which is waiting for a checkpoint.
     pub fn give_up(&mut self, at_ms: u64, reason: &str) {
         let Some(pending) = self.pending.take() else { return };
-        self.event(at_ms, pending.kind(), format!("aborted: {}: {reason}", pending.message));
-        if let Some(text) = pending.text() {
+        self.append_event(at_ms, pending.kind(), format!("aborted: {}: {reason}", pending.message));
+        if let Some(text) = pending.pending_sql_revision() {
             self.settle(text.revision, ReplacementStage::GivenUp(reason.into()));
         }
     }
 
     /// Applies the job's pending rescale, SQL change or move, which was waiting for checkpoint `epoch`.
-    #[deprecated(note = "RENAME proceed apply_pending_change")]
-    pub fn proceed(&mut self, at_ms: u64, epoch: Epoch) {
+    pub fn apply_pending_change(&mut self, at_ms: u64, epoch: Epoch) {
         let Some(pending) = self.pending.take() else { return };
-        self.event(at_ms, pending.kind(), format!("{}: {}", pending.message, from(epoch)));
+        self.append_event(at_ms, pending.kind(), format!("{}: {}", pending.message, from(epoch)));
         self.regions.retain(|region, _| !pending.regions.contains(region));
         let Some(change) = pending.rescale else { return };
         let revision = change.text.as_ref().map(|text| text.revision);
@@ -150,11 +147,10 @@ impl JobRecord {
     }
 
     /// Confirms a new revision that has completed its first checkpoint, so that it is no longer rolled back on failure.
-    #[deprecated(note = "RENAME confirm confirm_new_revision")]
-    pub fn confirm(&mut self, at_ms: u64, epoch: Epoch) {
+    pub fn confirm_new_revision(&mut self, at_ms: u64, epoch: Epoch) {
         if self.before.take().is_some() {
             let revision = self.revision;
-            self.event(
+            self.append_event(
                 at_ms,
                 "REPLACE",
                 format!("revision {revision} runs: checkpoint {epoch} is its first checkpoint"),
@@ -183,12 +179,12 @@ impl JobRecord {
         self.regions.clear();
 
         let now = format!("the job goes back to revision {}", self.revision);
-        if self.pending.as_ref().is_some_and(|pending| pending.text().is_none()) {
+        if self.pending.as_ref().is_some_and(|pending| pending.pending_sql_revision().is_none()) {
             self.give_up(at_ms, &now); // the pending change was planned for the failed revision
         }
 
-        let from = from(self.newest().map_or(Epoch(0), |record| record.epoch));
-        self.event(
+        let from = from(self.latest_checkpoint().map_or(Epoch(0), |record| record.epoch));
+        self.append_event(
             at_ms,
             "REPLACE",
             format!("revision {failed} has failed before its first checkpoint: {cause}; {now}, {from}"),
@@ -212,7 +208,7 @@ impl JobRecord {
 
     /// Switches the job to another plan and possibly other SQL. Returns the previous ones, for a rollback.
     fn change(&mut self, to: PlanChange) -> PlanChange {
-        let text = to.text.unwrap_or_else(|| self.text());
+        let text = to.text.unwrap_or_else(|| self.current_sql_revision());
         let before = JobRevision {
             revision: replace(&mut self.revision, text.revision),
             sql: replace(&mut self.sql, text.sql),
@@ -230,8 +226,7 @@ impl JobRecord {
         }
     }
 
-    #[deprecated(note = "RENAME text current_sql_revision")]
-    pub fn text(&self) -> JobRevision {
+    pub fn current_sql_revision(&self) -> JobRevision {
         let sql = self.sql.clone();
         let vars = self.vars.clone();
         let models = self.models.clone();
@@ -253,8 +248,7 @@ pub struct PlanBasis {
 }
 
 impl PlanBasis {
-    #[deprecated(note = "RENAME of from_job")]
-    pub fn of(job: &JobRecord) -> PlanBasis {
+    pub fn from_job(job: &JobRecord) -> PlanBasis {
         PlanBasis { revision: job.revision, parallelism: job.parallelism, overrides: job.overrides.clone() }
     }
 }

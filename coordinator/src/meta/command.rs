@@ -241,8 +241,7 @@ impl MetaCommand {
     }
 
     /// Moves a job to `Failed` or `Restarting`.
-    #[deprecated(note = "RENAME failure for_job_failure")]
-    pub fn failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> MetaCommand {
+    pub fn for_job_failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> MetaCommand {
         MetaCommand::State { job: job.clone(), at_ms, state, reason: failure.message, detail: Some(failure.detail) }
     }
 }

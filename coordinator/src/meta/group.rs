@@ -122,8 +122,7 @@ impl CoordinatorGroup {
     }
 
     /// The node ids of the coordinators with this role.
-    #[deprecated(note = "RENAME nodes list_node_ids_with_role")]
-    pub fn nodes(&self, role: CoordinatorRole) -> BTreeSet<u64> {
+    pub fn list_node_ids_with_role(&self, role: CoordinatorRole) -> BTreeSet<u64> {
         self.members.iter().filter(|(_, member)| member.role == role).map(|(node, _)| *node).collect()
     }
 
@@ -134,8 +133,7 @@ impl CoordinatorGroup {
 
     /// Checks a change against the current members. It is checked again when it is applied, because another change may
     /// have come first.
-    #[deprecated(note = "RENAME check check_group_change")]
-    pub fn check(&self, change: &GroupChange, access: &AccessState) -> Result<(), Error> {
+    pub fn check_group_change(&self, change: &GroupChange, access: &AccessState) -> Result<(), Error> {
         let conflict = |message: String| Err(Error::new(ErrorCode::Conflict, message));
         match change {
             GroupChange::JoinCoordinator { node, secret_hash, .. } if self.has_joined(*node, secret_hash) => Ok(()),
@@ -179,7 +177,7 @@ impl CoordinatorGroup {
     }
 
     pub(super) fn apply(&mut self, change: GroupChange, access: &mut AccessState) {
-        if self.check(&change, access).is_err() {
+        if self.check_group_change(&change, access).is_err() {
             return;
         }
 
@@ -195,7 +193,9 @@ impl CoordinatorGroup {
                     .insert(node, CoordinatorRecord { name, role: CoordinatorRole::Learner, secret_hash, process });
                 access.tokens.entry(token).and_modify(|token| token.used += 1);
             }
-            GroupChange::PromoteCoordinator { node, name } if self.nodes(CoordinatorRole::Learner).contains(&node) => {
+            GroupChange::PromoteCoordinator { node, name }
+                if self.list_node_ids_with_role(CoordinatorRole::Learner).contains(&node) =>
+            {
                 self.leave(|member| member.name == name);
                 self.members.entry(node).and_modify(|member| member.role = CoordinatorRole::Voter);
             }
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(roles(&after(joined.clone())), [(1, Voter), (2, Voter), (3, Leaving), (4, Learner)]);
         let group = after(joined.into_iter().chain([promote(3), promote(4), GroupChange::Retire { node: 2 }]));
         assert_eq!(roles(&group), [(1, Voter), (3, Leaving), (4, Voter)]);
-        assert!(group.check(&join(2, "b"), &AccessState::default()).is_err(), "a node id is never reused");
+        assert!(group.check_group_change(&join(2, "b"), &AccessState::default()).is_err(), "a node id is never reused");
     }
 
     #[test]

@@ -129,8 +129,7 @@ pub struct CheckpointRecord {
 
 impl CheckpointRecord {
     /// The record of a checkpoint that this cluster has not seen complete.
-    #[deprecated(note = "RENAME restored from_restored_manifest")]
-    pub fn restored(manifest: &Manifest, now: u64) -> CheckpointRecord {
+    pub fn from_restored_manifest(manifest: &Manifest, now: u64) -> CheckpointRecord {
         CheckpointRecord {
             epoch: manifest.epoch,
             generation: manifest.models.generation,
@@ -218,8 +217,7 @@ fn first() -> u32 {
 
 impl JobRecord {
     /// The checkpoint that a restart restores.
-    #[deprecated(note = "RENAME newest latest_checkpoint")]
-    pub fn newest(&self) -> Option<&CheckpointRecord> {
+    pub fn latest_checkpoint(&self) -> Option<&CheckpointRecord> {
         self.checkpoints.last()
     }
 
@@ -233,8 +231,7 @@ impl JobRecord {
         self.completed > 0 || !self.checkpoints.is_empty() || !self.regions.is_empty()
     }
 
-    #[deprecated(note = "RENAME event append_event")]
-    pub fn event(&mut self, at_ms: u64, kind: &str, message: impl Into<String>) {
+    pub fn append_event(&mut self, at_ms: u64, kind: &str, message: impl Into<String>) {
         self.sequence += 1;
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();

@@ -14,6 +14,7 @@ pub mod group;
 pub mod hex;
 mod job;
 mod ownership;
+mod released_names;
 mod saved_state;
 mod scoring;
 mod sites;
@@ -31,7 +32,7 @@ pub use job::{
 pub use ownership::{JobOwnership, OwnedSubmission};
 pub use saved_state::JobEndpoints;
 pub use scoring::{JobModelVersions, ModelAssignmentChange};
-pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere};
+pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, list_sites_and_descendants};
 
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};

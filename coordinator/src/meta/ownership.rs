@@ -29,7 +29,10 @@ pub struct OwnedSubmission {
 impl ClusterMetadata {
     /// The job that a specification with this name refers to: the active one, or else the one that has an owner.
     pub fn specified(&self, name: &str) -> Option<&JobRecord> {
-        let named = self.jobs.values().filter(|job| job.name == name && !job.id.is_preview() && job.above().is_none());
+        let named = self
+            .jobs
+            .values()
+            .filter(|job| job.name == name && !job.id.is_preview() && job.job_id_at_parent().is_none());
         let candidates = named.filter(|job| !job.state.has_ended() || job.ownership.is_some());
         candidates.max_by_key(|job| (!job.state.has_ended(), job.ownership.is_some(), job.submitted_at_ms))
     }

@@ -74,7 +74,7 @@ impl JobRecord {
 
     /// Whether the job has a checkpoint, or state that its sites retain.
     pub fn has_state(&self) -> bool {
-        self.newest().is_some() || self.parts == SitePartsMode::Held
+        self.latest_checkpoint().is_some() || self.parts == SitePartsMode::Held
     }
 
     /// Whether the job may write rows that outlast it. What its sites write is not known here.
@@ -87,7 +87,7 @@ impl ClusterMetadata {
     /// The jobs that users have submitted to this cluster, newest first.
     pub fn list_user_jobs(&self) -> Vec<&JobRecord> {
         let mut jobs: Vec<&JobRecord> =
-            self.jobs.values().filter(|job| !job.id.is_preview() && job.above().is_none()).collect();
+            self.jobs.values().filter(|job| !job.id.is_preview() && job.job_id_at_parent().is_none()).collect();
         jobs.sort_by_key(|job| std::cmp::Reverse(job.submitted_at_ms));
         jobs
     }
@@ -101,12 +101,12 @@ impl ClusterMetadata {
     /// The id of the savepoint, or else the path of the checkpoint, at which a job ends.
     pub fn locate_saved_state(&self, job: &JobRecord) -> Option<String> {
         let savepoint = self.find_stop_savepoint(job).filter(|it| it.state == SavepointState::Completed);
-        savepoint.map(|it| it.id.clone()).or_else(|| Some(job.checkpoint_path(job.newest()?.epoch)))
+        savepoint.map(|it| it.id.clone()).or_else(|| Some(job.checkpoint_path(job.latest_checkpoint()?.epoch)))
     }
 
     /// Names a job's saved state in a message.
     pub fn describe_saved_state(&self, job: &JobRecord) -> String {
-        match (self.find_stop_savepoint(job), job.newest()) {
+        match (self.find_stop_savepoint(job), job.latest_checkpoint()) {
             (Some(savepoint), _) => format!("savepoint {} of job `{}`", savepoint.id, job.id),
             (None, Some(checkpoint)) => format!("checkpoint {} of job `{}`", checkpoint.epoch, job.id),
             (None, None) => format!("the state of job `{}`", job.id),

@@ -37,8 +37,7 @@ impl JobModelVersions {
 }
 
 impl JobRecord {
-    #[deprecated(note = "RENAME assign apply_model_assignment")]
-    pub(super) fn assign(&mut self, at_ms: u64, assigned: ModelAssignmentChange) {
+    pub(super) fn apply_model_assignment(&mut self, at_ms: u64, assigned: ModelAssignmentChange) {
         let scoring = &mut self.scoring;
         let message = match assigned {
             ModelAssignmentChange::Start(current) => {
@@ -54,13 +53,17 @@ impl JobRecord {
                 scoring.next.take().map(|next| format!("model generation {} is not used: {reason}", next.generation))
             }
         };
-        message.into_iter().for_each(|message| self.event(at_ms, "MODEL", message));
+        message.into_iter().for_each(|message| self.append_event(at_ms, "MODEL", message));
     }
 
     /// Makes the pending (`next`) model versions current when the checkpoint whose barrier carried them completes.
     pub(super) fn switch(&mut self, at_ms: u64, epoch: Epoch, generation: u32) {
         let Some(next) = self.scoring.next.take_if(|next| next.generation == generation) else { return };
-        self.event(at_ms, "MODEL", format!("model generation {generation} is in use after checkpoint {epoch}: {next}"));
+        self.append_event(
+            at_ms,
+            "MODEL",
+            format!("model generation {generation} is in use after checkpoint {epoch}: {next}"),
+        );
         (self.scoring.current, self.scoring.since) = (next, epoch);
     }
 }

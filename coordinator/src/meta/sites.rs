@@ -125,14 +125,12 @@ impl TierSplit {
     }
 
     /// Whether a site runs a part of the job, or may have descendants that do.
-    #[deprecated(note = "RENAME concerns involves_site")]
-    pub fn concerns(&self, name: &str, site: &SiteRecord) -> bool {
+    pub fn involves_site(&self, name: &str, site: &SiteRecord) -> bool {
         reach(&self.places, name, site.tier, &site.labels)
     }
 
     /// Why the rows of a direct child site cannot be delivered, if they are meant for a tier between it and `here`.
-    #[deprecated(note = "RENAME stranded explain_undeliverable_rows")]
-    pub fn stranded(&self, name: &str, site: &SiteRecord, here: Tier) -> Option<String> {
+    pub fn explain_undeliverable_rows(&self, name: &str, site: &SiteRecord, here: Tier) -> Option<String> {
         let sends = |place: &PlacementConstraint| {
             place.matches(site.tier, name, &site.labels)
                 || site.sites.iter().any(|(name, site)| place.matches(site.tier, name, &site.labels))
@@ -157,10 +155,9 @@ impl TierSplit {
 impl JobRecord {
     /// The revision of the job's SQL that edge sites should run. They get new SQL only after it has completed a
     /// checkpoint at this coordinator.
-    #[deprecated(note = "RENAME settled sql_revision_for_sites")]
-    pub fn settled(&self) -> JobRevision {
+    pub fn sql_revision_for_sites(&self) -> JobRevision {
         let before = self.before.as_ref().and_then(|before| before.text.clone());
-        before.unwrap_or_else(|| self.text())
+        before.unwrap_or_else(|| self.current_sql_revision())
     }
 
     /// The SQL revision number that edge sites should run, and how that SQL is split across tiers.
@@ -174,8 +171,7 @@ impl JobRecord {
 
     /// The SQL revision number that edge sites should run, and how that SQL is split across tiers. None if sites
     /// currently have nothing to run or retain for this job.
-    #[deprecated(note = "RENAME offered revision_and_split_for_sites")]
-    pub fn offered(&self) -> Option<(u32, &TierSplit)> {
+    pub fn revision_and_split_for_sites(&self) -> Option<(u32, &TierSplit)> {
         let is_offered = match self.parts {
             SitePartsMode::Follow => !self.state.has_ended(),
             SitePartsMode::Held => true,
@@ -185,9 +181,8 @@ impl JobRecord {
     }
 
     /// Builds this job's entry in the list of jobs that is sent to edge sites.
-    #[deprecated(note = "RENAME told build_site_job_list_entry")]
-    pub fn told(&self) -> Option<SiteRevision> {
-        let (revision, part) = self.offered()?;
+    pub fn build_site_job_list_entry(&self) -> Option<SiteRevision> {
+        let (revision, part) = self.revision_and_split_for_sites()?;
         let ends = self.awaits_sites() && !self.state.has_ended();
         let hold = self.parts == SitePartsMode::Held;
         let drain = ends && self.stopping.as_ref().is_some_and(|stopping| stopping.drain);
@@ -201,8 +196,7 @@ impl JobRecord {
     }
 
     /// If this edge site runs the job for its parent coordinator, the job's id at the parent.
-    #[deprecated(note = "RENAME above job_id_at_parent")]
-    pub fn above(&self) -> Option<&JobId> {
+    pub fn job_id_at_parent(&self) -> Option<&JobId> {
         self.part.as_ref().filter(|part| part.is_from_above(&self.id)).map(|part| &part.job)
     }
 
@@ -213,8 +207,7 @@ impl JobRecord {
     }
 
     /// Whether this site runs the job for its parent, and has paused it until the parent's job resumes.
-    #[deprecated(note = "RENAME is_held is_paused_for_parent")]
-    pub fn is_held(&self) -> bool {
+    pub fn is_paused_for_parent(&self) -> bool {
         let is_held = self.parts == SitePartsMode::Held && !self.state.has_ended();
         is_held && self.regions.is_empty() && self.pending.is_none()
     }
@@ -234,12 +227,16 @@ impl ClusterMetadata {
         }
 
         for job in self.jobs.values_mut() {
-            let Some((_, part)) = job.offered().filter(|(_, part)| part.concerns(&name, &site)) else { continue };
+            let Some((_, part)) =
+                job.revision_and_split_for_sites().filter(|(_, part)| part.involves_site(&name, &site))
+            else {
+                continue;
+            };
             let site_report = site.jobs.iter().find(|site_report| site_report.job == part.job.0);
             if let Some(losses) = site_report.and_then(|site_report| site_report.losses.as_ref()) {
                 job.deleted_losses.get_or_insert_default().add(losses);
             }
-            job.event(at_ms, "SITE", format!("site `{name}` was deleted; event time does not wait for it"));
+            job.append_event(at_ms, "SITE", format!("site `{name}` was deleted; event time does not wait for it"));
         }
         self.deleted_sites.insert(name);
     }
@@ -251,9 +248,11 @@ impl ClusterMetadata {
 
     /// The jobs that a site should run.
     pub fn wanted(&self, name: &str, site: &SiteRecord) -> SiteWanted {
-        let concerned = |job: &&JobRecord| job.offered().is_some_and(|(_, part)| part.concerns(name, site));
+        let concerned = |job: &&JobRecord| {
+            job.revision_and_split_for_sites().is_some_and(|(_, part)| part.involves_site(name, site))
+        };
         SiteWanted {
-            jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::told).collect(),
+            jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::build_site_job_list_entry).collect(),
             ended: Vec::new(),
         }
     }
@@ -284,21 +283,22 @@ impl ClusterMetadata {
                 && places.iter().all(|place| place.matches(*tier, name, labels))
                 && !part.lacks_label(name, *tier, labels)
         };
-        everywhere(&self.sites).filter(fits).map(|(name, ..)| name.clone()).collect()
+        list_sites_and_descendants(&self.sites).filter(fits).map(|(name, ..)| name.clone()).collect()
     }
 
     /// The edge sites that send no rows over the stream `bridge` with the job's current SQL, but may have with earlier SQL.
     pub fn excluded(&self, job: &JobRecord, bridge: OperatorId) -> Vec<String> {
         let Some(part) = job.part.as_ref().filter(|_| job.revision > 1) else { return Vec::new() };
         let places = part.origins(bridge);
-        let concerned = everywhere(&self.sites).filter(|(name, tier, labels)| reach(places, name, *tier, labels));
+        let concerned =
+            list_sites_and_descendants(&self.sites).filter(|(name, tier, labels)| reach(places, name, *tier, labels));
         let concerned: BTreeSet<String> = concerned.map(|(name, ..)| name.clone()).collect();
         // Do not exclude an edge site if one of its descendants sends rows, because workers would exclude the descendants too.
         let has_below = |name: &String| {
             let below = format!("{name}/");
             concerned.range(below.clone()..).next().is_some_and(|name| name.starts_with(&below))
         };
-        let excluded = everywhere(&self.sites).map(|(name, ..)| name);
+        let excluded = list_sites_and_descendants(&self.sites).map(|(name, ..)| name);
         excluded.filter(|name| !concerned.contains(*name) && !has_below(name)).cloned().collect()
     }
 
@@ -321,8 +321,7 @@ impl ClusterMetadata {
 }
 
 /// All known sites, including the descendants of direct child sites.
-#[deprecated(note = "RENAME everywhere list_sites_and_descendants")]
-pub fn everywhere(
+pub fn list_sites_and_descendants(
     sites: &BTreeMap<String, SiteRecord>,
 ) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {
     let below = sites.values().flat_map(|site| &site.sites);

@@ -185,7 +185,7 @@ impl DecisionLog for RaftNode {
         self.port.inbox.compact(index, state);
     }
 
-    fn replicated(&self) -> Option<&dyn ReplicatedLog> {
+    fn as_replicated_log(&self) -> Option<&dyn ReplicatedLog> {
         Some(self)
     }
 }
@@ -195,15 +195,15 @@ impl ReplicatedLog for RaftNode {
         self.port.status.borrow().members.voters.iter().eq([&self.id])
     }
 
-    fn confirm(&self, term: u64, round: u64) {
+    fn request_leadership_confirmation(&self, term: u64, round: u64) {
         self.port.inbox.notify(RaftEvent::Confirm { term, round });
     }
 
-    fn reconfigure(&self, term: u64, members: LogMembers) {
+    fn reconfigure_members(&self, term: u64, members: LogMembers) {
         self.port.inbox.notify(RaftEvent::Reconfigure { term, members });
     }
 
-    fn resign(&self, term: u64) {
+    fn resign_leadership(&self, term: u64) {
         self.port.inbox.notify(RaftEvent::Resign { term });
     }
 }

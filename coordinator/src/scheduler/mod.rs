@@ -58,8 +58,7 @@ pub struct PlacementError(pub String);
 
 impl PlacementError {
     /// Adds that `taken` slots, which the workers still show as free, are reserved for the same job.
-    #[deprecated(note = "RENAME beside with_reserved_slots")]
-    pub fn beside(self, taken: u32) -> PlacementError {
+    pub fn with_reserved_slots(self, taken: u32) -> PlacementError {
         match taken {
             0 => self,
             _ => PlacementError(format!("{}, after {} for the job's other failover regions", self.0, slots(taken))),
@@ -95,8 +94,7 @@ impl Group<'_> {
 
 /// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of
 /// [`SchedulerPlacement::tasks`].
-#[deprecated(note = "RENAME place assign_tasks_to_workers")]
-pub fn place(
+pub fn assign_tasks_to_workers(
     tasks: &[&PlanTask],
     workers: &[WorkerView],
     previous: &BTreeMap<SubtaskId, WorkerId>,

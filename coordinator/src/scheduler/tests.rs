@@ -41,7 +41,7 @@ fn placed(
     workers: &[WorkerView],
     previous: &SchedulerPlacement,
 ) -> Result<SchedulerPlacement, PlacementError> {
-    place(&tasks.iter().collect::<Vec<_>>(), workers, &previous.tasks)
+    assign_tasks_to_workers(&tasks.iter().collect::<Vec<_>>(), workers, &previous.tasks)
 }
 
 #[track_caller]

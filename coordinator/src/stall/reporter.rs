@@ -40,8 +40,7 @@ pub struct JobStallTracker {
 
 impl JobStallTracker {
     /// Resumes tracking a job after a leader change, from the last stall event and its time.
-    #[deprecated(note = "RENAME resumed resume_from_last_event")]
-    pub fn resumed(last_event: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
+    pub fn resume_from_last_event(last_event: Option<(&str, u64)>, now_ms: u64) -> JobStallTracker {
         let stands = last_event.filter(|(text, _)| !text.starts_with(RESUMED) && !text.starts_with(LEGACY_RESUMED));
         let Some((text, at_ms)) = stands else { return JobStallTracker::default() };
         let told = Some(text.into());
@@ -89,8 +88,7 @@ impl JobStallTracker {
 
     /// Records that the job is not running and will restart, because of `failure`. Its stall ends only once it makes
     /// progress again.
-    #[deprecated(note = "RENAME away record_job_restarting")]
-    pub fn away(&mut self, failure: Option<StallReason>, now_ms: u64) {
+    pub fn record_job_restarting(&mut self, failure: Option<StallReason>, now_ms: u64) {
         self.unsure_until_ms = self.unsure_until_ms.max(now_ms + AGAIN_WITHIN_MS);
         if self.now.is_none() && self.told.is_none() {
             self.stands_ms = now_ms;
@@ -99,19 +97,16 @@ impl JobStallTracker {
     }
 
     /// Clears the stall, because the job has ended or is suspended.
-    #[deprecated(note = "RENAME forget clear_stall")]
-    pub fn forget(&mut self) {
+    pub fn clear_stall(&mut self) {
         (self.now, self.told) = (None, None);
     }
 
-    #[deprecated(note = "RENAME now current_stall_reason")]
-    pub fn now(&self) -> Option<&StallReason> {
+    pub fn current_stall_reason(&self) -> Option<&StallReason> {
         self.now.as_ref()
     }
 
     /// The last message reported for the current stall.
-    #[deprecated(note = "RENAME told last_reported_message")]
-    pub fn told(&self) -> Option<&str> {
+    pub fn last_reported_message(&self) -> Option<&str> {
         self.told.as_deref()
     }
 }
@@ -144,11 +139,11 @@ mod tests {
         assert_eq!(told(&mut watch, 0..5, Some("a")), [""; 0], "a moment");
         assert_eq!(told(&mut watch, 5..9, None), [""; 0]);
         assert_eq!(told(&mut watch, 10..200, Some("a")), ["a, since 15"]);
-        assert_eq!(watch.told(), Some("a, since 15"));
-        assert_eq!(watch.now().map(|now| now.text.as_str()), Some("a, since 199"));
+        assert_eq!(watch.last_reported_message(), Some("a, since 15"));
+        assert_eq!(watch.current_stall_reason().map(|now| now.text.as_str()), Some("a, since 199"));
         assert_eq!(told(&mut watch, 200..202, Some("b")), [""; 0]);
         assert_eq!(told(&mut watch, 202..300, None), ["resumed after 3m12s"]);
-        assert!(watch.now().is_none() && watch.told().is_none());
+        assert!(watch.current_stall_reason().is_none() && watch.last_reported_message().is_none());
     }
 
     #[test]
@@ -174,7 +169,7 @@ mod tests {
 
     #[test]
     fn new_leader_reports_the_end_of_a_stall_once_it_can_know() {
-        let resumed = |text| JobStallTracker::resumed(Some((text, 5_000)), 100_000);
+        let resumed = |text| JobStallTracker::resume_from_last_event(Some((text, 5_000)), 100_000);
         assert_eq!(told(&mut resumed("a, since 0"), 100..190, None), [""; 0]);
         assert_eq!(told(&mut resumed("a, since 0"), 100..300, None), ["resumed after 3m5s"]);
         assert_eq!(told(&mut resumed("resumed after 3s"), 100..300, None), [""; 0]);
@@ -185,8 +180,8 @@ mod tests {
 
     #[test]
     fn end_of_a_stall_stored_by_the_first_release_is_recognized() {
-        let mut watch = JobStallTracker::resumed(Some(("goes on after 3s", 5_000)), 100_000);
-        assert_eq!(watch.told(), None);
+        let mut watch = JobStallTracker::resume_from_last_event(Some(("goes on after 3s", 5_000)), 100_000);
+        assert_eq!(watch.last_reported_message(), None);
         assert_eq!(told(&mut watch, 100..300, None), [""; 0]);
     }
 
@@ -195,20 +190,26 @@ mod tests {
         let mut watch = JobStallTracker::default();
         assert_eq!(told(&mut watch, 0..9, Some("a")).len(), 1);
         for start in [9, 40] {
-            watch.away(None, start * 1000);
+            watch.record_job_restarting(None, start * 1000);
             assert_eq!(told(&mut watch, start + 1..start + 4, None), [""; 0]);
-            assert!(watch.now().is_some());
+            assert!(watch.current_stall_reason().is_some());
             assert_eq!(told(&mut watch, start + 4..start + 30, Some("a")), [""; 0]);
         }
-        watch.away(Some(super::super::failure("c", ef_proto::error::ErrorKind::Other)), 70_000);
+        watch.record_job_restarting(
+            Some(super::super::stall_reason_for_failure("c", ef_proto::error::ErrorKind::Other)),
+            70_000,
+        );
         assert_eq!(told(&mut watch, 71..99, None), ["resumed after 1m15s"]);
         assert_eq!(told(&mut watch, 99..110, Some("b")).len(), 1);
-        watch.forget();
+        watch.clear_stall();
         assert_eq!(told(&mut watch, 110..199, None), [""; 0]);
-        watch.away(Some(super::super::failure("c", ef_proto::error::ErrorKind::Other)), 200_000);
+        watch.record_job_restarting(
+            Some(super::super::stall_reason_for_failure("c", ef_proto::error::ErrorKind::Other)),
+            200_000,
+        );
         assert_eq!(told(&mut watch, 201..203, None), [""; 0]);
-        assert_eq!(watch.now().map(|now| now.text.as_str()), Some("c"), "it may fail again at once");
+        assert_eq!(watch.current_stall_reason().map(|now| now.text.as_str()), Some("c"), "it may fail again at once");
         assert_eq!(told(&mut watch, 203..230, None), [""; 0]);
-        assert!(watch.now().is_none());
+        assert!(watch.current_stall_reason().is_none());
     }
 }

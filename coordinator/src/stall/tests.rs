@@ -92,10 +92,10 @@ fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
     let loads: Vec<&SubtaskLoad> = loads.iter().collect();
     let mut clocks = SourceWatermarks::default();
     for second in 0..=seconds {
-        clocks.look(plan, &loads, START + second * SECOND);
+        clocks.update_from_metrics(plan, &loads, START + second * SECOND);
     }
     let now_ms = START + seconds * SECOND;
-    event_time(plan, &loads, &clocks, &sites, INTERVAL, now_ms).map(|found| {
+    find_event_time_stall(plan, &loads, &clocks, &sites, INTERVAL, now_ms).map(|found| {
         assert_eq!(found.kind, StallKind::EventTime);
         found.text.strip_prefix("waits for event time of table ").expect("says so").to_string()
     })
@@ -187,8 +187,8 @@ fn site_that_is_back_has_time_to_send_its_rows() {
         let away_since_ms = (second < 100).then_some(START);
         let loads = [waits("plant-a", away_since_ms, 600 * SECOND)];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
-        clocks.look(&plan, &loads, now_ms);
-        event_time(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms).map(|found| found.text)
+        clocks.update_from_metrics(&plan, &loads, now_ms);
+        find_event_time_stall(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms).map(|found| found.text)
     };
     let told: Vec<Option<String>> = (0..200).map(&mut reason).collect();
     assert!(told[3..100].iter().all(|text| text.as_ref().is_some_and(|text| text.contains("is offline since"))));
@@ -236,8 +236,8 @@ fn stands(seconds: u64, oslo: impl Fn(u64) -> bool, bergen: impl Fn(u64) -> bool
             |operator, at| SubtaskLoad { watermark_ms: Some((START + at * SECOND) as i64), ..reads(operator, 9, None) };
         let loads = [read(OSLO, last[0]), read(BERGEN, last[1])];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
-        clocks.look(&plan, &loads, now_ms);
-        event_time(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms).is_some()
+        clocks.update_from_metrics(&plan, &loads, now_ms);
+        find_event_time_stall(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms).is_some()
     };
     (0..seconds).filter(|second| stands(second)).collect()
 }
@@ -269,8 +269,8 @@ fn table_that_has_caught_up_does_not_wait_for_the_other() {
         let bergen_ms = if second < 150 { 0 } else { 100_900 };
         let loads = [read(OSLO, 1_000 * second.min(100)), read(BERGEN, bergen_ms)];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
-        clocks.look(&plan, &loads, now_ms);
-        let found = event_time(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms);
+        clocks.update_from_metrics(&plan, &loads, now_ms);
+        let found = find_event_time_stall(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms);
         assert_eq!(found.is_some(), (10..150).contains(&second), "after {second} s: {found:?}");
     }
 }
@@ -287,8 +287,12 @@ fn table_that_catches_up_is_not_waited_for() {
     for second in 0..600 {
         let loads = [reads(OSLO, 9, Some(0)), reads(BERGEN, second, Some(36_000 - second))];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);
-        clocks.look(&plan, &loads, now_ms);
-        assert_eq!(event_time(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms), None, "after {second} s");
+        clocks.update_from_metrics(&plan, &loads, now_ms);
+        assert_eq!(
+            find_event_time_stall(&plan, &loads, &clocks, &BTreeMap::new(), INTERVAL, now_ms),
+            None,
+            "after {second} s"
+        );
     }
     assert_eq!(clocks.event_time_ms(), Some((START - (36_000 - 599) * SECOND) as i64));
 }
@@ -308,21 +312,21 @@ fn most_severe_stall_is_reported_once_it_lasts() {
         let now_ms = START + seconds * SECOND;
         let is_met = |load: &&SubtaskLoad| load.obstacle.as_ref().is_some_and(|obstacle| obstacle.since_ms <= now_ms);
         let met: Vec<&SubtaskLoad> = [&room, &refused, &full].into_iter().filter(is_met).collect();
-        let found = obstacle(&plan, &met, now_ms);
+        let found = find_worst_subtask_stall(&plan, &met, now_ms);
         found.map(|found| (found.kind.name(), found.text))
     };
     assert_eq!(at(2), None);
     assert_eq!(at(3), Some(("room", "table `orders`: its log is full, since 2026-01-01 00:00:00".into())));
     assert_eq!(at(4), Some(("server", "table `readings`: connection refused, since 2026-01-01 00:00:01".into())));
     assert_eq!(at(12), Some(("disk", "table `totals`: the disk of `data` is full, since 2026-01-01 00:00:09".into())));
-    assert_eq!(obstacle(&plan, &[&load(OSLO)], START), None);
+    assert_eq!(find_worst_subtask_stall(&plan, &[&load(OSLO)], START), None);
 }
 
 #[test]
 fn slow_checkpoints_share_one_key_per_site() {
     let matter = |site: &str, epoch: u64| {
-        let why = format!("checkpoint {epoch} waits for `a` since {}", since(START + epoch * SECOND));
-        at_sites(&BTreeMap::from([(site.to_string(), why)])).expect("a reason").matter
+        let why = format!("checkpoint {epoch} waits for `a` since {}", format_stall_time(START + epoch * SECOND));
+        combine_site_stalls(&BTreeMap::from([(site.to_string(), why)])).expect("a reason").matter
     };
     assert_eq!(matter("plant-1", 99), matter("plant-1", 100));
     assert_ne!(matter("plant-1", 99), matter("plant-2", 99));
@@ -331,11 +335,11 @@ fn slow_checkpoints_share_one_key_per_site() {
 #[test]
 fn stalled_sites_are_reported_by_the_first() {
     let mut sites = BTreeMap::new();
-    assert_eq!(at_sites(&sites), None);
+    assert_eq!(combine_site_stalls(&sites), None);
     sites.insert("b".to_string(), "no broker".to_string());
-    assert_eq!(at_sites(&sites).expect("one").text, "site `b`: no broker");
+    assert_eq!(combine_site_stalls(&sites).expect("one").text, "site `b`: no broker");
     sites.insert("a".to_string(), "no disk".to_string());
-    assert_eq!(at_sites(&sites).expect("two").text, "site `a`: no disk (and 1 more site)");
+    assert_eq!(combine_site_stalls(&sites).expect("two").text, "site `a`: no disk (and 1 more site)");
 }
 
 #[test]

@@ -66,8 +66,7 @@ pub struct SourceWatermarks(pub(super) BTreeMap<OperatorId, SourceProgress>);
 
 impl SourceWatermarks {
     /// Updates the watermarks from the newest subtask metrics. Call it before reading them.
-    #[deprecated(note = "RENAME look update_from_metrics")]
-    pub fn look(&mut self, plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) {
+    pub fn update_from_metrics(&mut self, plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) {
         let sources = plan.operators.iter().filter(|op| has_event_time(op));
         let hand = |op: &PlanOperator| {
             let holds = |load: &&SubtaskLoad| !load.idle && load.watermark_ms != Some(END_OF_TIME);
@@ -86,8 +85,7 @@ impl SourceWatermarks {
 
     /// Resets the time for which each source has been silent. Used while the job is stalled for another reason, so that
     /// no source is wrongly named as the cause.
-    #[deprecated(note = "RENAME rest reset_silence_timers")]
-    pub fn rest(&mut self, now_ms: u64) {
+    pub fn reset_silence_timers(&mut self, now_ms: u64) {
         self.0.values_mut().for_each(|hand| hand.since_ms = now_ms);
     }
 

@@ -404,7 +404,7 @@ impl Cluster {
 
     fn upload(
         &mut self,
-        SubtaskSnapshot { subtask, blob, staged, contents, watermark }: SubtaskSnapshot,
+        SubtaskSnapshot { subtask, blob, staged_files: staged, state_summary: contents, watermark }: SubtaskSnapshot,
     ) -> SubtaskState {
         let mut state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
         let Some(staged) = staged else { return state };

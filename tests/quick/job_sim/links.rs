@@ -198,7 +198,7 @@ impl Source for LinkSource {
         Ok(serde_json::to_vec(&self.offsets).expect("plain data"))
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 }

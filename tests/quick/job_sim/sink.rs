@@ -134,7 +134,7 @@ impl Sink for RecordingSink {
         })
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         let staged = StagedSnapshot {
             sequence: epoch.0,
             db_uid: String::new(),
@@ -147,7 +147,7 @@ impl Sink for RecordingSink {
         Ok((self.prepare(epoch)?, Some(staged)))
     }
 
-    fn confirm(&mut self, sequence: u64) {
+    fn confirm_snapshot(&mut self, sequence: u64) {
         self.record(|calls| calls.confirmed.insert(Epoch(sequence)));
     }
 
@@ -157,7 +157,7 @@ impl Sink for RecordingSink {
         Ok(())
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         let Some(committed) = self.record(|calls| calls.committed.last().copied()) else {
             return Ok(PublishProgress::All);
         };
@@ -174,12 +174,12 @@ impl Sink for RecordingSink {
         })
     }
 
-    fn ended(&mut self) -> Result<()> {
+    fn on_input_end(&mut self) -> Result<()> {
         self.record(|calls| calls.end = Some(true));
         Ok(())
     }
 
-    fn stopped(&mut self) {
+    fn on_job_stop(&mut self) {
         self.record(|calls| calls.end = Some(false));
     }
 
@@ -188,7 +188,7 @@ impl Sink for RecordingSink {
         std::mem::take(&mut self.wants_checkpoint)
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(&self.rejected)
     }
 }

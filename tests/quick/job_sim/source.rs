@@ -120,22 +120,22 @@ fn describe_errors(messages: Vec<&str>) -> RecordBatch {
 }
 
 impl PartitionTimes for ScriptedSource {
-    fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
+    fn continue_prescan(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
         for sample in [r#"{"ts":"1970-01-01 00:00:07Z","ms":7000}"#, "{}"] {
             self.decoder.decode_record(sample.as_bytes(), &mut Default::default()).expect("a row");
         }
-        assert_eq!(times.of(&self.decoder.take()?)?, [Some(7_000), None]);
+        assert_eq!(times.extract_event_times(&self.decoder.take()?)?, [Some(7_000), None]);
         assert_eq!(times.delay_ms(), WATERMARK_DELAY_MS);
 
         self.has_scanned = self.random.random();
         Ok(self.has_scanned)
     }
 
-    fn sees_ahead(&self) -> bool {
+    fn prescans_whole_input(&self) -> bool {
         self.prescans
     }
 
-    fn least_ahead(&self, _lane: usize) -> Option<i64> {
+    fn oldest_unread_time_ms(&self, _lane: usize) -> Option<i64> {
         (self.prescans && self.has_scanned).then_some(0)
     }
 
@@ -169,7 +169,7 @@ impl Source for ScriptedSource {
         if self.polls <= self.positions.len() {
             return Ok(PollResult::Opened(self.polls - 1));
         }
-        if self.polls == 1 && !self.bounded() {
+        if self.polls == 1 && !self.is_bounded() {
             return Ok(PollResult::Idle);
         }
 
@@ -181,8 +181,9 @@ impl Source for ScriptedSource {
             |lane: &usize| self.positions[*lane].offset + withheld < partitions[self.positions[*lane].partition].len();
         let ready: Vec<usize> = (0..self.positions.len()).filter(has_messages).collect();
         if ready.is_empty() {
-            let has_ended = is_file && withheld == 0 || inputs.is_closed || self.bounded() && self.positions.is_empty();
-            let closes = has_ended && self.bounded() || self.closes_idle_partitions;
+            let has_ended =
+                is_file && withheld == 0 || inputs.is_closed || self.is_bounded() && self.positions.is_empty();
+            let closes = has_ended && self.is_bounded() || self.closes_idle_partitions;
             if closes && self.closed_partitions < self.positions.len() {
                 self.closed_partitions += 1;
                 return Ok(PollResult::Closed(self.closed_partitions - 1));
@@ -229,7 +230,7 @@ impl Source for ScriptedSource {
         Ok(polled)
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         self.record(|calls| calls.completed.insert(epoch));
         Ok(())
     }
@@ -239,7 +240,7 @@ impl Source for ScriptedSource {
         self.record_unread_messages();
     }
 
-    fn is_dry(&self) -> bool {
+    fn is_drained(&self) -> bool {
         !self.record_unread_messages()
     }
 
@@ -252,7 +253,7 @@ impl Source for ScriptedSource {
         Ok(serde_json::to_vec(&self.positions).expect("plain data"))
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.plan.connector.is_bounded()
     }
 }

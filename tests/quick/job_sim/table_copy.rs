@@ -80,7 +80,7 @@ impl Source for CopySource {
         Ok(Vec::new())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 
@@ -91,14 +91,14 @@ impl Source for CopySource {
         self.position()
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         if matches!(self.phase, Phase::InCheckpoint(first) if first <= epoch) {
             self.phase = Phase::InUse;
         }
         Ok(())
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn update_metrics(&self, metrics: &OperatorMetrics) {
         let status = CopyStatus { rows: 0, checksum: 0, changed_ms: 0, current_until_ms: None };
         metrics.set_copy((self.phase == Phase::InUse).then_some(status));
     }

@@ -109,7 +109,8 @@ impl SimCluster {
             return;
         };
         let Some(meta) = self.coordinator.truth().jobs.get(job).filter(|job| !job.state.has_ended()) else { return };
-        let (epoch, current) = (meta.newest().map_or(Epoch(0), |record| record.epoch), meta.scoring.current.clone());
+        let (epoch, current) =
+            (meta.latest_checkpoint().map_or(Epoch(0), |record| record.epoch), meta.scoring.current.clone());
         let stored = self.read_manifest(job, epoch).map(|manifest| manifest.models).unwrap_or_default();
         if !stored.is_empty() && !current.is_empty() && stored.models != current.models {
             self.fail(format!("{job} scores with {current} after checkpoint {epoch}, which has {stored}"));

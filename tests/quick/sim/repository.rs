@@ -104,9 +104,9 @@ impl SimCluster {
         let names: Vec<String> = pruned.iter().map(|job| job.name.clone()).collect();
         let context = ApplyContext { meta, owner: OWNER, pruned: &names, now: self.now };
         let removed = pruned.iter().filter(|job| !order.is_superseded(&call, &job.name, None));
-        let mut steps: Vec<ApplyStep> = removed.map(|job| apply::removal(job, self.now)).collect();
+        let mut steps: Vec<ApplyStep> = removed.map(|job| apply::decide_removal_step(job, self.now)).collect();
         let current = spec.filter(|spec| !order.is_superseded(&call, &spec.name, Some(spec)));
-        steps.extend(current.map(|spec| apply::next_step(&context, spec)));
+        steps.extend(current.map(|spec| apply::decide_next_apply_step(&context, spec)));
 
         if steps.iter().all(|step| matches!(step, ApplyStep::Done(_) | ApplyStep::Refuse(_))) {
             note!(self, "an apply ends: {steps:?}");
@@ -141,8 +141,8 @@ impl SimCluster {
         }
 
         let others = jobs.values().filter(|job| job.id != submitted.job);
-        let last = others.clone().filter(|job| job.newest().is_some()).max_by_key(|job| job.submitted_at_ms);
-        let saved = last.and_then(JobRecord::newest).map(|record| record.epoch);
+        let last = others.clone().filter(|job| job.latest_checkpoint().is_some()).max_by_key(|job| job.submitted_at_ms);
+        let saved = last.and_then(JobRecord::latest_checkpoint).map(|record| record.epoch);
         let restored = submitted.restore.as_ref().map(|(_, record)| record.epoch);
 
         // A new leader may repeat the last checkpoint of a stopped job after its savepoint, with the same state.

@@ -50,7 +50,7 @@ impl SimCluster {
     fn list_checkpoints(&self, job: &JobRecord) -> StoredCheckpoints {
         let epochs = self.list_restorable(&job.id);
         let highest = epochs.last().copied().unwrap_or_default();
-        let is_known = job.newest().is_some_and(|known| known.epoch >= highest);
+        let is_known = job.latest_checkpoint().is_some_and(|known| known.epoch >= highest);
         let newer = if is_known { None } else { self.read_manifest(&job.id, highest) };
         StoredCheckpoints { epochs, highest, newer }
     }

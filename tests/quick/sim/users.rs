@@ -152,7 +152,7 @@ impl SimCluster {
         }
         let Some(job) = self.job_of(number) else { return self.submit(number) };
         let (id, state, reason, stopping) = (job.id.clone(), job.state, job.reason.clone(), job.stopping.clone());
-        let (newest, sql) = (job.newest().map(|record| record.epoch), job.sql.clone());
+        let (newest, sql) = (job.latest_checkpoint().map(|record| record.epoch), job.sql.clone());
         match (state, stopping) {
             (JobState::Failed, _) => self.fail(format!("job {id} has failed: {reason}")),
             (JobState::Cancelled, stopping) => {
@@ -315,7 +315,7 @@ impl SimCluster {
     pub fn drained_at(&self, job: &JobId) -> BTreeMap<u32, Vec<u32>> {
         let Some(meta) = self.coordinator.truth().jobs.get(job) else { return BTreeMap::new() };
         let planned = super::jobs::decode(&meta.plan);
-        let newest = meta.newest().and_then(|record| self.read_manifest(job, record.epoch));
+        let newest = meta.latest_checkpoint().and_then(|record| self.read_manifest(job, record.epoch));
         let Some(manifest) = newest else { return BTreeMap::new() };
         let positions = |region: u32| {
             let source = planned.source_of(region)?;

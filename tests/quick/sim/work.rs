@@ -361,7 +361,7 @@ impl SimCluster {
             overrides.insert(OperatorId(operator), *parallelism);
         }
         let (parallelism, sql, basis) =
-            (request.parallelism.or(meta.parallelism), meta.sql.clone(), PlanBasis::of(meta));
+            (request.parallelism.or(meta.parallelism), meta.sql.clone(), PlanBasis::from_job(meta));
         let after = self.between(5, 150);
         match plan(&sql, parallelism.unwrap_or(1), &overrides) {
             Ok(planned) => {
@@ -382,7 +382,7 @@ impl SimCluster {
         let Some(meta) = self.coordinator.knows().and_then(|meta| meta.jobs.get(&job)).cloned() else { return };
         let parallelism = request.parallelism.or(meta.parallelism);
         let planned = plan(&request.sql, parallelism.unwrap_or(1), &BTreeMap::new()).expect("a plan of ours");
-        let read = || Some(Arc::new(self.read_manifest(&job, meta.newest()?.epoch)?));
+        let read = || Some(Arc::new(self.read_manifest(&job, meta.latest_checkpoint()?.epoch)?));
         let lets_state_go = request.allow_non_restored_state;
         let old = decode(&meta.plan);
         let checked = replacement::check_plans(&old.plan, &planned.plan).and_then(|_| match manifest.or_else(read) {
@@ -396,8 +396,14 @@ impl SimCluster {
         let (plan, overrides) = (planned.bytes.clone(), BTreeMap::new());
         let change = Box::new(PlanChange { plan, parallelism, overrides, text: Some(text) });
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
-        let event =
-            rules::LeaderEvent::Replanned { id, job, basis: PlanBasis::of(&meta), dry_run: false, change, response };
+        let event = rules::LeaderEvent::Replanned {
+            id,
+            job,
+            basis: PlanBasis::from_job(&meta),
+            dry_run: false,
+            change,
+            response,
+        };
         let after = self.between(5, 150);
         self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
     }

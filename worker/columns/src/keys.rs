@@ -17,7 +17,7 @@ mod columns;
 mod hash;
 mod index;
 use arena::{KeyArena, same_bytes};
-pub use columns::{as_i64, from_i64, normal_floats};
+pub use columns::{as_i64, build_column_from_i64, normalize_floats};
 use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
 use index::KeyHashIndex;
@@ -106,14 +106,12 @@ impl KeyTable {
     }
 
     /// The exclusive upper bound of all group numbers (dense key indices). Accumulator arrays are resized to it.
-    #[deprecated(note = "RENAME bound group_index_bound")]
-    pub fn bound(&self) -> usize {
+    pub fn group_index_bound(&self) -> usize {
         self.bound as usize
     }
 
     /// The keys that were new in the last call of [`KeyTable::intern`], as (the key's dense index, row in the batch).
-    #[deprecated(note = "RENAME fresh newly_added_keys")]
-    pub fn fresh(&self) -> &[(u32, u32)] {
+    pub fn newly_added_keys(&self) -> &[(u32, u32)] {
         &self.fresh
     }
 
@@ -157,8 +155,8 @@ impl KeyTable {
 
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
-                        index.prefetch(hashes[rows.at(i + AHEAD)]);
-                        if let Some(group) = index.peek(hashes[rows.at(i + AHEAD / 2)]) {
+                        index.prefetch(hashes[rows.row_at(i + AHEAD)]);
+                        if let Some(group) = index.peek(hashes[rows.row_at(i + AHEAD / 2)]) {
                             prefetch(values.as_ptr().wrapping_add(group as usize));
                         }
                     }
@@ -205,11 +203,11 @@ impl KeyTable {
                 rows.each(|i, row| {
                     // Reading a batch evicts even a small table from the cache.
                     if i + AHEAD < n {
-                        index.prefetch(hashes[rows.at(i + AHEAD)]);
+                        index.prefetch(hashes[rows.row_at(i + AHEAD)]);
                     }
 
                     if big && i + AHEAD < n {
-                        let likely = |ahead: usize| index.find(hashes[rows.at(i + ahead)], |_| true);
+                        let likely = |ahead: usize| index.find(hashes[rows.row_at(i + ahead)], |_| true);
                         likely(AHEAD / 2).into_iter().for_each(|group| arena.prefetch_span(group));
                         likely(AHEAD / 4).into_iter().for_each(|group| arena.prefetch_bytes(group));
                     }
@@ -240,7 +238,7 @@ impl KeyTable {
             }
             KeyStorage::Rows { arena, converter, rows: encoded, hashes: stored } => {
                 encoded.clear();
-                let columns: Vec<ArrayRef> = columns.iter().map(normal_floats).collect();
+                let columns: Vec<ArrayRef> = columns.iter().map(normalize_floats).collect();
                 converter
                     .append(encoded, &columns)
                     .invalid(|| "these columns cannot be a key for grouping or joining".into())?;
@@ -249,7 +247,7 @@ impl KeyTable {
                 let n = rows.len();
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
-                        index.prefetch(hashes[rows.at(i + AHEAD)]);
+                        index.prefetch(hashes[rows.row_at(i + AHEAD)]);
                     }
 
                     let value = encoded.row(row);
@@ -277,8 +275,7 @@ impl KeyTable {
     }
 
     /// The hash of a group's key.
-    #[deprecated(note = "RENAME hash_of key_hash")]
-    pub fn hash_of(&self, group: u32) -> u64 {
+    pub fn key_hash(&self, group: u32) -> u64 {
         match &self.keys {
             KeyStorage::None => 0,
             KeyStorage::Int { null, .. } | KeyStorage::Bytes { null, .. } if *null == group => HASH_NULL,
@@ -290,7 +287,7 @@ impl KeyTable {
 
     /// Removes the key with the dense index `group`. That index will be reused for another key.
     pub fn remove(&mut self, group: u32) {
-        let hash = self.hash_of(group);
+        let hash = self.key_hash(group);
         match &mut self.keys {
             KeyStorage::None => {}
             KeyStorage::Int { null, .. } if *null == group => *null = NO_GROUP,
@@ -332,15 +329,14 @@ impl KeyTable {
     }
 
     /// Returns the keys with the dense indexes `groups` as columns, in the same order.
-    #[deprecated(note = "RENAME export build_key_columns")]
-    pub fn export(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
+    pub fn build_key_columns(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.keys {
             KeyStorage::None => Ok(Vec::new()),
             KeyStorage::Int { values, null, .. } => {
                 let values = groups.iter().map(|group| values[*group as usize]).collect();
                 let nulls =
                     groups.contains(null).then(|| groups.iter().map(|group| group != null).collect::<Vec<bool>>());
-                Ok(vec![from_i64(&self.types[0], values, nulls)?])
+                Ok(vec![build_column_from_i64(&self.types[0], values, nulls)?])
             }
             KeyStorage::Bytes { arena, null } => {
                 let bytes = |group: &u32| (group != null).then(|| arena.get(*group));
@@ -401,7 +397,7 @@ impl KeyTable {
                     }
                     valid.push(key[0] == 1);
                 }
-                Ok(vec![from_i64(&self.types[0], values, Some(valid))?])
+                Ok(vec![build_column_from_i64(&self.types[0], values, Some(valid))?])
             }
             KeyStorage::Bytes { .. } => {
                 if keys.iter().any(|key| !matches!(key, [0] | [1, ..])) {
@@ -453,8 +449,7 @@ impl RowSelection<'_> {
     }
 
     #[inline(always)]
-    #[deprecated(note = "RENAME at row_at")]
-    pub fn at(&self, i: usize) -> usize {
+    pub fn row_at(&self, i: usize) -> usize {
         match self {
             RowSelection::All(_) => i,
             RowSelection::Some(rows) => rows[i] as usize,
@@ -465,7 +460,7 @@ impl RowSelection<'_> {
     fn each(&self, mut visit: impl FnMut(usize, usize) -> Result<()>) -> Result<()> {
         // With a single call, `visit` is inlined.
         for i in 0..self.len() {
-            visit(i, self.at(i))?;
+            visit(i, self.row_at(i))?;
         }
         Ok(())
     }

@@ -86,7 +86,8 @@ struct Shared {
     checkpoints: AtomicU64,
     /// Bytes written for the parent site since the process started.
     uplink: AtomicU64,
-    /// The shortest predicted time until a log of unsent rows for the parent site is full; see [`DiskBudget::record_time_until_full`].
+    /// The shortest predicted time until a log of unsent rows for the parent site is full; see
+    /// [`DiskBudget::record_time_until_full`].
     log_lasts_ms: AtomicU64,
 }
 

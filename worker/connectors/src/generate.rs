@@ -223,7 +223,7 @@ impl<R: RowGenerator> Source for GeneratorSource<R> {
         serde_json::to_vec(&self.share).internal(|| "a source position cannot be encoded".to_owned())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.total.is_some()
     }
 }

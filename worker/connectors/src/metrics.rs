@@ -11,7 +11,7 @@ mod work;
 
 pub use stall_reasons::{StallReasons, StallReporter};
 pub use tap::SampleTap;
-pub use task::{TaskClock, TaskThreadGuard, checkpoint_passed, runs_task, steady_ms, waits};
+pub use task::{TaskClock, TaskThreadGuard, end_checkpoint_phase, measure_wait, register_task_thread, steady_ms};
 pub use withheld::WithheldMessages;
 pub use work::WorkClock;
 
@@ -38,8 +38,7 @@ pub struct OperatorMetrics {
     notes: Mutex<Vec<SourceNotice>>,
     warnings: Mutex<Vec<InputWarning>>,
     /// The timestamp of the first row that was so far in the future that it was not allowed to advance the watermark.
-    #[deprecated(note = "RENAME ahead_ms first_future_time_ms")]
-    pub ahead_ms: AtomicI64,
+    pub first_future_time_ms: AtomicI64,
     /// Rows that a sink has accepted, and that wait on this machine's disk to be sent to the parent site.
     backlog: Mutex<Option<SinkBacklog>>,
     /// The copy of a broadcast table that a source keeps, once it is in use.
@@ -79,10 +78,8 @@ impl Default for AtomicCounts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceNotice {
     /// Where in the input it was first seen.
-    #[deprecated(note = "RENAME place location")]
-    pub place: String,
-    #[deprecated(note = "RENAME what message")]
-    pub what: String,
+    pub location: String,
+    pub message: String,
 }
 
 /// Maximum notices per subtask, because every file may produce a different one.
@@ -107,22 +104,20 @@ pub enum OperatorRole {
 
 impl OperatorMetrics {
     pub fn new() -> Arc<OperatorMetrics> {
-        OperatorMetrics::with(StallReasons::default())
+        OperatorMetrics::with_stall_reasons(StallReasons::default())
     }
 
     /// Creates the metrics. `stall_reasons`: where the subtask's connector reports why it is blocked.
-    #[deprecated(note = "RENAME with with_stall_reasons")]
-    pub fn with(stall_reasons: StallReasons) -> Arc<OperatorMetrics> {
+    pub fn with_stall_reasons(stall_reasons: StallReasons) -> Arc<OperatorMetrics> {
         let metrics = OperatorMetrics { stall_reasons, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Arc::new(metrics)
     }
 
     /// Stores the notice if it is new. False: it is a duplicate, or the limit is reached.
-    #[deprecated(note = "RENAME note record_notice_if_new")]
-    pub fn note(&self, note: &SourceNotice) -> bool {
+    pub fn record_notice_if_new(&self, note: &SourceNotice) -> bool {
         let mut notes = lock(&self.notes);
-        let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.what != note.what);
+        let new = notes.len() < NOTES_MAX && notes.iter().all(|known| known.message != note.message);
         if new {
             notes.push(note.clone());
         }
@@ -149,18 +144,15 @@ impl OperatorMetrics {
         *lock(&self.runtime) = runtime;
     }
 
-    #[deprecated(note = "RENAME has_copy has_table_copy")]
-    pub fn has_copy(&self) -> bool {
+    pub fn has_table_copy(&self) -> bool {
         lock(&self.copy).is_some()
     }
 
-    #[deprecated(note = "RENAME set_absent set_offline_sites")]
-    pub fn set_absent(&self, absent: Vec<SiteAbsence>) {
+    pub fn set_offline_sites(&self, absent: Vec<SiteAbsence>) {
         *lock(&self.absent) = absent;
     }
 
-    #[deprecated(note = "RENAME set_waits_for set_lagging_site")]
-    pub fn set_waits_for(&self, site: Option<LaggingSite>) {
+    pub fn set_lagging_site(&self, site: Option<LaggingSite>) {
         *lock(&self.waits_for) = site;
     }
 
@@ -186,8 +178,7 @@ impl OperatorMetrics {
 
 impl LabelledMetrics {
     /// The counters as they are sent to the coordinator.
-    #[deprecated(note = "RENAME load to_subtask_load")]
-    pub fn load(&self, deployment: &DeploymentId) -> SubtaskLoad {
+    pub fn to_subtask_load(&self, deployment: &DeploymentId) -> SubtaskLoad {
         let watermark_ms = self.metrics.watermark_ms.load(Ordering::Relaxed);
         let mut load = SubtaskLoad {
             deployment: deployment.clone(),
@@ -199,7 +190,7 @@ impl LabelledMetrics {
             first_late: self.metrics.first_late.get().copied(),
             backlog: *lock(&self.metrics.backlog),
             absent: lock(&self.metrics.absent).clone(),
-            obstacle: self.metrics.stall_reasons.worst(),
+            obstacle: self.metrics.stall_reasons.most_severe(),
             idle: self.metrics.is_idle.load(Ordering::Relaxed),
             waits_for: lock(&self.metrics.waits_for).clone(),
             work_us: self.metrics.work.micros(),

@@ -47,7 +47,7 @@ impl Sink for NotNullSink {
         let nulls = |at: usize| batch.column(at).logical_nulls().filter(|nulls| nulls.null_count() > 0);
         let mut missing = self.columns.iter().filter_map(|(at, name)| Some((name, nulls(*at)?))).peekable();
         let Some((name, _)) = missing.peek() else { return self.sink.write(batch) };
-        let error_table = self.sink.rejected().filter(|rejected| rejected.has_table());
+        let error_table = self.sink.rejected_rows().filter(|rejected| rejected.has_table());
 
         if self.nulls == NotNullAction::Fail && error_table.is_none() {
             let message = format!(
@@ -91,32 +91,32 @@ impl Sink for NotNullSink {
         self.sink.prepare(epoch)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
-        self.sink.stage(epoch)
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+        self.sink.stage_for_checkpoint(epoch)
     }
 
-    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
-        self.sink.uploaded(sequence, files);
+    fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
+        self.sink.record_uploaded_files(sequence, files);
     }
 
-    fn confirm(&mut self, sequence: u64) {
-        self.sink.confirm(sequence);
+    fn confirm_snapshot(&mut self, sequence: u64) {
+        self.sink.confirm_snapshot(sequence);
     }
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         self.sink.commit(permit)
     }
 
-    fn ended(&mut self) -> Result<()> {
-        self.sink.ended()
+    fn on_input_end(&mut self) -> Result<()> {
+        self.sink.on_input_end()
     }
 
-    fn stopped(&mut self) {
-        self.sink.stopped();
+    fn on_job_stop(&mut self) {
+        self.sink.on_job_stop();
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
-        self.sink.published()
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
+        self.sink.poll_publish_progress()
     }
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
@@ -135,24 +135,24 @@ impl Sink for NotNullSink {
         self.sink.lacks_space()
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
-        self.sink.interrupt()
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
+        self.sink.interrupt_callback()
     }
 
     fn bytes_written(&self) -> u64 {
         self.sink.bytes_written()
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
-        self.sink.rejected()
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
+        self.sink.rejected_rows()
     }
 
     fn rows_dropped(&self) -> u64 {
         self.dropped + self.sink.rows_dropped()
     }
 
-    fn count(&self, to: &OperatorMetrics) {
-        self.sink.count(to);
+    fn update_metrics(&self, to: &OperatorMetrics) {
+        self.sink.update_metrics(to);
         to.set(Counter::DroppedRows, self.rows_dropped());
     }
 

@@ -74,20 +74,17 @@ pub trait Sink: Send {
 
     /// Called at a barrier instead of `prepare` by a sink that stores unpublished rows in files: returns its state and
     /// the files, which are uploaded with the checkpoint.
-    #[deprecated(note = "RENAME stage stage_for_checkpoint")]
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         Ok((self.prepare(epoch)?, None))
     }
 
     /// Called when the files that `stage_for_checkpoint` returned under this sequence number are in the checkpoint
     /// store. Later checkpoints may reuse them after `confirm_snapshot`.
-    #[deprecated(note = "RENAME uploaded record_uploaded_files")]
-    fn uploaded(&mut self, _sequence: u64, _files: Vec<StateFile>) {}
+    fn record_uploaded_files(&mut self, _sequence: u64, _files: Vec<StateFile>) {}
 
     /// Called when the checkpoint with the uploaded files of this sequence number is complete, so that later
     /// checkpoints may reuse them.
-    #[deprecated(note = "RENAME confirm confirm_snapshot")]
-    fn confirm(&mut self, _sequence: u64) {}
+    fn confirm_snapshot(&mut self, _sequence: u64) {}
 
     /// Publishes everything prepared up to the permit's epoch. Idempotent. A sink that writes over a network hands the
     /// permit to its own thread, and reports completion through `poll_publish_progress`.
@@ -97,19 +94,16 @@ pub trait Sink: Send {
 
     /// Called when the input has ended for good, so that the sink will not be restarted after the last checkpoint. A
     /// sink that still holds unsent rows reports their delivery through `poll_publish_progress`.
-    #[deprecated(note = "RENAME ended on_input_end")]
-    fn ended(&mut self) -> Result<()> {
+    fn on_input_end(&mut self) -> Result<()> {
         Ok(())
     }
 
     /// The job was stopped before the input ended: no row follows in this run of the job.
-    #[deprecated(note = "RENAME stopped on_job_stop")]
-    fn stopped(&mut self) {}
+    fn on_job_stop(&mut self) {}
 
     /// How far the sink has published what `commit` was called for. The task polls it until all is published. Err:
     /// publishing has failed permanently.
-    #[deprecated(note = "RENAME published poll_publish_progress")]
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         Ok(PublishProgress::All)
     }
 
@@ -138,8 +132,7 @@ pub trait Sink: Send {
 
     /// A function that makes blocked calls of `write` and `prepare` fail when the task is cancelled. None: this sink
     /// never blocks for long.
-    #[deprecated(note = "RENAME interrupt interrupt_callback")]
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         None
     }
 
@@ -152,19 +145,17 @@ pub trait Sink: Send {
     ///
     /// If there is an error table, the task keeps that output open after the input has ended, until a further checkpoint
     /// has completed and `poll_publish_progress` covers it. So a sink may reject rows as late as it writes them.
-    #[deprecated(note = "RENAME rejected rejected_rows")]
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         None
     }
 
     /// Rows that were not written, because a NOT NULL column was NULL or because they were rejected.
     fn rows_dropped(&self) -> u64 {
-        self.rejected().map_or(0, RejectedRows::count)
+        self.rejected_rows().map_or(0, RejectedRows::count)
     }
 
     /// Copies the counters that the sink maintains itself into the metrics.
-    #[deprecated(note = "RENAME count update_metrics")]
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         to.set(Counter::Bytes, self.bytes_written());
         to.set(Counter::DroppedRows, self.rows_dropped());
     }

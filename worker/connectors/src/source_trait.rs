@@ -65,8 +65,7 @@ pub struct SourceSpan {
 /// Computes the event times of a source's rows.
 pub trait EventTimeExtractor {
     /// The time of each row in milliseconds; None where it is NULL.
-    #[deprecated(note = "RENAME of extract_event_times")]
-    fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>>;
+    fn extract_event_times(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>>;
 
     /// How far rows may be out of order, by the table's WATERMARK.
     fn delay_ms(&self) -> i64;
@@ -77,21 +76,18 @@ pub trait EventTimeExtractor {
 pub trait PartitionTimes {
     /// Scans a bounded input for rows that are far out of order, a little at each call. True: the scan is done. Called
     /// before the first `poll`, unless the job is configured to treat such rows as late.
-    #[deprecated(note = "RENAME look_ahead continue_prescan")]
-    fn look_ahead(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
+    fn continue_prescan(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
         Ok(true)
     }
 
     /// Whether `continue_prescan` scans the whole input, and so finds every row that is far out of order.
-    #[deprecated(note = "RENAME sees_ahead prescans_whole_input")]
-    fn sees_ahead(&self) -> bool {
+    fn prescans_whole_input(&self) -> bool {
         false
     }
 
     /// A lower bound for the event time of all remaining rows of the partition, in milliseconds. None: scanning ahead
     /// has found no out-of-order rows.
-    #[deprecated(note = "RENAME least_ahead oldest_unread_time_ms")]
-    fn least_ahead(&self, _lane: usize) -> Option<i64> {
+    fn oldest_unread_time_ms(&self, _lane: usize) -> Option<i64> {
         None
     }
 
@@ -181,8 +177,7 @@ pub trait Source: Send {
     fn position(&self) -> Result<Vec<u8>>;
 
     /// Whether the input ends by itself.
-    #[deprecated(note = "RENAME bounded is_bounded")]
-    fn bounded(&self) -> bool;
+    fn is_bounded(&self) -> bool;
 
     /// The read position at the barrier of `epoch`. A source that commits offsets to its server remembers the position
     /// until `on_checkpoint_complete` is called.
@@ -191,8 +186,7 @@ pub trait Source: Send {
     }
 
     /// The checkpoints of this epoch and all earlier ones have completed. Only a manual restore can start from an older position.
-    #[deprecated(note = "RENAME completed on_checkpoint_complete")]
-    fn completed(&mut self, _epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, _epoch: Epoch) -> Result<()> {
         Ok(())
     }
 
@@ -201,8 +195,7 @@ pub trait Source: Send {
     /// until [`is_drained`](Source::is_drained), because a savepoint does not hold them.
     fn stop(&mut self) {}
 
-    #[deprecated(note = "RENAME is_dry is_drained")]
-    fn is_dry(&self) -> bool {
+    fn is_drained(&self) -> bool {
         true
     }
 
@@ -213,18 +206,15 @@ pub trait Source: Send {
 
     /// Copies the counters that the source maintains itself into the metrics: events other than rows, and the unread
     /// backlog. Called at each tick of the task.
-    #[deprecated(note = "RENAME count update_metrics")]
-    fn count(&self, _to: &OperatorMetrics) {}
+    fn update_metrics(&self, _to: &OperatorMetrics) {}
 
     /// The child sites that this source reads and that have sent nothing for a long time.
-    #[deprecated(note = "RENAME absent list_offline_sites")]
-    fn absent(&self) -> Vec<SiteAbsence> {
+    fn list_offline_sites(&self) -> Vec<SiteAbsence> {
         Vec::new()
     }
 
     /// The child site that holds back this source's watermark.
-    #[deprecated(note = "RENAME waits_for find_lagging_site")]
-    fn waits_for(&self) -> Option<LaggingSite> {
+    fn find_lagging_site(&self) -> Option<LaggingSite> {
         None
     }
 
@@ -234,8 +224,7 @@ pub trait Source: Send {
     }
 
     /// The source's notices about its input since the last call, as messages for the user.
-    #[deprecated(note = "RENAME notes take_notices")]
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         Vec::new()
     }
 }
@@ -244,7 +233,7 @@ pub trait Source: Send {
 #[cfg(test)]
 pub(crate) fn counted(source: &dyn Source) -> ef_proto::counters::CounterValues {
     let metrics = OperatorMetrics::new();
-    source.count(&metrics);
+    source.update_metrics(&metrics);
     metrics.counts()
 }
 

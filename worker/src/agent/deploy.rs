@@ -166,8 +166,7 @@ struct TaskBuilder<'a> {
     downloaded_states: HashMap<SubtaskId, Vec<DownloadedState>>,
 
     /// How operators inherit state if the job's SQL has changed since the checkpoint.
-    #[deprecated(note = "RENAME transfer state_transfer")]
-    transfer: StateTransfer,
+    state_transfer: StateTransfer,
     stores: StateStoreFactory,
     /// The memory limit of each stateful subtask, in bytes.
     memory_share: usize,
@@ -226,7 +225,7 @@ impl<'a> TaskBuilder<'a> {
             wiring,
             resources,
             downloaded_states: restored,
-            transfer,
+            state_transfer: transfer,
             stores,
             memory_share,
             batch_budget: BatchBudget::from_job_memory(memory_bytes),

@@ -94,8 +94,7 @@ enum AgentStage {
 }
 
 struct DeployedTasks {
-    #[deprecated(note = "RENAME root checkpoint_store")]
-    root: StoreRoot,
+    checkpoint_store: StoreRoot,
     tasks: Vec<StartedTask>,
     subtask_metrics: Vec<LabelledMetrics>,
     models: Option<Box<DeploymentModels>>,
@@ -182,7 +181,7 @@ impl DeploymentAgent {
             AgentCommand::Prepare(assignment) => self.start_loading_models(assignment),
             AgentCommand::Trigger { epoch, generation } => {
                 if let AgentStage::Deployed { job, .. } = &self.stage {
-                    job.tasks.iter().for_each(|started| started.metrics.time.checkpoint_triggered(epoch.0));
+                    job.tasks.iter().for_each(|started| started.metrics.time.record_checkpoint_trigger(epoch.0));
                 }
                 self.send_to_all_tasks(&TaskControlMessage::Trigger(epoch, generation));
             }
@@ -199,7 +198,7 @@ impl DeploymentAgent {
             AgentCommand::Sample { operator, rows } if CLUSTER => {
                 let metrics = lock(&self.subtask_metrics);
                 for labelled in metrics.iter().filter(|labelled| labelled.subtask.operator == operator) {
-                    labelled.metrics.tap.open(rows);
+                    labelled.metrics.tap.start_sampling(rows);
                 }
             }
             AgentCommand::Sample { .. } => {}
@@ -298,7 +297,12 @@ impl DeploymentAgent {
                 is_final_run,
             };
             let (started, metrics, models) = restore_and_start_tasks(context, request, root.clone(), copies).await?;
-            Ok(DeployedTasks { root, tasks: started, subtask_metrics: metrics, models: models.map(Box::new) })
+            Ok(DeployedTasks {
+                checkpoint_store: root,
+                tasks: started,
+                subtask_metrics: metrics,
+                models: models.map(Box::new),
+            })
         }));
     }
 

@@ -149,11 +149,9 @@ pub struct CoordinatorSession {
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
     /// The contents of `outbox` as a set, so that no report is queued twice.
-    #[deprecated(note = "RENAME queued reports_in_outbox")]
-    queued: BTreeSet<QueuedReport>,
+    reports_in_outbox: BTreeSet<QueuedReport>,
     /// Whether the coordinator moves the tasks of a worker that is shutting down.
-    #[deprecated(note = "RENAME coordinator_drains coordinator_supports_drain")]
-    coordinator_drains: bool,
+    coordinator_supports_drain: bool,
     /// While the worker is draining: when it shuts down at the latest.
     drain_deadline_ms: Option<u64>,
     is_shut_down: bool,
@@ -172,8 +170,8 @@ impl CoordinatorSession {
             message_awaiting_term: None,
             deployments: BTreeMap::new(),
             outbox: VecDeque::new(),
-            queued: BTreeSet::new(),
-            coordinator_drains: false,
+            reports_in_outbox: BTreeSet::new(),
+            coordinator_supports_drain: false,
             drain_deadline_ms: None,
             is_shut_down: false,
             deleted_sites: Vec::new(),
@@ -203,7 +201,7 @@ impl CoordinatorSession {
             Event::Prefetched { job, epoch } => self.queue_report(QueuedReport::Prefetched(job, epoch)),
             Event::Drain { within_ms } => {
                 self.drain_deadline_ms = Some(now_ms.saturating_add(within_ms));
-                if self.coordinator_drains && within_ms > 0 {
+                if self.coordinator_supports_drain && within_ms > 0 {
                     self.queue_report(QueuedReport::ShuttingDown { within_ms });
                 }
             }
@@ -212,7 +210,7 @@ impl CoordinatorSession {
         }
 
         // Any event may end a drain: all tasks have moved, they cannot be moved, or the time is up.
-        let can_move_tasks = self.coordinator_drains && self.handshake == HandshakeState::Welcomed;
+        let can_move_tasks = self.coordinator_supports_drain && self.handshake == HandshakeState::Welcomed;
         if let Some(deadline_ms) = self.drain_deadline_ms
             && (self.deployments.is_empty() || !can_move_tasks || now_ms >= deadline_ms)
         {
@@ -240,7 +238,7 @@ impl CoordinatorSession {
         self.handshake = handshake;
         self.message_awaiting_term = None;
         self.outbox.clear();
-        self.queued.clear();
+        self.reports_in_outbox.clear();
     }
 
     fn check_term_and_handle_message(&mut self, message: CoordinatorMessage, now_ms: u64, actions: &mut Vec<Action>) {
@@ -295,7 +293,7 @@ impl CoordinatorSession {
                 drains,
                 ..
             } => {
-                self.coordinator_drains = drains;
+                self.coordinator_supports_drain = drains;
                 self.handshake = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 actions.push(Action::Welcomed { heartbeat_interval_ms });

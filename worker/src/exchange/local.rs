@@ -9,7 +9,7 @@ use crate::connector::sync::{lock, unpoisoned};
 use crate::debloat::BufferDebloater;
 use crate::error::Error;
 use crate::frame::StreamElement;
-use crate::metrics::{steady_ms, waits};
+use crate::metrics::{measure_wait, steady_ms};
 use ef_proto::counters::Counter;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -239,7 +239,7 @@ impl<C> GateSender<C> {
 
             queue.sender_waits = true;
             let writable = &self.shared.writable[self.channel];
-            state = unpoisoned(waits(Counter::Blocked, || writable.wait(state)));
+            state = unpoisoned(measure_wait(Counter::Blocked, || writable.wait(state)));
         }
     }
 
@@ -363,7 +363,7 @@ impl<C> InputGate<C> {
             }
 
             state.receiver_waits = true;
-            let waited_for = waits(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
+            let waited_for = measure_wait(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
             let (guard, result) = unpoisoned(waited_for);
             state = guard;
             state.receiver_waits = false;

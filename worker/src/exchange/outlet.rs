@@ -12,7 +12,7 @@ use crate::connector::sync::{lock, unpoisoned};
 use crate::debloat::BufferDebloater;
 use crate::error::Error;
 use crate::frame::{CheckpointBarrier, StreamElement};
-use crate::metrics::{steady_ms, waits};
+use crate::metrics::{measure_wait, steady_ms};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::wire::generated::exchange::frame::Body;
@@ -180,7 +180,7 @@ impl RemoteSendQueue {
                 break;
             }
             state.sender_waits = true;
-            state = unpoisoned(waits(Counter::Blocked, || self.writable.wait(state)));
+            state = unpoisoned(measure_wait(Counter::Blocked, || self.writable.wait(state)));
         }
 
         state.sent += bytes;

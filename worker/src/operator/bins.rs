@@ -66,6 +66,6 @@ impl StreamOperator for DriftBinsOperator {
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
-        self.versions.switch(generation)
+        self.versions.switch_to_generation(generation)
     }
 }

@@ -148,8 +148,7 @@ impl BroadcastJoinOperator {
     }
 
     /// Adds a changelog batch of the table to the pending changes. Before the first barrier, it also applies them.
-    #[deprecated(note = "RENAME receive_table_changes buffer_table_changes")]
-    fn receive_table_changes(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
+    fn buffer_table_changes(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
         let width = self.table_schema.len();
         let keys = if self.primary_key.is_empty() {
             None
@@ -337,7 +336,7 @@ impl StreamOperator for BroadcastJoinOperator {
     fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match input {
             0 => self.join_stream_batch(&batch, context),
-            _ => self.receive_table_changes(&batch, context.now_ms),
+            _ => self.buffer_table_changes(&batch, context.now_ms),
         }
     }
 

@@ -93,7 +93,7 @@ impl StreamOperator for ModelGuardOperator {
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
-        self.versions.switch(generation)
+        self.versions.switch_to_generation(generation)
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

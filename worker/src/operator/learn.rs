@@ -108,7 +108,7 @@ impl LearnOperator {
         batch: &BatchContext,
     ) -> Result<()> {
         self.models.update_entry(slot, |model| {
-            model.parameters.resize(self.row_trainer.online.parameters(), 0.0);
+            model.parameters.resize(self.row_trainer.online.parameter_count(), 0.0);
             if let Some(window_trainer) = &mut self.window_trainer {
                 window_trainer.predict(&model.fitted, rows)?;
             }
@@ -130,7 +130,7 @@ impl LearnOperator {
 
     /// Predicts and learns each row with the model in its slot.
     fn train_keyed_models(&mut self, slots: &[u32], rows: &mut LearnerBatch, batch: &BatchContext) {
-        let parameter_count = self.row_trainer.online.parameters();
+        let parameter_count = self.row_trainer.online.parameter_count();
 
         for (row_index, slot) in slots.iter().copied().enumerate() {
             if row_index % PRELOADED_ROWS == 0 {
@@ -140,7 +140,7 @@ impl LearnOperator {
             // An anomaly detector that has finished learning only scores. Its state is not marked as changed, which
             // keeps checkpoints small, unless its alarm count changes or a TTL must be refreshed.
             let model = self.models.entry(slot);
-            if self.row_trainer.online.is_final(&model.parameters)
+            if self.row_trainer.online.has_finished_learning(&model.parameters)
                 && !rows.is_reset_row(row_index)
                 && self.plan.ttl_ms.is_none()
             {

@@ -84,8 +84,7 @@ impl NormalizeOperator {
 
     /// Whether to forward the retraction of a row that this operator lacks. The row may still exist downstream: in a
     /// sink's table, or in state that expires later.
-    #[deprecated(note = "RENAME forwards_unknown_rows forwards_unmatched_retractions")]
-    fn forwards_unknown_rows(&self) -> bool {
+    fn forwards_unmatched_retractions(&self) -> bool {
         let feeds_stateful_operators = self.downstream.exists;
         !feeds_stateful_operators || self.plan.ttl_ms.is_some()
     }
@@ -126,7 +125,7 @@ impl StreamOperator for NormalizeOperator {
                     // A sink simply deletes by key, so this counts as unmatched only if a stateful operator follows, or
                     // if the key is known to be deleted.
                     self.unmatched_retractions += u64::from(feeds_stateful_operators || was_deleted);
-                    if self.forwards_unknown_rows() && !was_deleted {
+                    if self.forwards_unmatched_retractions() && !was_deleted {
                         previous = Some(row);
                     }
                 }

@@ -36,7 +36,7 @@ impl PredictOperator {
             )));
         }
 
-        let runner = shared::find_or(&spec.model, || ModelRunner::load(&spec.model))?;
+        let runner = shared::find_or_load(&spec.model, || ModelRunner::load(&spec.model))?;
         Ok(PredictOperator {
             runner,
             args: spec.args.clone(),
@@ -66,6 +66,6 @@ impl StreamOperator for PredictOperator {
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored_rows);
-        metrics.set_runtime(self.runner.runtime());
+        metrics.set_runtime(self.runner.describe_runtime());
     }
 }

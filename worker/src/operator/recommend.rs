@@ -120,8 +120,8 @@ impl RecommendOperator {
 
             if is_click {
                 self.customers.update_entry(slot, |CustomerHistory(history)| {
-                    self.graph.click(history, item);
-                    self.graph.propose(history, |item| {
+                    self.graph.record_click(history, item);
+                    self.graph.propose_items(history, |item| {
                         proposal_bytes.extend_from_slice(item);
                         proposal_ends.push(proposal_bytes.len());
                     });

@@ -239,7 +239,7 @@ fn count_matching_values(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> 
 impl StreamOperator for RegistryPredictOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if self.switches_at_once {
-            self.versions.switch_at_once()?;
+            self.versions.switch_without_barrier()?;
         }
 
         let outputs = self.score_batch(&batch)?;
@@ -273,7 +273,7 @@ impl StreamOperator for RegistryPredictOperator {
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
-        self.versions.switch(generation)
+        self.versions.switch_to_generation(generation)
     }
 
     fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -287,6 +287,6 @@ impl StreamOperator for RegistryPredictOperator {
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored_rows);
         let champion = self.versions.loaded().champion.as_ref();
-        metrics.set_runtime(champion.map(|runner| runner.runtime()).unwrap_or_default());
+        metrics.set_runtime(champion.map(|runner| runner.describe_runtime()).unwrap_or_default());
     }
 }

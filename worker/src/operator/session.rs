@@ -42,16 +42,14 @@ pub struct SessionWindowOperator {
     state: KeyedState<SessionWindowValues>,
     watermark: i64,
     /// Extrapolates event time from processing time while the input is idle.
-    #[deprecated(note = "RENAME pause idle_clock")]
-    pause: IdleEventTime,
+    idle_clock: IdleEventTime,
     /// The latest processing time that the operator has seen.
     now: i64,
     /// The latest end of a session that has fired.
     last_fired_end: Option<i64>,
     untimely: UntimelyRowCounts,
     /// For each row of the current batch, its key's slot (index in memory). This buffer and the next are reused.
-    #[deprecated(note = "RENAME groups key_slots")]
-    groups: Vec<u32>,
+    key_slots: Vec<u32>,
     time_buffer: Vec<i64>,
 }
 
@@ -78,11 +76,11 @@ impl SessionWindowOperator {
             key_groups,
             state: KeyedState::with_values(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
             watermark: i64::MIN,
-            pause: IdleEventTime::default(),
+            idle_clock: IdleEventTime::default(),
             now: i64::MIN,
             last_fired_end: None,
             untimely: UntimelyRowCounts::default(),
-            groups: Vec::new(),
+            key_slots: Vec::new(),
             time_buffer: Vec::new(),
         })
     }
@@ -111,7 +109,7 @@ impl SessionWindowOperator {
         let event_times = time_column.map(|column| as_i64(column, &mut self.time_buffer));
 
         let mut late_rows = Vec::new();
-        for (row, key) in self.groups.iter().enumerate() {
+        for (row, key) in self.key_slots.iter().enumerate() {
             if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                 self.untimely.null_time_rows += 1;
                 continue;
@@ -153,9 +151,9 @@ impl SessionWindowOperator {
             if !keys.is_empty() {
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
                 // A stored timer may be stale. While this limit is set, keys without a due session are not loaded.
-                self.state.values.due_by = Some(timer_limit);
+                self.state.values.load_only_if_due_by = Some(timer_limit);
                 self.state.find_or_load_encoded_keys(&keys, context.store)?;
-                self.state.values.due_by = None;
+                self.state.values.load_only_if_due_by = None;
                 self.state.remove_empty_keys();
             }
             self.fire_in_memory_sessions(time, timer_limit, context)?;
@@ -189,7 +187,7 @@ impl SessionWindowOperator {
         for session in ended {
             self.last_fired_end = self.last_fired_end.max(Some(session.end));
             let key = self.state.values.close_session(session.index);
-            let was_last_session = self.state.values.heads[key as usize] == NO_SESSION;
+            let was_last_session = self.state.values.first_session_by_key[key as usize] == NO_SESSION;
             if was_last_session {
                 self.state.remove(key);
             } else {
@@ -242,7 +240,7 @@ impl StreamOperator for SessionWindowOperator {
         self.state.find_or_load_slots_into(
             &keys,
             RowSelection::All(batch.num_rows()),
-            &mut self.groups,
+            &mut self.key_slots,
             context.store,
         )?;
         let late_rows = self.add_rows_to_sessions(&batch)?;
@@ -262,7 +260,7 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.pause.end_idle_period();
+        self.idle_clock.end_idle_period();
         if !self.uses_processing_time() {
             return self.fire_and_advance_watermark(watermark, context);
         }
@@ -283,11 +281,11 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
-        self.pause.begin_idle_period(if self.uses_processing_time() { None } else { since_ms });
+        self.idle_clock.begin_idle_period(if self.uses_processing_time() { None } else { since_ms });
     }
 
     fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.pause = idle_clock;
+        self.idle_clock = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -299,7 +297,7 @@ impl StreamOperator for SessionWindowOperator {
 
         // While the input is idle, a session ends once its gap has passed in processing time; a later row starts a new
         // one.
-        if let Some(time) = self.pause.extrapolate_event_time(self.watermark, context.now_ms) {
+        if let Some(time) = self.idle_clock.extrapolate_event_time(self.watermark, context.now_ms) {
             self.fire_ended_sessions(time, context)?;
         }
         Ok(())
@@ -310,7 +308,7 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn needs_clock_ticks(&self) -> bool {
-        self.uses_processing_time() || self.pause.is_idle()
+        self.uses_processing_time() || self.idle_clock.is_idle()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

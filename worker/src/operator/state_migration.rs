@@ -7,7 +7,7 @@ use super::accumulate::AccumulatorMigration;
 use super::key_migration::KeyMigration;
 use super::row_migration::RowMigration;
 use super::session;
-use super::window_aggregate::ROWS;
+use super::window_aggregate::ROW_COUNT_CALL;
 use crate::error::{Error, Result};
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance, WindowKind};
 use ef_proto::state_transfer::StateOrigin;
@@ -98,8 +98,8 @@ impl AggregateMigration {
                 if window.phase.keeps_slices() {
                     // At an edge site, each time slice of a window also stores its row count, as a hidden last
                     // aggregate.
-                    old_aggregates.push(ROWS);
-                    new_aggregates.push(ROWS);
+                    old_aggregates.push(ROW_COUNT_CALL);
+                    new_aggregates.push(ROW_COUNT_CALL);
                     old_positions.push(old_aggregates.len());
                 }
                 (StoredValueLayout::FixedHeader(0), false)

@@ -38,8 +38,7 @@ pub struct TemporalJoinOperator {
     watermark: i64,
     /// Versions that were valid before this time may have been dropped. It can be ahead of the watermark, because rows
     /// are also joined when the sources have nothing more to read.
-    #[deprecated(note = "RENAME pruned_ms versions_dropped_before_ms")]
-    pruned_ms: i64,
+    versions_dropped_before_ms: i64,
     /// Counts of late rows and rows with a NULL time. A left row is late if the right row's version for its time may
     /// have been dropped before it arrived.
     untimely: UntimelyRowCounts,
@@ -65,7 +64,7 @@ impl TemporalJoinOperator {
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
-            pruned_ms: i64::MIN,
+            versions_dropped_before_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
     }
@@ -77,7 +76,7 @@ impl TemporalJoinOperator {
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
         for &time_ms in times.iter().flatten() {
             // A late row is counted, but still joined with the versions that are left.
-            if time_ms <= self.watermark || time_ms < self.pruned_ms {
+            if time_ms <= self.watermark || time_ms < self.versions_dropped_before_ms {
                 self.untimely.count_late(1, time_ms, self.watermark);
             }
         }
@@ -173,7 +172,7 @@ impl TemporalJoinOperator {
                     for successor in
                         state.versions.iter().skip(1).take_while(|version| version.valid_from_ms <= until_ms)
                     {
-                        self.pruned_ms = self.pruned_ms.max(successor.valid_from_ms);
+                        self.versions_dropped_before_ms = self.versions_dropped_before_ms.max(successor.valid_from_ms);
                     }
                     state.drop_obsolete_versions(until_ms);
                 });

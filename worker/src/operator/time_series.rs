@@ -288,22 +288,22 @@ impl StreamOperator for TimeSeriesOperator {
     }
 
     fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.progress.pause = idle_clock;
+        self.progress.idle_clock = idle_clock;
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
-        self.progress.pause.begin_idle_period(since_ms);
+        self.progress.idle_clock.begin_idle_period(since_ms);
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if let Some(time) = self.progress.pause.extrapolate_event_time(self.progress.watermark, context.now_ms) {
+        if let Some(time) = self.progress.idle_clock.extrapolate_event_time(self.progress.watermark, context.now_ms) {
             self.advance_event_time(time, context)?;
         }
         self.state.on_clock(context.now_ms, context.store)
     }
 
     fn needs_clock_ticks(&self) -> bool {
-        self.state.needs_clock_ticks() || self.progress.pause.is_idle()
+        self.state.needs_clock_ticks() || self.progress.idle_clock.is_idle()
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

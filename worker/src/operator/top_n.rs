@@ -109,15 +109,14 @@ impl KeyedValues for TopNValues {
 /// A row of the output changelog.
 struct TopNOutputChange {
     kind: RowKind,
-    #[deprecated(note = "RENAME entry row")]
-    entry: RankedRow,
+    row: RankedRow,
     rank: i64,
 }
 
 impl TopNOutputChange {
     #[inline]
     fn new(kind: RowKind, row: &RankedRow, position: usize) -> TopNOutputChange {
-        TopNOutputChange { kind, entry: row.clone(), rank: position as i64 + 1 }
+        TopNOutputChange { kind, row: row.clone(), rank: position as i64 + 1 }
     }
 
     #[inline]
@@ -330,7 +329,7 @@ impl TopNOperator {
         for chunk in changes.chunks(BATCH_ROWS) {
             let mut columns = self
                 .row_format
-                .decode(chunk.iter().map(|change| change.entry.row_data()), "cannot read the rows of a Top-N")?;
+                .decode(chunk.iter().map(|change| change.row.row_data()), "cannot read the rows of a Top-N")?;
             if self.plan.numbered {
                 columns.push(Arc::new(Int64Array::from_iter_values(chunk.iter().map(|change| change.rank))));
             }

@@ -46,11 +46,9 @@ pub struct WindowJoinOperator {
     time_zone: WindowTimeZone,
     /// Windows whose last millisecond is at or before this local time have fired. It follows the watermark, but also
     /// the clock while the input is idle.
-    #[deprecated(note = "RENAME watermark fired_until_local_ms")]
-    watermark: i64,
+    fired_until_local_ms: i64,
     /// The input's latest watermark, as an instant.
-    #[deprecated(note = "RENAME event_time input_watermark")]
-    event_time: i64,
+    input_watermark: i64,
     /// Estimates from the clock how far event time has advanced while the input is idle.
     idle_time: IdleEventTime,
     untimely: UntimelyRowCounts,
@@ -105,8 +103,8 @@ impl WindowJoinOperator {
             windows: BTreeMap::new(),
             key_groups,
             store_kind: StateStoreKind::Memory,
-            watermark: NO_WATERMARK,
-            event_time: NO_WATERMARK,
+            fired_until_local_ms: NO_WATERMARK,
+            input_watermark: NO_WATERMARK,
             idle_time: IdleEventTime::default(),
             time_zone: WindowTimeZone::from_name(spec.zone.as_deref())?,
             untimely: UntimelyRowCounts::default(),
@@ -118,8 +116,8 @@ impl WindowJoinOperator {
 
     fn buffer_rows(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
         // The watermark has passed the window's last millisecond, so the rows are late.
-        if window.has_ended_by(self.watermark) {
-            self.untimely.count_late(batch.num_rows() as u64, window.end_ms, self.watermark);
+        if window.has_ended_by(self.fired_until_local_ms) {
+            self.untimely.count_late(batch.num_rows() as u64, window.end_ms, self.fired_until_local_ms);
             return Ok(());
         }
         self.windows.entry(window).or_default()[input].push(batch)
@@ -278,7 +276,8 @@ impl StreamOperator for WindowJoinOperator {
 
     fn windows_closed_until_ms(&self) -> Option<i64> {
         // Add one to turn a window's last millisecond into its exclusive end.
-        (self.watermark > NO_WATERMARK).then(|| self.time_zone.local_to_instant(self.watermark).saturating_add(1))
+        (self.fired_until_local_ms > NO_WATERMARK)
+            .then(|| self.time_zone.local_to_instant(self.fired_until_local_ms).saturating_add(1))
     }
 
     fn may_hold_result_at(&self, _time: i64) -> bool {
@@ -287,9 +286,9 @@ impl StreamOperator for WindowJoinOperator {
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.idle_time.end_idle_period();
-        self.event_time = self.event_time.max(watermark);
-        self.watermark = self.watermark.max(self.time_zone.watermark_to_local(watermark));
-        self.fire_ended_windows(self.watermark, context)
+        self.input_watermark = self.input_watermark.max(watermark);
+        self.fired_until_local_ms = self.fired_until_local_ms.max(self.time_zone.watermark_to_local(watermark));
+        self.fire_ended_windows(self.fired_until_local_ms, context)
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
@@ -306,13 +305,15 @@ impl StreamOperator for WindowJoinOperator {
 
     /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        let Some(time) = self.idle_time.extrapolate_event_time(self.event_time, context.now_ms) else { return Ok(()) };
+        let Some(time) = self.idle_time.extrapolate_event_time(self.input_watermark, context.now_ms) else {
+            return Ok(());
+        };
         let time = self.time_zone.watermark_to_local(time);
         // Advance only to the last millisecond of a window that has rows, so that later windows still accept rows.
         if let Some(last_ended) = self.windows.keys().take_while(|window| window.has_ended_by(time)).last() {
-            self.watermark = self.watermark.max(last_ended.end_ms - 1);
+            self.fired_until_local_ms = self.fired_until_local_ms.max(last_ended.end_ms - 1);
         }
-        self.fire_ended_windows(self.watermark, context)
+        self.fire_ended_windows(self.fired_until_local_ms, context)
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -333,7 +334,7 @@ impl StreamOperator for WindowJoinOperator {
                 }
             }
         }
-        Ok(self.watermark.to_le_bytes().to_vec())
+        Ok(self.fired_until_local_ms.to_le_bytes().to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -345,8 +346,8 @@ impl StreamOperator for WindowJoinOperator {
 
         // While the input is idle, each subtask fires only the windows for which it has rows, so the subtasks' times
         // can differ. Take the highest, so that no window is joined a second time.
-        self.watermark = watermarks.iter().copied().max().unwrap_or(NO_WATERMARK);
-        self.event_time = match watermarks.into_iter().min() {
+        self.fired_until_local_ms = watermarks.iter().copied().max().unwrap_or(NO_WATERMARK);
+        self.input_watermark = match watermarks.into_iter().min() {
             None | Some(NO_WATERMARK) => NO_WATERMARK,
             Some(lowest) => self.time_zone.local_to_instant(lowest),
         };
@@ -357,18 +358,18 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.event_time)
+        Some(self.input_watermark)
     }
 
     fn rewind_to_clock(&mut self, now_ms: i64) {
-        if ef_proto::clock::is_ahead(self.event_time, now_ms) {
-            self.watermark = NO_WATERMARK;
-            self.event_time = NO_WATERMARK;
+        if ef_proto::clock::is_ahead(self.input_watermark, now_ms) {
+            self.fired_until_local_ms = NO_WATERMARK;
+            self.input_watermark = NO_WATERMARK;
         }
     }
 
     fn restore_watermark(&mut self, watermark: i64) {
-        self.event_time = watermark;
+        self.input_watermark = watermark;
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {

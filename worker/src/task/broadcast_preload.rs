@@ -37,8 +37,7 @@ pub enum TableEnd {
 /// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back
 /// until then, because a barrier ends the join's wait.
 pub struct TableLoad {
-    #[deprecated(note = "RENAME clock_ms last_tick_ms")]
-    clock_ms: Option<i64>,
+    last_tick_ms: Option<i64>,
     /// The time left until the table counts as loaded in any case, even if it is empty or rows keep arriving.
     remaining_ms: i64,
     /// The time since the last rows, once there were any.
@@ -47,7 +46,11 @@ pub struct TableLoad {
 
 impl TableLoad {
     pub fn new(checkpoint_timeout_ms: u64) -> TableLoad {
-        TableLoad { clock_ms: None, remaining_ms: EMPTY_MS.min((checkpoint_timeout_ms / 2) as i64), silent_ms: None }
+        TableLoad {
+            last_tick_ms: None,
+            remaining_ms: EMPTY_MS.min((checkpoint_timeout_ms / 2) as i64),
+            silent_ms: None,
+        }
     }
 
     pub fn record_rows(&mut self) {
@@ -56,12 +59,12 @@ impl TableLoad {
 
     /// Time does not count while the source is disconnected.
     pub fn skip_elapsed_time(&mut self, now_ms: i64) {
-        self.clock_ms = Some(now_ms);
+        self.last_tick_ms = Some(now_ms);
     }
 
     /// Returns whether the table counts as loaded.
     pub fn advance_clock_and_check_loaded(&mut self, now_ms: i64) -> bool {
-        let elapsed_ms = take_elapsed_ms(&mut self.clock_ms, now_ms);
+        let elapsed_ms = take_elapsed_ms(&mut self.last_tick_ms, now_ms);
         self.remaining_ms -= elapsed_ms;
         self.silent_ms = self.silent_ms.map(|silent_ms| silent_ms + elapsed_ms);
 
@@ -80,8 +83,7 @@ pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
     loading_channels: Vec<bool>,
     table_end: TableEnd,
-    #[deprecated(note = "RENAME clock_ms last_tick_ms")]
-    clock_ms: Option<i64>,
+    last_tick_ms: Option<i64>,
     /// The time since the last rows of the table, or since the last buffered frame (stream element).
     silent_ms: i64,
     has_rows: bool,
@@ -98,7 +100,7 @@ impl BroadcastPreload {
         BroadcastPreload {
             loading_channels: table_channels,
             table_end: end,
-            clock_ms: None,
+            last_tick_ms: None,
             silent_ms: 0,
             has_rows: false,
             buffered_frames: Vec::new(),
@@ -174,7 +176,7 @@ impl BroadcastPreload {
             return Ok(());
         }
 
-        self.silent_ms += take_elapsed_ms(&mut self.clock_ms, now_ms);
+        self.silent_ms += take_elapsed_ms(&mut self.last_tick_ms, now_ms);
 
         let required_silence_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
         let silence_means_loaded =

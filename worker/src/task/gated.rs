@@ -20,7 +20,7 @@ use super::{NO_WATERMARK, TaskControlMessage, TaskEventSender, TaskExit, TaskRes
 use crate::barrier::{AlignmentStep, BarrierAlignment};
 use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
-use crate::metrics::checkpoint_passed;
+use crate::metrics::end_checkpoint_phase;
 use crate::time::{ChannelGroup, WatermarkChange, WatermarkMerger};
 use ef_proto::connector::COPY_BYTES_MAX;
 use ef_proto::counters::Counter;
@@ -69,7 +69,7 @@ impl SteppedTask for InputGateTask {
     fn start(&mut self, now_ms: i64) -> TaskResult {
         self.tick_pace = TickPace::new(now_ms);
         self.root.visit_subtree(&mut |node| {
-            node.register_for_cancellation(&self.gate);
+            node.set_up_cancellation_and_memory_limit(&self.gate);
             Ok(())
         })
     }
@@ -263,7 +263,7 @@ impl InputGateTask {
                 self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
                 self.checkpoints.newest_barrier =
                     self.checkpoints.newest_barrier.max((barrier.epoch, barrier.generation));
-                checkpoint_passed(barrier.epoch.0, Counter::StartDelay);
+                end_checkpoint_phase(barrier.epoch.0, Counter::StartDelay);
                 let step = self.alignment.on_barrier(channel, barrier.epoch);
                 return self.snapshot_if_aligned(step, now_ms);
             }
@@ -308,14 +308,14 @@ impl InputGateTask {
         }
 
         if let Some(watermark) = self.watermarks.take_settled_watermark() {
-            self.root.on_settled(watermark, now_ms)?;
+            self.root.on_sources_caught_up(watermark, now_ms)?;
         }
         Ok(())
     }
 
     fn snapshot_if_aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {
         let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
-        checkpoint_passed(epoch.0, Counter::Alignment);
+        end_checkpoint_phase(epoch.0, Counter::Alignment);
 
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
         let (_, generation) = self.checkpoints.newest_barrier;
@@ -323,7 +323,7 @@ impl InputGateTask {
         let mut snapshots = Vec::new();
         self.root.on_barrier(barrier, now_ms, &mut snapshots)?;
 
-        checkpoint_passed(epoch.0, Counter::Snapshot);
+        end_checkpoint_phase(epoch.0, Counter::Snapshot);
         self.checkpoints.snapshotted = epoch;
         send_to_agent(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
     }

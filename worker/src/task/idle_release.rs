@@ -31,14 +31,12 @@ impl IdleRelease {
         IdleRelease { idle_time, meets_other_input, unreported_since_ms: None, closed_until_ms: NO_WATERMARK }
     }
 
-    #[deprecated(note = "RENAME begin_pause begin_idle_period")]
-    pub(super) fn begin_pause(&mut self, since_ms: i64) {
+    pub(super) fn begin_idle_period(&mut self, since_ms: i64) {
         self.idle_time.begin_idle_period(Some(since_ms));
         self.unreported_since_ms = Some(since_ms);
     }
 
-    #[deprecated(note = "RENAME end_pause end_idle_period")]
-    pub(super) fn end_pause(&mut self) {
+    pub(super) fn end_idle_period(&mut self) {
         self.idle_time.end_idle_period();
         self.unreported_since_ms = None;
     }
@@ -50,7 +48,7 @@ impl IdleRelease {
 
     /// Records that windows are closed up to this time. Returns whether that advances the watermark downstream.
     pub(super) fn record_closed_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
-        let advances = self.unreported_since_ms.is_some() && until_ms > self.raise_watermark(watermark);
+        let advances = self.unreported_since_ms.is_some() && until_ms > self.effective_watermark(watermark);
         if advances {
             self.closed_until_ms = until_ms;
         }
@@ -58,8 +56,7 @@ impl IdleRelease {
     }
 
     /// The input's watermark, or the time up to which windows have fired if that is later.
-    #[deprecated(note = "RENAME raise_watermark effective_watermark")]
-    pub(super) fn raise_watermark(&self, watermark: i64) -> i64 {
+    pub(super) fn effective_watermark(&self, watermark: i64) -> i64 {
         watermark.max(self.closed_until_ms)
     }
 
@@ -70,7 +67,7 @@ impl IdleRelease {
         oldest_buffered_ms: Option<i64>,
         now_ms: i64,
     ) -> Option<u64> {
-        let effective_watermark = self.raise_watermark(watermark);
+        let effective_watermark = self.effective_watermark(watermark);
         // Without a watermark there is nothing to extrapolate from, so waiting would release no row.
         let must_release_rows_first = self.meets_other_input
             && watermark > NO_WATERMARK

@@ -98,11 +98,9 @@ pub struct SubtaskSnapshot {
     /// State that is small enough to be sent with the checkpoint's acknowledgement, such as a read position.
     pub blob: Vec<u8>,
     /// The state files that must be uploaded before the checkpoint is acknowledged.
-    #[deprecated(note = "RENAME staged staged_files")]
-    pub staged: Option<StagedSnapshot>,
+    pub staged_files: Option<StagedSnapshot>,
     /// A summary of the state for users. None if the operator has no state worth reporting.
-    #[deprecated(note = "RENAME contents state_summary")]
-    pub contents: Option<StateSummary>,
+    pub state_summary: Option<StateSummary>,
     /// See [`ef_proto::checkpoint::SubtaskState::watermark`].
     pub watermark: Option<i64>,
 }

@@ -59,15 +59,13 @@ pub struct TaskNode {
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     has_keyed_state: bool,
     /// Whether the operator has not been called yet.
-    #[deprecated(note = "RENAME is_new needs_start_call")]
-    is_new: bool,
+    needs_start_call: bool,
     /// Whether all inputs have sent their final watermark and ended, so that the state is no longer needed.
     is_input_complete: bool,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
     /// For a sink: the checkpoint epoch up to which it must commit its rows. Cleared once it has reported that it did.
-    #[deprecated(note = "RENAME epoch_to_publish epoch_to_commit")]
-    epoch_to_publish: Option<Epoch>,
+    epoch_to_commit: Option<Epoch>,
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
     unconfirmed_snapshots: VecDeque<(Epoch, u64)>,
     phase: NodePhase,
@@ -106,10 +104,10 @@ impl TaskNode {
             announces_newest_result: false,
             growth_allowance: 0,
             has_keyed_state: false,
-            is_new: true,
+            needs_start_call: true,
             is_input_complete: false,
             cancelled: Arc::default(),
-            epoch_to_publish: None,
+            epoch_to_commit: None,
             unconfirmed_snapshots: VecDeque::new(),
             phase: NodePhase::Reading,
         }
@@ -123,14 +121,13 @@ impl TaskNode {
     /// Sets the checkpoint from which a sink was restored. The sink must still commit that checkpoint's rows, which can
     /// take long if the target is remote.
     pub fn with_restored_epoch(mut self, epoch: Option<Epoch>) -> TaskNode {
-        self.epoch_to_publish = epoch;
+        self.epoch_to_commit = epoch;
         self
     }
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
     /// Also passes it its memory limit.
-    #[deprecated(note = "RENAME register_for_cancellation set_up_cancellation_and_memory_limit")]
-    pub(super) fn register_for_cancellation(&mut self, gate: &InputGate<TaskControlMessage>) {
+    pub(super) fn set_up_cancellation_and_memory_limit(&mut self, gate: &InputGate<TaskControlMessage>) {
         self.cancelled = gate.cancellation_flag();
         if let Some(interrupt) = self.store.interrupt_callback() {
             gate.on_cancel(interrupt);
@@ -138,7 +135,7 @@ impl TaskNode {
 
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
-                if let Some(interrupt) = sink.interrupt() {
+                if let Some(interrupt) = sink.interrupt_callback() {
                     gate.on_cancel(interrupt);
                 }
             }
@@ -165,7 +162,7 @@ impl TaskNode {
             exit: None,
         };
         let mut context = OperatorContext { out: &mut collector, store: self.store.as_mut(), now_ms };
-        let started = if std::mem::take(&mut self.is_new) { operator.on_start(&mut context) } else { Ok(()) };
+        let started = if std::mem::take(&mut self.needs_start_call) { operator.on_start(&mut context) } else { Ok(()) };
         let Err(error) = started.and_then(|()| callback(operator.as_mut(), &mut context)) else { return Ok(()) };
 
         // An error after the task was cancelled is not a failure.
@@ -183,9 +180,9 @@ impl TaskNode {
     /// operator.
     #[inline]
     pub(super) fn run_timed(&mut self, call: impl FnOnce(&mut TaskNode) -> TaskResult) -> TaskResult {
-        self.outputs.metrics.work.enter();
+        self.outputs.metrics.work.start_timing();
         let result = call(self);
-        self.outputs.metrics.work.leave();
+        self.outputs.metrics.work.stop_timing();
         result
     }
 
@@ -196,7 +193,7 @@ impl TaskNode {
 
         self.outputs.metrics.add(Counter::RowsIn, batch.num_rows() as u64);
         if let OperatorOrSink::Sink(sink) = &mut self.body {
-            self.outputs.metrics.tap.offer(&batch);
+            self.outputs.metrics.tap.sample_batch(&batch);
             let written = sink.write(&batch);
             update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
             written.map_err(|e| self.exit_for_sink_error(e))?;
@@ -242,7 +239,7 @@ impl TaskNode {
     /// Whether the task must tick at its full rate even without input.
     pub fn needs_exact_ticks(&self) -> bool {
         let has_timers = matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_processing_timers());
-        has_timers || self.epoch_to_publish.is_some() || matches!(self.phase, NodePhase::Draining(_))
+        has_timers || self.epoch_to_commit.is_some() || matches!(self.phase, NodePhase::Draining(_))
     }
 
     /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_space).
@@ -255,14 +252,14 @@ impl TaskNode {
 
     /// Whether this is a sink whose rejected rows go to an error table.
     fn has_error_table(&self) -> bool {
-        matches!(&self.body, OperatorOrSink::Sink(sink) if sink.rejected().is_some_and(RejectedRows::has_table))
+        matches!(&self.body, OperatorOrSink::Sink(sink) if sink.rejected_rows().is_some_and(RejectedRows::has_table))
     }
 
     /// Sends the rows that a sink has rejected to its error table.
     fn emit_rejected_rows(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.now_ms = now_ms;
         let OperatorOrSink::Sink(sink) = &self.body else { return Ok(()) };
-        let Some(rejected) = sink.rejected() else { return Ok(()) };
+        let Some(rejected) = sink.rejected_rows() else { return Ok(()) };
         while let Some(rows) = rejected.take().map_err(|e| exit_with_failure(self.subtask, &self.name, e))? {
             self.outputs
                 .send_batch(EdgeOutput::Errors, rows)
@@ -328,7 +325,7 @@ impl TaskNode {
 const STATE_ROW_BYTES: usize = 1024;
 
 fn update_sink_metrics(sink: &dyn Sink, metrics: &OperatorMetrics) {
-    sink.count(metrics);
+    sink.update_metrics(metrics);
     if let Some(backlog) = sink.backlog() {
         metrics.set_backlog(backlog);
     }

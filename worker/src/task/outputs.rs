@@ -147,7 +147,7 @@ impl OperatorOutputs {
                     self.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
                     self.send_watermark(watermark)?;
                 }
-                SourceEmission::Settled(watermark) => self.send_settled(watermark)?,
+                SourceEmission::Settled(watermark) => self.send_sources_caught_up(watermark)?,
                 SourceEmission::Idle(silent_ms) => self.send_idle(silent_ms)?,
             }
         }
@@ -160,7 +160,7 @@ impl OperatorOutputs {
         }
         if output == EdgeOutput::Main {
             self.metrics.add(Counter::RowsOut, batch.num_rows() as u64);
-            self.metrics.tap.offer(&batch);
+            self.metrics.tap.sample_batch(&batch);
         }
 
         let now_ms = self.now_ms;
@@ -221,10 +221,11 @@ impl OperatorOutputs {
     }
 
     /// Notifies downstream that the sources have no more rows for now; see [`StreamElement::Settled`].
-    #[deprecated(note = "RENAME send_settled send_sources_caught_up")]
-    pub fn send_settled(&mut self, watermark: i64) -> TaskResult {
+    pub fn send_sources_caught_up(&mut self, watermark: i64) -> TaskResult {
         let now_ms = self.now_ms;
-        self.broadcast_frame(&StreamElement::Settled(watermark), &mut |child| child.on_settled(watermark, now_ms))
+        self.broadcast_frame(&StreamElement::Settled(watermark), &mut |child| {
+            child.on_sources_caught_up(watermark, now_ms)
+        })
     }
 
     /// Notifies downstream that this output is idle. For `silent_ms` see [`StreamElement::Idle`].

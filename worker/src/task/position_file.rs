@@ -14,7 +14,7 @@ pub(super) fn move_position_to_file(snapshot: &mut SubtaskSnapshot, epoch: Epoch
     let mut files = vec![StagedFile { name: POSITION_FILE_NAME.into(), content }];
     unchanged.reuse_unchanged_files(epoch.0, &mut files);
 
-    snapshot.staged = Some(StagedSnapshot {
+    snapshot.staged_files = Some(StagedSnapshot {
         sequence: epoch.0,
         db_uid: POSITION_FILE_NAME.into(),
         layout: KeyedStateLayout::Entries,

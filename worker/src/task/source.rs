@@ -40,8 +40,7 @@ pub struct SourceTask {
     /// Set only by tests, to inject a bug: the source remembers its read position and does not rewind to the checkpoint
     /// after a restart.
     pub skip_replay_bug: Option<(ReachedPositions, JobId)>,
-    #[deprecated(note = "RENAME project projection")]
-    pub project: CompiledCalc,
+    pub projection: CompiledCalc,
     pub event_time: SourceEventTime,
     pub outputs: OperatorOutputs,
     /// Delivers control messages only: a source task has no input channels.
@@ -65,8 +64,7 @@ pub struct SourceTask {
     /// that too.
     pub table_load: Option<TableLoad>,
     /// The fused sinks that send the source's rows to the parent site together with their positions.
-    #[deprecated(note = "RENAME position_readers sinks_needing_positions")]
-    pub position_readers: Vec<OperatorId>,
+    pub sinks_needing_positions: Vec<OperatorId>,
     pub state: SourceTaskState,
 }
 
@@ -130,7 +128,7 @@ enum SourceLoopStep {
 impl SteppedTask for SourceTask {
     fn start(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.visit_downstream_nodes(&mut |node| {
-            node.register_for_cancellation(&self.gate);
+            node.set_up_cancellation_and_memory_limit(&self.gate);
             Ok(())
         })?;
         if self.defers_checkpoints {
@@ -153,7 +151,7 @@ impl SteppedTask for SourceTask {
 
         let wait_counter =
             if self.state.is_sink_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
-        metrics::waits(wait_counter, || self.gate.receive(&|_| true, timeout))
+        metrics::measure_wait(wait_counter, || self.gate.receive(&|_| true, timeout))
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
@@ -191,7 +189,7 @@ impl SteppedTask for SourceTask {
         }
 
         match self.state.stopping {
-            Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_dry() => {
+            Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_drained() => {
                 // An exhausted source has already sent its final watermark.
                 self.end_outputs(drain && !self.state.is_exhausted)
             }
@@ -228,7 +226,7 @@ impl SourceTask {
     }
 
     fn poll_unless_paused(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
-        self.awaited_table_copies.retain(|source| !source.has_copy());
+        self.awaited_table_copies.retain(|source| !source.has_table_copy());
         if self.state.is_sink_full || self.state.is_exhausted || !self.awaited_table_copies.is_empty() {
             return Ok(SourceLoopStep::Paused);
         }
@@ -294,7 +292,7 @@ impl SourceTask {
 
     /// Whether the connector reports that it is blocked. A blocked upload of state does not count.
     fn is_stalled(&self) -> bool {
-        self.outputs.metrics.stall_reasons.worst().is_some_and(|stall| !stall.is_state_store)
+        self.outputs.metrics.stall_reasons.most_severe().is_some_and(|stall| !stall.is_state_store)
     }
 
     /// Puts a deferred stop request back into the task's own queue, for a later step.
@@ -333,12 +331,12 @@ impl SourceTask {
     /// Copies the source's counters into the metrics.
     fn update_source_metrics(&self) {
         let metrics = &self.outputs.metrics;
-        self.source.count(metrics);
-        metrics.set_absent(self.source.absent());
+        self.source.update_metrics(metrics);
+        metrics.set_offline_sites(self.source.list_offline_sites());
         if self.outlasts_input {
             metrics.is_connected.store(self.is_connected(), Ordering::Relaxed);
         }
-        metrics.set_waits_for(self.source.waits_for());
+        metrics.set_lagging_site(self.source.find_lagging_site());
     }
 
     /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.

@@ -173,9 +173,9 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     checkpoint(sink.as_mut())?;
     let bytes = sink.bytes_written();
     println!("{}", measurements(args.rows, began, before.cpu_seconds, json!({ "bytes_per_row": bytes / args.rows }))?);
-    sink.ended()?;
+    sink.on_input_end()?;
     checkpoint(sink.as_mut())?;
-    while sink.published()? != PublishProgress::All {
+    while sink.poll_publish_progress()? != PublishProgress::All {
         sink.on_clock(began.elapsed().as_millis() as i64)?;
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -234,7 +234,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
         if source.wants_checkpoint() || kept.elapsed() > CHECKPOINT {
             (epoch.0, kept) = (epoch.0 + 1, now());
             source.snapshot(epoch)?;
-            source.completed(epoch)?;
+            source.on_checkpoint_complete(epoch)?;
         }
     }
 }

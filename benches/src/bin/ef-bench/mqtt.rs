@@ -125,7 +125,7 @@ fn ingest(args: &Args, source: &str) -> Result<()> {
             epoch += 1;
             checkpointed = Instant::now();
             reader.snapshot(Epoch(epoch)).map_err(|e| anyhow::anyhow!("{e}"))?;
-            reader.completed(Epoch(epoch)).map_err(|e| anyhow::anyhow!("{e}"))?;
+            reader.on_checkpoint_complete(Epoch(epoch)).map_err(|e| anyhow::anyhow!("{e}"))?;
         }
     }
 

@@ -85,7 +85,7 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
 
     let mut models = BTreeMap::new();
     for model in required_features::models(&operators) {
-        models.insert(model.digest.clone(), ImportedModel::of_plan(model)?.onnx);
+        models.insert(model.digest.clone(), ImportedModel::from_plan(model)?.onnx);
     }
 
     let mut needs = required_features::of(&with_defaults, &operators, &models);

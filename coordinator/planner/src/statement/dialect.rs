@@ -116,7 +116,7 @@ impl Dialect for FlinkDialect {
             "CAST" if is_call => Some(parse_cast(parser, CastKind::Cast)),
             "TRY_CAST" if is_call => Some(parse_cast(parser, CastKind::TryCast)),
             "MAP" if parser.peek_nth_token_ref(1).token == Token::LBracket => Some(parse_map(parser)),
-            name if is_call && expression::WITH_CLAUSES.contains(&name) => {
+            name if is_call && expression::JSON_FUNCTIONS_WITH_CLAUSES.contains(&name) => {
                 Some(expression::parse_json_function(parser))
             }
             _ if is_call => json::try_parse_json_constructor(parser, self.prec_value(Precedence::Colon)),

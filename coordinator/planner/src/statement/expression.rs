@@ -16,8 +16,7 @@ use ef_proto::schema::DataType;
 pub type Result<T> = std::result::Result<T, ParserError>;
 
 /// JSON functions that take clauses, such as `NULL ON ERROR`, after their last argument.
-#[deprecated(note = "RENAME WITH_CLAUSES JSON_FUNCTIONS_WITH_CLAUSES")]
-pub const WITH_CLAUSES: [&str; 3] = ["JSON_VALUE", "JSON_QUERY", "JSON_EXISTS"];
+pub const JSON_FUNCTIONS_WITH_CLAUSES: [&str; 3] = ["JSON_VALUE", "JSON_QUERY", "JSON_EXISTS"];
 
 /// Parses a call of JSON_VALUE, JSON_QUERY or JSON_EXISTS with its trailing clauses, starting at its name.
 pub fn parse_json_function(parser: &mut Parser) -> Result<Expr> {

@@ -41,7 +41,7 @@ fn leader(tokens: Vec<(String, TokenSecret, UserRole)>) -> LeaderHandle {
                         proof: id.clone(),
                         ..ApiCaller::local("")
                     });
-                    caller.map(LeaderResponse::Caller).ok_or_else(crate::meta::access::unknown_token)
+                    caller.map(LeaderResponse::Caller).ok_or_else(crate::meta::access::unknown_token_error)
                 }
                 LeaderRequest::Recognise { .. } => Ok(LeaderResponse::Done),
                 _ => Err(Error::invalid("let through")),

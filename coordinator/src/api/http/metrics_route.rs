@@ -96,7 +96,7 @@ async fn collect_cluster_metrics(
 
     let health = HealthMetrics {
         findings: context.collect_overview_and_findings(handle).await?.1,
-        sites: sites.iter().map(|site| sites::row(site, &site.jobs, now_ms())).collect(),
+        sites: sites.iter().map(|site| sites::build_site_row(site, &site.jobs, now_ms())).collect(),
         members,
         refused_calls: context.calls.refused().calls,
         disk: context.read_disk_space(),

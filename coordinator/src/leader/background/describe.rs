@@ -20,7 +20,7 @@ pub async fn describe_stored_state(
 ) -> Result<LeaderResponse> {
     let (manifest, path) = match target {
         DescribeTarget::Savepoint(_, path) => {
-            let (_, manifest) = savepoint::load(&path, &StoreOptions::default()).await?;
+            let (_, manifest) = savepoint::load_root_and_manifest(&path, &StoreOptions::default()).await?;
             (manifest, path)
         }
         DescribeTarget::Checkpoint(request, job) => {
@@ -29,11 +29,11 @@ pub async fn describe_stored_state(
             let manifests = stores.open_job_store(&job, location).await?;
             let epoch = Epoch(request.epoch);
             let path = manifests.root().show(&ef_proto::checkpoint::path::manifest(epoch)).to_string();
-            (manifests.get(epoch).await?, path)
+            (manifests.read_manifest(epoch).await?, path)
         }
     };
 
-    let mut description = crate::manifests::describe(&manifest);
+    let mut description = crate::manifests::describe_manifest(&manifest);
     description.path = path;
     description.job_name = job_names.get(&manifest.job).cloned().unwrap_or_default();
     Ok(LeaderResponse::State(description))

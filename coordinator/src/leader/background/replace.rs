@@ -38,7 +38,7 @@ pub async fn plan_replacement(
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
 
     // The leader uses this to detect whether the job has changed while this task was planning.
-    let basis = PlanBasis::of(&job);
+    let basis = PlanBasis::from_job(&job);
     let parallelism = request.parallelism.or(job.parallelism);
     let planner = select_planner(split_context.as_ref());
     let old_cut = split_context.as_ref().map(|context| context.cut.clone());
@@ -98,7 +98,7 @@ pub async fn plan_replacement(
     check_checkpoint_dir_unchanged(&old_plan, &plan, &job.state_root)?;
 
     if manifest.is_none()
-        && let Some(latest_checkpoint) = job.newest()
+        && let Some(latest_checkpoint) = job.latest_checkpoint()
     {
         manifest = Some(Arc::new(stores.read_manifest_or_later(&job.id, location, latest_checkpoint.epoch).await?));
     }
@@ -106,7 +106,7 @@ pub async fn plan_replacement(
     // Refuse the new SQL if it would lose state, unless the user allows that.
     let mut losses = StateLossReport::default();
     if let Some(manifest) = &manifest {
-        losses.mapping = savepoint::mapping(manifest, &plan);
+        losses.mapping = savepoint::list_state_mappings(manifest, &plan);
     }
     if let (Some(old_split), Some(context)) = (&job.part, split_context) {
         losses.record_losses_at_sites(&old_input, &input, old_split, context).await?;

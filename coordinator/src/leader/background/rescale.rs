@@ -20,7 +20,7 @@ pub async fn plan_rescale(
     local_part: Option<JobPartSpec>,
 ) -> Result<LeaderEvent> {
     // The leader uses this to detect whether the job has changed while this task was planning.
-    let basis = PlanBasis::of(&job);
+    let basis = PlanBasis::from_job(&job);
 
     // Overrides set the parallelism of single operators.
     let mut overrides = job.overrides.clone();

@@ -97,7 +97,7 @@ pub async fn plan_submission(
     // A savepoint may need an earlier edition, so plan again.
     let mut loaded_savepoint = None;
     if !request.from_savepoint.is_empty() {
-        let (root, manifest) = savepoint::load(&request.from_savepoint, location.options()).await?;
+        let (root, manifest) = savepoint::load_root_and_manifest(&request.from_savepoint, location.options()).await?;
         input.select_edition_for_savepoint(&options, &manifest).await?;
         planned = input.plan(options.clone()).await?;
         loaded_savepoint = Some((root, manifest));
@@ -135,8 +135,9 @@ pub async fn plan_submission(
         losses.record_losses_at_sites(old_input, &input, old_split, context).await?;
     }
     if let Some(manifest) = savepoint_manifest {
-        losses.mapping = savepoint::mapping(manifest, &plan);
-        savepoint::check(manifest, &plan, allow_non_restored_state).map_err(|error| losses.with_loss_details(error))?;
+        losses.mapping = savepoint::list_state_mappings(manifest, &plan);
+        savepoint::check_state_fits_plan(manifest, &plan, allow_non_restored_state)
+            .map_err(|error| losses.with_loss_details(error))?;
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
     if old_split.is_some() && !allow_non_restored_state {
@@ -168,10 +169,10 @@ pub async fn plan_submission(
         plan_state_transfer(&manifest, &plan).drop_unused(&mut manifest);
         if !dry_run {
             let manifests = stores.open_job_store(&job, location).await?;
-            manifests.import(savepoint_root, savepoint_manifest).await?;
-            manifests.put(&manifest).await?;
+            manifests.import_savepoint_files(savepoint_root, savepoint_manifest).await?;
+            manifests.write_manifest(&manifest).await?;
         }
-        restore = Some((request.from_savepoint, CheckpointRecord::restored(&manifest, now)));
+        restore = Some((request.from_savepoint, CheckpointRecord::from_restored_manifest(&manifest, now)));
     }
 
     let submitted = SubmittedJob {

@@ -7,7 +7,7 @@
 use super::Result;
 use super::plan_input::{PlanInput, matches_stream_fingerprint};
 use crate::leader::planning::PlannerBackend;
-use crate::meta::{JobRecord, SiteRecord, TierSplit, everywhere};
+use crate::meta::{JobRecord, SiteRecord, TierSplit, list_sites_and_descendants};
 use crate::planner::bridges::{self, PlannedBridges};
 use crate::planner::{JobPartSpec, PlanOptions, PlannedJob, VERSION};
 use ef_proto::connector::SITE;
@@ -129,7 +129,7 @@ fn add_placement_notices(
     notices: &mut Vec<String>,
 ) {
     for (name, site) in sites {
-        if let Some(reason) = split.stranded(name, site, local_tier) {
+        if let Some(reason) = split.explain_undeliverable_rows(name, site, local_tier) {
             notices.push(format!("site `{name}`: {reason}"));
             break;
         }
@@ -137,7 +137,7 @@ fn add_placement_notices(
 
     for location in &split.places {
         let single_location = TierSplit { places: vec![location.clone()], ..split.clone() };
-        if !sites.iter().any(|(name, site)| single_location.concerns(name, site)) {
+        if !sites.iter().any(|(name, site)| single_location.involves_site(name, site)) {
             notices.push(format!(
                 "no site is in {location} yet; the job's part for that location waits until such a site connects"
             ));
@@ -157,7 +157,7 @@ impl RequiredLabel {
     /// Returns a warning that lists the sites that run the table but lack this label. None if all have it.
     fn describe_sites_without_label(&self, sites: &BTreeMap<String, SiteRecord>) -> Option<String> {
         let RequiredLabel { location, table, option, label } = self;
-        let names: Vec<&str> = everywhere(sites)
+        let names: Vec<&str> = list_sites_and_descendants(sites)
             .filter(|(name, tier, labels)| location.matches(*tier, name, labels) && !labels.contains_key(label))
             .map(|(name, ..)| name.as_str())
             .collect();

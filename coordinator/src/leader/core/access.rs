@@ -5,7 +5,8 @@
 use super::leadership::not_leader;
 use crate::access::{ApiCaller, CallerRole};
 use crate::meta::access::{
-    AccessChange, AccessState, GRACE_MS, MemberRecord, SharedToken, TokenGrant, TokenRecord, member_id, unknown_token,
+    AccessChange, AccessState, GRACE_MS, MemberRecord, SharedToken, TokenGrant, TokenRecord, member_id,
+    unknown_token_error,
 };
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, fits};
@@ -62,10 +63,10 @@ impl<'a> AccessControl<'a> {
         let Some(token) = self.state.tokens.get(id) else {
             // If this leader has only just proposed the token, the caller should try again.
             let is_proposed = self.shared_tokens.iter().any(|shared| shared.id == id);
-            return Err(if is_proposed { not_leader() } else { unknown_token() });
+            return Err(if is_proposed { not_leader() } else { unknown_token_error() });
         };
 
-        token.check(secret_hash, now)?;
+        token.check_token_is_usable(secret_hash, now)?;
         Ok(token)
     }
 
@@ -202,7 +203,9 @@ impl<'a> AccessControl<'a> {
 
         self.state.tokens.values().any(|token| {
             let TokenGrant::Join { role: MemberRole::Site, site, .. } = &token.grants else { return false };
-            *site == member.name && token.created_at_ms > member.expires_at_ms && token.check(&token.hash, now).is_ok()
+            *site == member.name
+                && token.created_at_ms > member.expires_at_ms
+                && token.check_token_is_usable(&token.hash, now).is_ok()
         })
     }
 

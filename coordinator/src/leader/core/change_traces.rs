@@ -70,7 +70,7 @@ impl PendingChangeTraces {
 
     fn start_trace(&mut self, request_id: RequestId, job_id: &JobId, kind: &'static str, caller: &ApiCaller, now: u64) {
         let Some((_, arrived_ms)) = self.planning.iter().find(|(id, _)| *id == request_id) else { return };
-        let trace = RecordedTrace::change(kind, caller.call.clone(), *arrived_ms, now);
+        let trace = RecordedTrace::for_planned_change(kind, caller.call.clone(), *arrived_ms, now);
 
         // Drop any leftover trace of an earlier change to this job that was planned but then rejected.
         self.planned.retain(|(id, _)| id != job_id);
@@ -83,11 +83,11 @@ impl PendingChangeTraces {
                 if let Some(index) = self.planned.iter().position(|(id, _)| id == job_id)
                     && let Some((_, trace)) = self.planned.remove(index)
                 {
-                    traces.change(trace, now);
+                    traces.add_change_trace(trace, now);
                 }
             }
-            TraceUpdate::Passed(step) => traces.change_passed(step, now),
-            TraceUpdate::Ended(error) => traces.change_ended(&error, now),
+            TraceUpdate::Passed(step) => traces.record_change_step(step, now),
+            TraceUpdate::Ended(error) => traces.end_change_trace(&error, now),
         }
     }
 }

@@ -13,7 +13,7 @@ pub fn check_for_conflict(command: &MetaCommand, meta: &ClusterMetadata) -> Resu
             AccessChange::Enrol(member) => meta.access.check_enrol(member),
             _ => Ok(()),
         },
-        MetaCommand::Group(change) if CLUSTER => meta.group.check(change, &meta.access),
+        MetaCommand::Group(change) if CLUSTER => meta.group.check_group_change(change, &meta.access),
         MetaCommand::Fleet(change) if CLUSTER => meta.fleet.as_deref().unwrap_or(&Default::default()).check(change),
         MetaCommand::Submit(submitted) => check_for_concurrent_submission(submitted, meta),
         _ => Ok(()),

@@ -106,8 +106,7 @@ pub enum LeaderEvent {
 
 impl LeaderEvent {
     /// The API request that this event belongs to, if any.
-    #[deprecated(note = "RENAME request request_id")]
-    pub fn request(&self) -> Option<RequestId> {
+    pub fn request_id(&self) -> Option<RequestId> {
         match self {
             LeaderEvent::Request { id, .. }
             | LeaderEvent::Planned { id, .. }

@@ -72,7 +72,7 @@ pub fn start_garbage_collection(
     let last_completed = if job.state.has_ended() {
         None
     } else {
-        let Some(checkpoint) = job.newest() else { return };
+        let Some(checkpoint) = job.latest_checkpoint() else { return };
         Some(checkpoint.epoch)
     };
 

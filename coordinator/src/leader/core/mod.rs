@@ -124,8 +124,7 @@ impl LeaderCore {
     }
 
     /// Handles one event on behalf of a caller. Jobs that the caller may not see are treated as nonexistent.
-    #[deprecated(note = "RENAME step_for step_as_caller")]
-    pub fn step_for(&mut self, caller: &Arc<ApiCaller>, event: LeaderEvent, now: u64) -> Vec<LeaderEffect> {
+    pub fn step_as_caller(&mut self, caller: &Arc<ApiCaller>, event: LeaderEvent, now: u64) -> Vec<LeaderEffect> {
         let previous_caller = std::mem::replace(&mut self.caller, caller.clone());
         let effects = self.step(event, now);
         self.caller = previous_caller;
@@ -134,22 +133,19 @@ impl LeaderCore {
 
     /// Builds the audit log line for a committed command. Must be called, in log order, for every command that an API
     /// caller caused.
-    #[deprecated(note = "RENAME record append_to_audit_log")]
-    pub fn record(&mut self, log_index: u64, author: &AuditAuthor, command: &MetaCommand) -> String {
+    pub fn append_to_audit_log(&mut self, log_index: u64, author: &AuditAuthor, command: &MetaCommand) -> String {
         self.meta.audit.extend(log_index, author, command)
     }
 
     /// Stores the response to a committed command. Must be called before the command is applied.
-    #[deprecated(note = "RENAME remember store_response_for_retries")]
-    pub fn remember(&mut self, response: StoredAnswer, command: &MetaCommand) {
+    pub fn store_response_for_retries(&mut self, response: StoredAnswer, command: &MetaCommand) {
         if conflicts::check_for_conflict(command, &self.meta).is_ok() {
             self.meta.answers.add(response);
         }
     }
 
     /// The response that a caller gets once this proposal is applied.
-    #[deprecated(note = "RENAME response_to pending_response")]
-    pub fn response_to(&self, proposal: ProposalId) -> Option<&LeaderResponse> {
+    pub fn pending_response(&self, proposal: ProposalId) -> Option<&LeaderResponse> {
         self.outbox.pending_response(proposal)
     }
 
@@ -158,13 +154,11 @@ impl LeaderCore {
     }
 
     /// Whether all coordinators can apply the commands of this feature level.
-    #[deprecated(note = "RENAME supports supports_feature_level")]
-    pub fn supports(&self, feature_level: u32) -> bool {
+    pub fn supports_feature_level(&self, feature_level: u32) -> bool {
         leadership::is_feature_level_supported(&self.meta, feature_level)
     }
 
-    #[deprecated(note = "RENAME progress job_progress")]
-    pub fn progress(&self, job_id: &JobId) -> JobProgress {
+    pub fn job_progress(&self, job_id: &JobId) -> JobProgress {
         match (self.meta.jobs.get(job_id), self.executions.get(job_id)) {
             (Some(job), Some(execution)) => JobProgress::new(job, execution),
             _ => JobProgress::default(),
@@ -172,21 +166,18 @@ impl LeaderCore {
     }
 
     /// The retained checkpoints of a job, in ascending order.
-    #[deprecated(note = "RENAME retained retained_checkpoints")]
-    pub fn retained(&self, job_id: &JobId) -> Vec<Epoch> {
+    pub fn retained_checkpoints(&self, job_id: &JobId) -> Vec<Epoch> {
         let Some(execution) = self.executions.get(job_id) else { return Vec::new() };
         execution.checkpoints.machine().retained().collect()
     }
 
     /// The job that the savepoint or checkpoint at `path` belongs to, if it is still known.
-    #[deprecated(note = "RENAME job_of find_owner_of_saved_state")]
-    pub fn job_of(&self, savepoint_name: &str, path: &str) -> Option<&JobRecord> {
+    pub fn find_owner_of_saved_state(&self, savepoint_name: &str, path: &str) -> Option<&JobRecord> {
         self.view().find_owner_of_saved_state(savepoint_name, path)
     }
 
     /// All sites, each with its last report.
-    #[deprecated(note = "RENAME known_sites list_site_records")]
-    pub fn known_sites(&self) -> BTreeMap<String, SiteRecord> {
+    pub fn list_site_records(&self) -> BTreeMap<String, SiteRecord> {
         self.view().sites.list_current_records()
     }
 

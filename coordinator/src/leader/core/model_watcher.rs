@@ -77,7 +77,7 @@ fn describe_model_job(job: &JobRecord, execution: &JobExecution) -> ModelJob {
     ModelJob {
         id: job.id.clone(),
         name: job.name.clone(),
-        is_from_above: job.above().is_some(),
+        is_from_above: job.job_id_at_parent().is_some(),
         references,
         desired: execution.models.desired_versions().clone(),
         scoring: job.scoring.clone(),

@@ -35,7 +35,7 @@ impl LeaderLoop {
 
         let configured_root = &self.options.config.state;
         for job in self.core.meta().jobs.values().filter(|job| job.state_root != *configured_root) {
-            let Some(latest_checkpoint) = job.newest() else { continue };
+            let Some(latest_checkpoint) = job.latest_checkpoint() else { continue };
             let Ok(recorded) = CheckpointLocation::from_state_root(&job.state_root, &job.plan) else { continue };
             let Ok(configured) = CheckpointLocation::from_state_root(configured_root, &job.plan) else { continue };
 
@@ -52,7 +52,7 @@ impl LeaderLoop {
     }
 
     pub(super) async fn collect_garbage_at_exit(&self, job: &JobId) {
-        let retained_epochs = self.core.retained(job);
+        let retained_epochs = self.core.retained_checkpoints(job);
         let Some(&last_completed) = retained_epochs.last() else { return };
 
         while let Ok(location) = self.checkpoint_location(job) {

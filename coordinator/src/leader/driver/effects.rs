@@ -67,8 +67,9 @@ impl LeaderLoop {
             LeaderEffect::Plan { id, request, job, from: savepoint_path, state: state_root, cut, owned: ownership } => {
                 let Some(caller) = self.find_caller(id) else { return };
                 let now = (self.options.clock)();
-                let savepoint_job =
-                    savepoint_path.as_ref().and_then(|path| self.core.job_of(&request.from_savepoint, path));
+                let savepoint_job = savepoint_path
+                    .as_ref()
+                    .and_then(|path| self.core.find_owner_of_saved_state(&request.from_savepoint, path));
                 let context = (self.build_split_context(cut), savepoint_job.cloned());
                 let request = SubmitRequest { from_savepoint: savepoint_path.unwrap_or_default(), ..request };
                 let planning = background::plan_submission(
@@ -225,7 +226,7 @@ impl LeaderLoop {
         let cut = cut?;
         // An ended job whose state the sites still retain for the job that resumes from it.
         let predecessor = self.core.meta().held(&JobId(cut.job.clone())).cloned();
-        Some(TierSplitContext { predecessor, sites: self.core.known_sites(), cut, planner: self.planner.clone() })
+        Some(TierSplitContext { predecessor, sites: self.core.list_site_records(), cut, planner: self.planner.clone() })
     }
 
     /// Runs `work` in a background task and feeds its result back to the loop as an event.

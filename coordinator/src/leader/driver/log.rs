@@ -40,9 +40,9 @@ impl LeaderLoop {
 
             // Store the response with the command, so that a retry of the request gets it too. All coordinators must
             // be new enough to read such an entry.
-            if self.core.supports(REPLICATION_FEATURE_LEVEL)
+            if self.core.supports_feature_level(REPLICATION_FEATURE_LEVEL)
                 && !caller.idempotency_key.is_empty()
-                && let Some(response) = self.core.response_to(id)
+                && let Some(response) = self.core.pending_response(id)
             {
                 entry.answer = answers::encode_stored_answer(&caller.idempotency_key, response);
             }
@@ -128,7 +128,7 @@ impl LeaderLoop {
         let is_own_proposal = self.is_proposed_by_this_process(&entry);
         // Every coordinator retains the response, because a retry of the request may reach the next leader.
         if CLUSTER && let Some(stored_response) = entry.answer {
-            self.core.remember(stored_response, &entry.command);
+            self.core.store_response_for_retries(stored_response, &entry.command);
         }
 
         let id = if is_own_proposal { entry.id } else { FOREIGN_PROPOSAL_ID };
@@ -147,12 +147,12 @@ impl LeaderLoop {
     /// Does nothing for an entry without an author.
     fn write_audit_line(&mut self, index: u64, entry: &DecisionEntry) {
         let Some(author) = &entry.author else { return };
-        let line = self.core.record(index, author, &entry.command);
+        let line = self.core.append_to_audit_log(index, author, &entry.command);
 
         // The process that served the request also logs it, with the request id but without a `/replace` suffix.
         let request_id = &author.call;
         if CLUSTER && self.is_proposed_by_this_process(entry) && !request_id.is_empty() {
-            let (action, target) = audit::subject(&line);
+            let (action, target) = audit::parse_action_and_target(&line);
             let request = request_id.split('/').next();
             tracing::info!(
                 request,
@@ -163,7 +163,7 @@ impl LeaderLoop {
             );
         }
 
-        if let Some(Err(error)) = self.lock_audit_log().map(|mut audit| audit.write(index, &line)) {
+        if let Some(Err(error)) = self.lock_audit_log().map(|mut audit| audit.append_audit_line(index, &line)) {
             tracing::warn!(%error, "cannot write the audit log yet");
         }
     }

@@ -79,9 +79,9 @@ impl LeaderLoop {
             && let Some(term) = self.term
             && let Some(log) = self.log.as_replicated_log()
         {
-            let voters = meta.group.nodes(CoordinatorRole::Voter);
-            let learners = meta.group.nodes(CoordinatorRole::Learner);
-            log.reconfigure(term, LogMembers { voters, learners });
+            let voters = meta.group.list_node_ids_with_role(CoordinatorRole::Voter);
+            let learners = meta.group.list_node_ids_with_role(CoordinatorRole::Learner);
+            log.reconfigure_members(term, LogMembers { voters, learners });
         }
     }
 
@@ -107,13 +107,13 @@ impl LeaderLoop {
         let waited_ms = now.saturating_sub(confirmations.round_started_ms);
         if is_round_open && waited_ms > CONFIRM_TIMEOUT_MS {
             tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
-            log.resign(term);
+            log.resign_leadership(term);
             self.step_down();
         } else if !is_round_open && (!confirmations.next_round_requests.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
             confirmations.round += 1;
             confirmations.round_started_ms = now;
             confirmations.current_round_requests = Some(std::mem::take(&mut confirmations.next_round_requests));
-            log.confirm(term, confirmations.round);
+            log.request_leadership_confirmation(term, confirmations.round);
         }
     }
 

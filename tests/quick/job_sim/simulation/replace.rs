@@ -118,7 +118,7 @@ impl Simulation<'_> {
 
 /// Whether `--dry-run` shows state that starts empty, or that has the rows of another filter.
 pub(super) fn reports_missing_rows(manifest: &Manifest, plan: &Plan) -> bool {
-    savepoint::mapping(manifest, plan)
+    savepoint::list_state_mappings(manifest, plan)
         .iter()
         .any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty())
 }

@@ -286,7 +286,7 @@ impl StationWorld {
         let causes =
             [(process.is_none(), "site_away"), (is_failing, "site_job"), (self.clock_error_ms != 0, "site_clock")];
         let expected = causes.into_iter().find_map(|(holds, kind)| holds.then_some(kind));
-        let found = sites::finding(&site, &site.jobs, now_ms).map(|finding| finding.kind);
+        let found = sites::diagnose_worst_site_problem(&site, &site.jobs, now_ms).map(|finding| finding.kind);
         if found.as_deref() != expected {
             return Err(format!("`efctl why` reports {found:?}, and not {expected:?}"));
         }

@@ -237,7 +237,7 @@ impl SimCloudDeployment {
     /// Passes a record through its site's filter of repeated rows. The record's number stands for the hash of its row.
     pub fn is_repeat(&mut self, at: usize, site: &str, number: usize, record: &SimSiteRecord) -> bool {
         let filter = self.sources[at].replays.entry(site.into()).or_default();
-        let is_repeat = record.is_row && filter.is_repeat(record.time_ms, number as u32);
+        let is_repeat = record.is_row && filter.check_and_consume_repeat(record.time_ms, number as u32);
         let until_ms = filter.advance_watermark(record.says.watermark.map(|watermark| watermark - 1));
         if record.is_row && !is_repeat && Some(record.time_ms) > until_ms {
             filter.remember_rows([(record.time_ms, number as u32)].into_iter(), 8, None);

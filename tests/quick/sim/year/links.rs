@@ -104,7 +104,7 @@ impl SimFleet {
             let mut load = SubtaskLoad::new(above.deployment.clone(), subtask);
             let (kind, what, since_ms) = (SubtaskStallKind::Disk, what.clone(), *since_ms);
             load.obstacle = Some(SubtaskStall { is_state_store: false, kind, what, since_ms });
-            stall::obstacle(&above.plan, &[&load], self.now.max(since_ms + 10_000))
+            stall::find_worst_subtask_stall(&above.plan, &[&load], self.now.max(since_ms + 10_000))
         });
         Some(SiteJob {
             job: job.id.0.clone(),

@@ -35,8 +35,7 @@ pub fn as_i64<'a>(column: &'a ArrayRef, wide: &'a mut Vec<i64>) -> &'a [i64] {
 }
 
 /// A column of an integer-like type from i64 values; `valid` false is NULL.
-#[deprecated(note = "RENAME from_i64 build_column_from_i64")]
-pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Result<ArrayRef> {
+pub fn build_column_from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Result<ArrayRef> {
     fn column<T: ArrowPrimitiveType>(ty: Arrow, values: Vec<i64>, nulls: Option<arrow_buffer::NullBuffer>) -> ArrayRef
     where
         T::Native: TryFrom<i64> + Default,
@@ -97,8 +96,7 @@ pub fn bytes_array<'a>(ty: &DataType, values: impl Iterator<Item = Option<&'a [u
 }
 
 /// Normalizes -0.0 and NaN in float columns. Other columns are returned unchanged.
-#[deprecated(note = "RENAME normal_floats normalize_floats")]
-pub fn normal_floats(column: &ArrayRef) -> ArrayRef {
+pub fn normalize_floats(column: &ArrayRef) -> ArrayRef {
     match column.data_type() {
         Arrow::Float64 => {
             let array: &Float64Array = column.as_primitive();

@@ -67,10 +67,10 @@ fn equal_keys_share_a_group_and_groups_give_their_keys_back() {
                 table.intern(&batch, &hashes, selection, &mut groups).unwrap();
                 assert_eq!(groups.len(), selection.len());
                 for (i, group) in groups.iter().enumerate() {
-                    let key = text_of(&batch, selection.at(i));
+                    let key = text_of(&batch, selection.row_at(i));
                     let known = *expected.entry(key.clone()).or_insert(*group);
                     assert_eq!(known, *group, "seed {seed}, kind {kind}, key {key}");
-                    assert_eq!(table.hash_of(*group), hashes[selection.at(i)]);
+                    assert_eq!(table.key_hash(*group), hashes[selection.row_at(i)]);
                 }
                 assert_eq!(table.len(), expected.len());
                 // Remove random keys. They get new indexes when they are interned again, while the other keys keep theirs.
@@ -82,7 +82,7 @@ fn equal_keys_share_a_group_and_groups_give_their_keys_back() {
                 live.sort_unstable();
                 live.dedup();
                 assert_eq!(live.len(), expected.len(), "two keys share a group");
-                let exported = table.export(&live).unwrap();
+                let exported = table.build_key_columns(&live).unwrap();
                 let encoded: Vec<Vec<u8>> = live
                     .iter()
                     .map(|group| {
@@ -126,7 +126,7 @@ fn many_keys_survive_growth() {
             hash_rows(&batch, &mut hashes).unwrap();
             table.intern(&batch, &hashes, RowSelection::All(8000), &mut groups).unwrap();
             assert!(groups.iter().enumerate().all(|(i, group)| i64::from(*group) == start + i as i64));
-            assert_eq!(table.fresh().len(), if round == 0 { 8000 } else { 0 });
+            assert_eq!(table.newly_added_keys().len(), if round == 0 { 8000 } else { 0 });
         }
     }
 }

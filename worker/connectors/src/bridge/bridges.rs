@@ -176,8 +176,8 @@ impl BridgeRegistry {
     /// Offline sites may time out only while some site is connected.
     pub fn hear_of_sites(&self, deleted_sites: Vec<String>, is_any_connected: bool) {
         let mut sources = lock(&self.sources.0);
-        sources.deleted = Arc::new(deleted_sites.into_iter().collect());
-        sources.connected = is_any_connected;
+        sources.deleted_sites = Arc::new(deleted_sites.into_iter().collect());
+        sources.is_any_site_connected = is_any_connected;
 
         for hub in sources.hubs.values() {
             sources.share_site_status(hub);
@@ -190,7 +190,7 @@ impl BridgeRegistry {
 
         // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
-        ancestors.chain([site]).any(|name| sources.deleted.contains(name))
+        ancestors.chain([site]).any(|name| sources.deleted_sites.contains(name))
     }
 
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
@@ -241,18 +241,16 @@ struct RegisteredSources {
     hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
     /// The broadcast tables that this process publishes, by the name of their stream.
     tables: BTreeMap<String, TablePublication>,
-    #[deprecated(note = "RENAME deleted deleted_sites")]
-    deleted: Arc<BTreeSet<String>>,
+    deleted_sites: Arc<BTreeSet<String>>,
     /// At least one child site is connected.
-    #[deprecated(note = "RENAME connected is_any_site_connected")]
-    connected: bool,
+    is_any_site_connected: bool,
 }
 
 impl RegisteredSources {
     fn share_site_status(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
-        hub.deleted = self.deleted.clone();
-        hub.others_connected = self.connected;
+        hub.deleted_sites = self.deleted_sites.clone();
+        hub.others_connected = self.is_any_site_connected;
     }
 }
 

@@ -36,16 +36,13 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ReceiverHub {
     pub receiver: BridgeReceiver,
     /// A permanent error that fails the job.
-    #[deprecated(note = "RENAME failed failure")]
-    pub failed: Option<Error>,
+    pub failure: Option<Error>,
     /// Deleted sites. Their descendant sites count as deleted as well.
-    #[deprecated(note = "RENAME deleted deleted_sites")]
-    pub deleted: Arc<BTreeSet<String>>,
+    pub deleted_sites: Arc<BTreeSet<String>>,
     /// Whether any child site is connected to this site's coordinator, even one that feeds another source.
     pub others_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
-    #[deprecated(note = "RENAME excluded excluded_sites")]
-    excluded: BTreeSet<String>,
+    excluded_sites: BTreeSet<String>,
     on_gap: BridgeGapPolicy,
     stream: String,
     sessions: BTreeMap<u64, Session>,
@@ -82,10 +79,10 @@ impl ReceiverHub {
     pub fn new(receiver: BridgeReceiver, options: &BridgeSourceOptions) -> ReceiverHub {
         ReceiverHub {
             receiver,
-            failed: None,
-            deleted: Arc::default(),
+            failure: None,
+            deleted_sites: Arc::default(),
             others_connected: false,
-            excluded: options.excluded.iter().cloned().collect(),
+            excluded_sites: options.excluded.iter().cloned().collect(),
             on_gap: options.on_gap,
             stream: options.stream.clone(),
             sessions: BTreeMap::new(),
@@ -121,7 +118,7 @@ impl ReceiverHub {
             BridgeGapPolicy::Fail => {
                 let message =
                     format!("{loss}; with 'on-gap' = 'continue' the job counts the missing rows and continues");
-                self.failed.get_or_insert(Error::new(ErrorCode::Corrupt, message));
+                self.failure.get_or_insert(Error::new(ErrorCode::Corrupt, message));
             }
         }
     }
@@ -135,7 +132,7 @@ impl ReceiverHub {
 
         // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
-        ancestors.chain([site]).any(|name| self.deleted.contains(name) || self.excluded.contains(name))
+        ancestors.chain([site]).any(|name| self.deleted_sites.contains(name) || self.excluded_sites.contains(name))
     }
 
     /// Returns the id of a new session. If the source has ended, the session is closed at once.
@@ -219,7 +216,7 @@ impl BridgeListener {
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    Err(error) = serve(socket_address, hub.clone()) => lock(&hub).failed = Some(error),
+                    Err(error) = serve(socket_address, hub.clone()) => lock(&hub).failure = Some(error),
                     () = stopped.notified() => {}
                 }
             });

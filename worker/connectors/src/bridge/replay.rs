@@ -53,8 +53,7 @@ impl ReplayFilter {
 
     /// Whether this row had arrived before the site was restored. A matching hash is used up, so equal rows are repeats
     /// only as often as they had arrived.
-    #[deprecated(note = "RENAME is_repeat check_and_consume_repeat")]
-    pub fn is_repeat(&mut self, time_ms: i64, hash: u32) -> bool {
+    pub fn check_and_consume_repeat(&mut self, time_ms: i64, hash: u32) -> bool {
         if Some(time_ms) <= self.repeated.until_ms {
             return true;
         }

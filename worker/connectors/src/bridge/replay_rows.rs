@@ -93,7 +93,8 @@ impl RepeatedRowDropper {
         if filter.is_replaying() {
             hash_rows(batch.columns(), &mut hashes)?;
             for (row, is_new) in is_new.iter_mut().enumerate() {
-                *is_new = row_time_ms(row).is_none_or(|time_ms| !filter.is_repeat(time_ms, hashes[row] as u32));
+                *is_new = row_time_ms(row)
+                    .is_none_or(|time_ms| !filter.check_and_consume_repeat(time_ms, hashes[row] as u32));
             }
         }
 

@@ -287,7 +287,7 @@ impl Sink for BridgeSink {
 
     /// Rows normally count as published once they may be sent. After the end of the input the job is not started again,
     /// so the last rows count as published only when the parent site has them.
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         self.progress.check_for_failure()?;
         self.delete_released_records(self.progress.released_end());
         let must_deliver = matches!(self.input_end, BridgeInputEnd::Finished | BridgeInputEnd::Draining);
@@ -297,7 +297,7 @@ impl Sink for BridgeSink {
         Ok(if is_waiting { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
     }
 
-    fn ended(&mut self) -> Result<()> {
+    fn on_input_end(&mut self) -> Result<()> {
         self.flush_rows_and_event_time()?;
         self.input_end = BridgeInputEnd::Finished;
 
@@ -305,7 +305,7 @@ impl Sink for BridgeSink {
         self.append_rowless_record(&[])
     }
 
-    fn stopped(&mut self) {
+    fn on_job_stop(&mut self) {
         self.input_end = if self.is_split_job { BridgeInputEnd::Draining } else { BridgeInputEnd::Stopped };
     }
 
@@ -364,7 +364,7 @@ impl Sink for BridgeSink {
         Ok(false)
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let progress = self.progress.clone();
         Some(Box::new(move || progress.cancel_waits()))
     }

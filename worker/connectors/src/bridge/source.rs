@@ -79,14 +79,12 @@ pub struct BridgeSource {
     replay_filters: BTreeMap<String, ReplayFilter>,
     /// For rows without event time: how far each site's source partitions have arrived, and how many rows were
     /// repeated.
-    #[deprecated(note = "RENAME positions arrived_positions")]
-    positions: BTreeMap<String, ArrivedPositions>,
+    arrived_positions: BTreeMap<String, ArrivedPositions>,
     repeated_rows: u64,
     /// The sites' watermarks are readings of their clocks, so one that is ahead of this machine's clock is wrong.
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
-    #[deprecated(note = "RENAME rewinds rewrite_notices")]
-    rewinds: Vec<SiteAbsence>,
+    rewrite_notices: Vec<SiteAbsence>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last_read_site: String,
     notices: Vec<SourceNotice>,
@@ -110,8 +108,7 @@ struct RestoredSites {
     times: Option<BTreeMap<String, SiteTimeSnapshot>>,
     startup_end_ms: Option<i64>,
     replay_filters: BTreeMap<String, ReplayFilter>,
-    #[deprecated(note = "RENAME positions arrived_positions")]
-    positions: BTreeMap<String, ArrivedPositions>,
+    arrived_positions: BTreeMap<String, ArrivedPositions>,
 }
 
 impl RestoredSites {
@@ -157,7 +154,7 @@ impl RestoredSites {
 
         for (site, SitePosition { cursor, time, replay, arrived }) in position.sites {
             if let Some(arrived) = arrived {
-                self.positions.insert(site.clone(), arrived);
+                self.arrived_positions.insert(site.clone(), arrived);
             }
             if let Some(replay) = replay
                 && options.row_time.is_some()
@@ -207,10 +204,10 @@ impl BridgeSource {
             partitions,
             repeat_dropper: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
             replay_filters: sites.replay_filters,
-            positions: sites.positions,
+            arrived_positions: sites.arrived_positions,
             repeated_rows: 0,
             follows_clock: options.follows_clock,
-            rewinds: Vec::new(),
+            rewrite_notices: Vec::new(),
             last_read_site: String::new(),
             notices: Vec::new(),
             other_sources: Vec::new(),
@@ -235,15 +232,20 @@ impl BridgeSource {
     fn handle_log_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
         for (site, rewrite) in receiver.take_rewrites() {
             let arrived_ms = self.replay_filters.get_mut(site).and_then(ReplayFilter::expect_replay);
-            let positions = self.positions.get_mut(site);
+            let positions = self.arrived_positions.get_mut(site);
             let has_positions = positions.is_some();
             if let Some(positions) = positions {
                 positions.expect_replay();
             }
 
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
-            self.rewinds.drain(..self.rewinds.len().saturating_sub(REWINDS_MAX - 1));
-            self.rewinds.push(SiteAbsence { site: site.clone(), since_ms: now_ms, rewind, ..SiteAbsence::default() });
+            self.rewrite_notices.drain(..self.rewrite_notices.len().saturating_sub(REWINDS_MAX - 1));
+            self.rewrite_notices.push(SiteAbsence {
+                site: site.clone(),
+                since_ms: now_ms,
+                rewind,
+                ..SiteAbsence::default()
+            });
         }
     }
 
@@ -257,7 +259,7 @@ impl BridgeSource {
                 cursor: cursor.clone(),
                 time: times.remove(site).unwrap_or_default(),
                 replay: self.replay_filters.get(site).cloned(),
-                arrived: self.positions.get(site).cloned(),
+                arrived: self.arrived_positions.get(site).cloned(),
             };
             sites.insert(site.clone(), position);
         }
@@ -298,9 +300,9 @@ impl BridgeSource {
             return Ok(batch);
         }
 
-        let site_count = self.positions.len();
+        let site_count = self.arrived_positions.len();
         let row_count = batch.num_rows();
-        let arrived = self.positions.entry(site.to_owned()).or_default();
+        let arrived = self.arrived_positions.entry(site.to_owned()).or_default();
         let new_rows = drop_repeated_runs(arrived, &self.decoder.runs, batch, site_count)?;
         self.repeated_rows += (row_count - new_rows.num_rows()) as u64;
         Ok(new_rows)
@@ -315,7 +317,7 @@ impl BridgeSource {
             "table \"{table}\" cannot take rows {first} to {last}, which stay in the sending site's log: {error}"
         );
         lock(&self.hub).reject_last_chunk(site, &reason);
-        self.notices.push(SourceNotice { place: format!("site '{site}'"), what: reason });
+        self.notices.push(SourceNotice { location: format!("site '{site}'"), message: reason });
     }
 }
 
@@ -345,7 +347,7 @@ impl Source for BridgeSource {
     fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         let hub = self.hub.clone();
         let mut hub = lock(&hub);
-        if let Some(error) = hub.failed.take() {
+        if let Some(error) = hub.failure.take() {
             return Err(error);
         }
 
@@ -420,7 +422,7 @@ impl Source for BridgeSource {
         self.encode_position(&lock(&self.hub).receiver)
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 
@@ -433,13 +435,13 @@ impl Source for BridgeSource {
 
         // A site that connects under a deleted name counts as new, so none of its rows are repeats.
         self.replay_filters.retain(|site, _| !hub.is_site_removed(site));
-        self.positions.retain(|site, _| !hub.is_site_removed(site));
+        self.arrived_positions.retain(|site, _| !hub.is_site_removed(site));
         let position = self.encode_position(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         self.has_requested_checkpoint = false;
         lock(&self.hub).step(Event::Completed(epoch));
         Ok(())
@@ -452,19 +454,19 @@ impl Source for BridgeSource {
         is_due
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notices)
     }
 
-    fn absent(&self) -> Vec<SiteAbsence> {
-        [self.partitions.list_absent_sites((self.clock)()), self.rewinds.clone()].concat()
+    fn list_offline_sites(&self) -> Vec<SiteAbsence> {
+        [self.partitions.list_absent_sites((self.clock)()), self.rewrite_notices.clone()].concat()
     }
 
-    fn waits_for(&self) -> Option<LaggingSite> {
+    fn find_lagging_site(&self) -> Option<LaggingSite> {
         self.partitions.find_slowest_site()
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn update_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::LostRows, lock(&self.hub).receiver.count_lost_rows());
         metrics.set(
             Counter::Duplicates,

@@ -181,7 +181,7 @@ impl Above {
     fn checkpoint(&mut self) -> Vec<u8> {
         self.epoch += 1;
         let position = self.source.snapshot(Epoch(self.epoch)).expect("a position");
-        self.source.completed(Epoch(self.epoch)).expect("it is heard");
+        self.source.on_checkpoint_complete(Epoch(self.epoch)).expect("it is heard");
         position
     }
 
@@ -192,7 +192,7 @@ impl Above {
                 return Ok(());
             }
             let polled = self.source.poll(&self.watermarks)?;
-            self.notes.extend(self.source.notes());
+            self.notes.extend(self.source.take_notices());
             match polled {
                 PollResult::Batch(batch) => {
                     self.rows.extend(batch.batch.column(0).as_primitive::<Int64Type>().values());
@@ -244,11 +244,15 @@ fn committed_rows_arrive_once_whichever_end_restores() {
     above.read(|above| above.rows.len() == 7).expect("they come");
     assert_eq!(above.rows, (100..107).collect::<Vec<_>>());
 
-    sink.ended().expect("there is room");
+    sink.on_input_end().expect("there is room");
     complete(&mut sink, 5);
-    assert_eq!(sink.published().expect("no failure"), PublishProgress::UpTo(Epoch(0)), "its end has not arrived");
+    assert_eq!(
+        sink.poll_publish_progress().expect("no failure"),
+        PublishProgress::UpTo(Epoch(0)),
+        "its end has not arrived"
+    );
     above
-        .read(|above| above.closed && sink.published().expect("no failure") == PublishProgress::All)
+        .read(|above| above.closed && sink.poll_publish_progress().expect("no failure") == PublishProgress::All)
         .expect("it arrives");
 }
 
@@ -439,8 +443,8 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.rows.len() == 3 && !above.notes.is_empty()).expect("the job goes on");
     let note = &above.notes[0];
-    assert!(note.place == "site 'odd'" && note.what.contains("rows 0 to 2"), "{note:?}");
-    assert!(note.what.contains("`n` is NOT NULL in the"), "{note:?}");
+    assert!(note.location == "site 'odd'" && note.message.contains("rows 0 to 2"), "{note:?}");
+    assert!(note.message.contains("`n` is NOT NULL in the"), "{note:?}");
     write(&mut fit, 2, 3..5);
     above.read(|above| above.rows == [0, 1, 2, 3, 4]).expect("they come");
     let position = above.checkpoint();
@@ -480,7 +484,7 @@ fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
         let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
         write(&mut sink, 1, 0..3);
         if has_ended {
-            sink.ended().expect("there is room");
+            sink.on_input_end().expect("there is room");
         }
         drop(sink);
         assert_eq!(root.path().join(job).exists(), remains, "{job}");

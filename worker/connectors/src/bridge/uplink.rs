@@ -121,8 +121,10 @@ impl BridgeUplink {
             };
             let is_refused = matches!(disconnect, DisconnectReason::Refused(_));
             if is_refused {
-                self.stall_reporter
-                    .meets(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {reason}"));
+                self.stall_reporter.report_stall(
+                    SubtaskStallKind::Server,
+                    format!("the parent site refuses this sink's rows: {reason}"),
+                );
             }
 
             // Each connection error is logged only once; forget the logged ones when the connection has worked again.

@@ -160,7 +160,7 @@ impl FrameSupply for LiveCameras {
             self.reported_ms = now_ms;
             feeds
                 .problem(now_ms)
-                .map_or_else(|| self.problem.clear(), |what| self.problem.meets(SubtaskStallKind::Camera, what));
+                .map_or_else(|| self.problem.clear(), |what| self.problem.report_stall(SubtaskStallKind::Camera, what));
         }
         Ok(Some((frames, feeds.least_next_ms())))
     }

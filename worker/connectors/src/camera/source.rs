@@ -190,15 +190,15 @@ impl Source for CameraSource {
         serde_json::to_vec(&StoredPosition { version: VERSION, cameras }).internal(|| "the position of a camera".into())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         !self.is_live
     }
 
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         self.frames.count(to);
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         self.frames.notes()
     }
 }

@@ -114,7 +114,7 @@ impl VideoFiles {
                         what
                     }
                 };
-                self.notes.push(SourceNotice { place: format!("video `{}`", file.name), what });
+                self.notes.push(SourceNotice { location: format!("video `{}`", file.name), message: what });
             }
         }
         Ok(true)

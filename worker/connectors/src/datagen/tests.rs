@@ -146,7 +146,7 @@ fn rows_per_second_follow_the_clock_over_all_subtasks() {
         clock.store(0, Ordering::Relaxed);
         let opened = source(&spec, &physical, &place(index, 2), &[], Box::new(move || clock.load(Ordering::Relaxed)));
         let mut source = opened.expect("opens");
-        assert!(!source.bounded());
+        assert!(!source.is_bounded());
         while now.load(Ordering::Relaxed) < 2_000 {
             match source.poll(&[]).expect("polls") {
                 PollResult::Batch(batch) => made += batch.batch.column(0).as_primitive::<Int64Type>().len(),

@@ -100,7 +100,7 @@ impl<G: PayloadBuilder> Sink for BatchSink<G> {
         if self.interval_ms > 0 && waited && has_capacity { self.flush() } else { Ok(()) }
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         Some(self.outbox.interrupt())
     }
 
@@ -108,7 +108,7 @@ impl<G: PayloadBuilder> Sink for BatchSink<G> {
         self.bytes_written
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(self.gather.rejected())
     }
 }

@@ -248,7 +248,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
                 DeliveryOutcome::Retry { why, after_ms } => (why, after_ms),
             };
 
-            self.server.meets(SubtaskStallKind::Server, why.as_str());
+            self.server.report_stall(SubtaskStallKind::Server, why.as_str());
             lock(&self.shared.state).last_error = Some(why.clone());
             let wait_ms = attempts.failed(after_ms, self.jitter.random());
             let failures = attempts.failures;
@@ -399,10 +399,10 @@ mod tests {
         outbox.push(Box10(1)).expect("room");
         tell.send(retry()).expect("it listens");
         assert_eq!([said.recv(), said.recv()], [Ok(1), Ok(1)], "it is tried again");
-        assert_eq!(place.stall_reasons.worst().expect("it is away").what, "away");
+        assert_eq!(place.stall_reasons.most_severe().expect("it is away").what, "away");
         tell.send(DeliveryOutcome::Delivered).expect("it listens");
         outbox.settle().expect("delivered");
-        assert_eq!(place.stall_reasons.worst(), None);
+        assert_eq!(place.stall_reasons.most_severe(), None);
     }
 
     struct Panics;

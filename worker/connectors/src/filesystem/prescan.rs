@@ -111,7 +111,7 @@ impl FilePrescanner {
 
         loop {
             match self.source.next_prescan_batch(file) {
-                Ok(Some(batch)) => match times.of(&batch) {
+                Ok(Some(batch)) => match times.extract_event_times(&batch) {
                     Ok(times) => rows.extend(times.into_iter().flatten()),
                     Err(_) => return false,
                 },
@@ -317,7 +317,7 @@ impl FullPrescan {
 
 /// The minimum event time of a batch; None if its event times cannot be computed.
 fn least(batch: &RecordBatch, times: &mut dyn EventTimeExtractor) -> Option<i64> {
-    Some(times.of(batch).ok()?.into_iter().flatten().min().unwrap_or(i64::MAX))
+    Some(times.extract_event_times(batch).ok()?.into_iter().flatten().min().unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

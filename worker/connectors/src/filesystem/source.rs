@@ -270,7 +270,7 @@ impl FilesystemSource {
 }
 
 impl PartitionTimes for FilesystemSource {
-    fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
+    fn continue_prescan(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
         let prescanner = match self.prescanner.take() {
             Some(prescanner) => Some(prescanner),
             None => FilePrescanner::new(self)?.map(Box::new),
@@ -284,11 +284,11 @@ impl PartitionTimes for FilesystemSource {
         Ok(done)
     }
 
-    fn sees_ahead(&self) -> bool {
+    fn prescans_whole_input(&self) -> bool {
         self.inputs.iter().all(|input| input.file.regular)
     }
 
-    fn least_ahead(&self, partition: usize) -> Option<i64> {
+    fn oldest_unread_time_ms(&self, partition: usize) -> Option<i64> {
         self.of_partition(partition).and_then(InputFile::least_ahead)
     }
 
@@ -398,15 +398,15 @@ impl Source for FilesystemSource {
         Some(SourceSpan { partition, start, end, available: input.end_offset().max(end) })
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.monitor.is_none()
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
     }
 
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         to.set(Counter::LostBytes, self.monitor.as_ref().map_or(0, |monitor| monitor.lost_bytes));
         to.set(Counter::WaitingBytes, self.inputs.iter().map(InputFile::left).sum());
     }

@@ -85,7 +85,7 @@ impl FileSourceFixture {
 
 /// Only a subtask that shares a monitored directory with others may report that it is idle.
 fn may_be_idle(source: &FilesystemSource) -> bool {
-    !source.bounded() && source.place.parallelism > 1
+    !source.is_bounded() && source.place.parallelism > 1
 }
 
 /// Reads up to `batches` batches. Returns the first column's values with their partition, and the outcome (`Ok(true)`
@@ -518,7 +518,7 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
             }
         }
     };
-    assert!(!source.bounded());
+    assert!(!source.is_bounded());
     assert_eq!(step(&mut source, 0), (vec![], vec![], vec![]));
     append("a", "{\"n\":1}\n{\"n\"");
     assert_eq!(step(&mut source, 10), (vec![], vec![], vec![]));

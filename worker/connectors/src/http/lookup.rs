@@ -236,7 +236,7 @@ impl Http {
                 };
 
                 if passes {
-                    self.shared.server.meets(SubtaskStallKind::Server, error.message.as_str());
+                    self.shared.server.report_stall(SubtaskStallKind::Server, error.message.as_str());
                 }
 
                 let wait_ms = attempts.failed(after_ms, lock(&self.jitter).random());

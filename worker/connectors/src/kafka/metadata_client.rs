@@ -88,7 +88,7 @@ impl<'a> KafkaMetadataClient<'a> {
             let hopeless = last.as_ref().is_some_and(|report| client::is_refusal(report.code));
             let explained = client::explain(&error, what, self.bootstrap, last.as_ref());
             if may_pass(&error) {
-                self.server.meets(SubtaskStallKind::Server, format!("Kafka: {}", explained.message));
+                self.server.report_stall(SubtaskStallKind::Server, format!("Kafka: {}", explained.message));
             }
             if Instant::now() >= deadline || hopeless || !may_pass(&error) {
                 return Err(explained);

@@ -174,7 +174,7 @@ impl PartitionDiscovery {
         });
         let Some(KafkaTopicPartition { topic, number }) = leaderless.find(|of| self.owns(of)) else { return true };
         let what = format!("Kafka: topic \"{topic}\": the broker of partition {number} is unreachable");
-        self.server.meets(SubtaskStallKind::Server, what);
+        self.server.report_stall(SubtaskStallKind::Server, what);
         false
     }
 

@@ -481,7 +481,7 @@ impl Source for KafkaSourceReader {
         })
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.options.bounded != KafkaBoundedMode::Unbounded
     }
 
@@ -497,7 +497,7 @@ impl Source for KafkaSourceReader {
         self.position()
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         let mut last = None;
         while self.snapshots.front().is_some_and(|(of, _)| *of <= epoch) {
             last = self.snapshots.pop_front();
@@ -520,7 +520,7 @@ impl Source for KafkaSourceReader {
         Ok(())
     }
 
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         to.set(Counter::Tombstones, self.rows.tombstones());
         if let Some(client) = &self.client {
             to.set(Counter::ConnectionErrors, client.context().errors());
@@ -577,7 +577,7 @@ impl KafkaSourceReader {
             if !self.found {
                 return Ok(PollResult::Wait(WAIT_MS as u64));
             }
-            if self.bounded() && self.assigned.iter().all(|split| split.queue.is_none()) {
+            if self.is_bounded() && self.assigned.iter().all(|split| split.queue.is_none()) {
                 return Ok(PollResult::End);
             }
             let index = match self.choose(watermarks, now_ms) {

@@ -129,7 +129,7 @@ impl<S: BatchLookupServer> Rounds<S> {
             };
 
             if let AttemptError::Later(why) = &attempt_error {
-                self.shared.server.meets(SubtaskStallKind::Server, why.as_str());
+                self.shared.server.report_stall(SubtaskStallKind::Server, why.as_str());
             }
 
             let wait_ms = attempts.failed(None, self.jitter.random());

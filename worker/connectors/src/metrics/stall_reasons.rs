@@ -86,8 +86,7 @@ impl StallReasons {
     }
 
     /// The most severe stall reason, and of equally severe ones the oldest.
-    #[deprecated(note = "RENAME worst most_severe")]
-    pub fn worst(&self) -> Option<SubtaskStall> {
+    pub fn most_severe(&self) -> Option<SubtaskStall> {
         let known = lock(&self.0.known);
         let there = known.met.values().filter(|met| met.gone_ms.is_none()).map(|met| &met.obstacle);
         there.min_by_key(|obstacle| (obstacle.kind, obstacle.since_ms)).cloned()
@@ -97,8 +96,7 @@ impl StallReasons {
 impl StallReporter {
     /// Reports a stall reason, and may be called repeatedly while it lasts. `what` must be understandable to a user who
     /// only knows the table. A message that differs only in its numbers does not count as a change.
-    #[deprecated(note = "RENAME meets report_stall")]
-    pub fn meets(&self, kind: SubtaskStallKind, what: impl Into<String>) {
+    pub fn report_stall(&self, kind: SubtaskStallKind, what: impl Into<String>) {
         let now_ms = self.stall_reasons.now_ms();
         let what = tidy(&self.stall_reasons.0.hidden.hide(&what.into()));
         let mut known = lock(&self.stall_reasons.0.known);
@@ -179,7 +177,7 @@ fn without_digits(text: &str) -> impl Iterator<Item = char> {
 
 impl fmt::Debug for StallReasons {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Obstacles").field(&self.worst()).finish()
+        f.debug_tuple("Obstacles").field(&self.most_severe()).finish()
     }
 }
 
@@ -203,7 +201,7 @@ mod tests {
     }
 
     fn said(stall_reasons: &StallReasons) -> Option<(SubtaskStallKind, String, u64)> {
-        stall_reasons.worst().map(|SubtaskStall { kind, what, since_ms, .. }| (kind, what, since_ms))
+        stall_reasons.most_severe().map(|SubtaskStall { kind, what, since_ms, .. }| (kind, what, since_ms))
     }
 
     #[test]
@@ -211,13 +209,13 @@ mod tests {
         let (stall_reasons, now_ms) = stall_reasons();
         let server = stall_reasons.reporter();
         assert_eq!(said(&stall_reasons), None);
-        server.meets(Server, "broker b:1: no answer in 100 ms");
+        server.report_stall(Server, "broker b:1: no answer in 100 ms");
         now_ms.store(5_000, Ordering::Relaxed);
-        server.meets(Server, "broker b:1: no answer in 250 ms");
+        server.report_stall(Server, "broker b:1: no answer in 250 ms");
         assert_eq!(said(&stall_reasons), Some((Server, "broker b:1: no answer in 100 ms".into(), 1_000)));
-        server.meets(Server, "broker hunter2:1: refused");
+        server.report_stall(Server, "broker hunter2:1: refused");
         assert_eq!(said(&stall_reasons), Some((Server, "broker ***:1: refused".into(), 1_000)));
-        server.meets(Room, "its log is full");
+        server.report_stall(Room, "its log is full");
         assert_eq!(said(&stall_reasons), Some((Room, "its log is full".into(), 5_000)));
         server.clear();
         assert_eq!(said(&stall_reasons), None);
@@ -227,12 +225,12 @@ mod tests {
     fn stall_that_returns_at_once_is_uninterrupted() {
         let (stall_reasons, now_ms) = stall_reasons();
         let server = stall_reasons.reporter();
-        server.meets(Server, "hung up");
+        server.report_stall(Server, "hung up");
         for (away_ms, since_ms) in [(999, 1_000), (1_000, 2_999)] {
             server.clear();
             assert_eq!(said(&stall_reasons), None);
             now_ms.fetch_add(away_ms, Ordering::Relaxed);
-            server.meets(Server, "hung up");
+            server.report_stall(Server, "hung up");
             assert_eq!(said(&stall_reasons), Some((Server, "hung up".into(), since_ms)));
         }
     }
@@ -241,11 +239,11 @@ mod tests {
     fn reporters_are_independent_and_the_worst_reason_wins() {
         let (stall_reasons, now_ms) = stall_reasons();
         let [one, other, disk] = [(); 3].map(|()| stall_reasons.reporter());
-        one.meets(Server, "one");
+        one.report_stall(Server, "one");
         now_ms.store(2_000, Ordering::Relaxed);
-        other.meets(Server, "other");
+        other.report_stall(Server, "other");
         assert_eq!(said(&stall_reasons).expect("the older one").1, "one");
-        disk.meets(Disk, "full");
+        disk.report_stall(Disk, "full");
         assert_eq!(said(&stall_reasons).expect("the disk").1, "full");
         disk.clear();
         one.clear();

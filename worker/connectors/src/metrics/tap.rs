@@ -70,8 +70,7 @@ impl SampleTap {
     }
 
     /// Marks the attached table as one with images. Few of its rows are sampled, with thumbnails or without the images.
-    #[deprecated(note = "RENAME has_images mark_as_image_table")]
-    pub fn has_images(&self, shows_images: bool) {
+    pub fn mark_as_image_table(&self, shows_images: bool) {
         if let Some(table) = lock(&self.table).as_mut() {
             (table.shows_images, table.rows_max, table.first_wanted) =
                 (Some(shows_images), IMAGE_ROWS, table.first_wanted.min(IMAGE_ROWS));
@@ -85,8 +84,7 @@ impl SampleTap {
     }
 
     /// Starts sampling for the next [`RowSample::HEARTBEATS`] heartbeats.
-    #[deprecated(note = "RENAME open start_sampling")]
-    pub fn open(&self, rows: u32) {
+    pub fn start_sampling(&self, rows: u32) {
         if let Some(table) = lock(&self.table).as_mut().filter(|table| table.heartbeats.is_some()) {
             (table.rows_max, table.heartbeats) = (rows.clamp(1, RowSample::ROWS) as usize, Some(RowSample::HEARTBEATS));
             table.rows_max = if table.shows_images.is_some() { IMAGE_ROWS } else { table.rows_max };
@@ -95,22 +93,19 @@ impl SampleTap {
     }
 
     #[inline]
-    #[deprecated(note = "RENAME is_open is_sampling")]
-    pub fn is_open(&self) -> bool {
+    pub fn is_sampling(&self) -> bool {
         CLUSTER && self.is_open.load(Ordering::Relaxed)
     }
 
     #[inline]
-    #[deprecated(note = "RENAME offer sample_batch")]
-    pub fn offer(&self, batch: &RecordBatch) {
-        if self.is_open() {
+    pub fn sample_batch(&self, batch: &RecordBatch) {
+        if self.is_sampling() {
             lock(&self.table).iter_mut().for_each(|table| table.keep(batch));
         }
     }
 
     /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: no source or sink table is attached.
-    #[deprecated(note = "RENAME take take_sample")]
-    pub fn take(&self, bytes_max: usize) -> Option<RowSample> {
+    pub fn take_sample(&self, bytes_max: usize) -> Option<RowSample> {
         let mut guard = lock(&self.table);
         let table = guard.as_mut()?;
         if let Some(heartbeats) = &mut table.heartbeats {
@@ -201,7 +196,7 @@ mod tests {
 
     fn offer(tap: &SampleTap, numbers: Range<i64>) {
         let column = Arc::new(Int64Array::from_iter_values(numbers));
-        tap.offer(&RecordBatch::try_new(schema().to_arrow(), vec![column]).expect("the column fits"));
+        tap.sample_batch(&RecordBatch::try_new(schema().to_arrow(), vec![column]).expect("the column fits"));
     }
 
     fn sample(numbers: impl Iterator<Item = i64>, skipped: u64) -> Option<RowSample> {
@@ -214,9 +209,9 @@ mod tests {
             let tap = SampleTap::default();
             tap.attach(&schema(), false, true);
             (0..1000).step_by(size).for_each(|from| offer(&tap, from..1000.min(from + size as i64)));
-            assert_eq!(tap.take(1 << 20), sample((0..100).chain(900..1000), 800), "batches of {size}");
+            assert_eq!(tap.take_sample(1 << 20), sample((0..100).chain(900..1000), 800), "batches of {size}");
             offer(&tap, 0..3);
-            assert_eq!(tap.take(15), sample(0..2, 1), "the third row has no room");
+            assert_eq!(tap.take_sample(15), sample(0..2, 1), "the third row has no room");
         }
     }
 
@@ -227,21 +222,21 @@ mod tests {
         tap.withhold_columns(vec![0]);
 
         offer(&tap, 7..8);
-        assert_eq!(tap.take(100).expect("attached").rows, [r#"{"n":null}"#]);
+        assert_eq!(tap.take_sample(100).expect("attached").rows, [r#"{"n":null}"#]);
     }
 
     #[test]
     fn tap_closes_without_further_requests() {
         let tap = SampleTap::default();
-        assert_eq!(tap.take(100), None);
+        assert_eq!(tap.take_sample(100), None);
         tap.attach(&schema(), false, false);
         offer(&tap, 0..5);
-        assert_eq!(tap.take(100), sample(0..0, 0));
-        tap.open(2);
+        assert_eq!(tap.take_sample(100), sample(0..0, 0));
+        tap.start_sampling(2);
         for _ in 0..RowSample::HEARTBEATS {
             offer(&tap, 0..5);
-            assert_eq!(tap.take(100), sample(3..5, 3));
+            assert_eq!(tap.take_sample(100), sample(3..5, 3));
         }
-        assert!(!tap.is_open());
+        assert!(!tap.is_sampling());
     }
 }

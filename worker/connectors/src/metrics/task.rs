@@ -19,8 +19,7 @@ thread_local! {
 pub struct TaskThreadGuard(Arc<OperatorMetrics>);
 
 /// Marks this thread as running the task that begins with this operator.
-#[deprecated(note = "RENAME runs_task register_task_thread")]
-pub fn runs_task(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
+pub fn register_task_thread(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
     lock(&first.time.0).turn(Some(Counter::Busy), now());
     TASK.set(Some(first.clone()));
     #[cfg(feature = "vision")]
@@ -56,8 +55,7 @@ impl Drop for TaskThreadGuard {
 
 /// Runs `wait`, and counts its duration as idle or blocked time (`as_what`) of this thread's task. Nested calls count
 /// as the outermost one.
-#[deprecated(note = "RENAME waits measure_wait")]
-pub fn waits<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
+pub fn measure_wait<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
     let task = TASK.with_borrow(Clone::clone).filter(|task| task.time.turn_from_busy(as_what));
     let waited = wait();
     task.inspect(|task| lock(&task.time.0).turn(Some(Counter::Busy), now()));
@@ -65,9 +63,8 @@ pub fn waits<T>(as_what: Counter, wait: impl FnOnce() -> T) -> T {
 }
 
 /// Records the end of a checkpoint phase in this thread's task.
-#[deprecated(note = "RENAME checkpoint_passed end_checkpoint_phase")]
-pub fn checkpoint_passed(epoch: u64, part: Counter) {
-    TASK.with_borrow(|task| task.iter().for_each(|task| task.time.checkpoint_passed(epoch, part)));
+pub fn end_checkpoint_phase(epoch: u64, part: Counter) {
+    TASK.with_borrow(|task| task.iter().for_each(|task| task.time.end_checkpoint_phase(epoch, part)));
 }
 
 /// Measures how long a task is busy, idle or blocked, and how long its checkpoints take. Only the task's first operator
@@ -109,14 +106,12 @@ impl TaskClock {
     }
 
     /// Records that the checkpoint was triggered on this worker.
-    #[deprecated(note = "RENAME checkpoint_triggered record_checkpoint_trigger")]
-    pub fn checkpoint_triggered(&self, epoch: u64) {
+    pub fn record_checkpoint_trigger(&self, epoch: u64) {
         let parts = CounterValues::from_iter([(Counter::Epoch, epoch)]);
         lock(&self.0).checkpoint = Some(Checkpoint { epoch, passed: None, at: now(), parts });
     }
 
-    #[deprecated(note = "RENAME checkpoint_passed end_checkpoint_phase")]
-    pub fn checkpoint_passed(&self, epoch: u64, part: Counter) {
+    pub fn end_checkpoint_phase(&self, epoch: u64, part: Counter) {
         lock(&self.0).passed(epoch, part, now());
     }
 

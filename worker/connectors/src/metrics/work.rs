@@ -18,16 +18,14 @@ pub struct WorkClock(AtomicI64);
 
 impl WorkClock {
     #[inline]
-    #[deprecated(note = "RENAME enter start_timing")]
-    pub fn enter(&self) {
+    pub fn start_timing(&self) {
         if CLUSTER {
             self.add(1 - 2 * now_ns());
         }
     }
 
     #[inline]
-    #[deprecated(note = "RENAME leave stop_timing")]
-    pub fn leave(&self) {
+    pub fn stop_timing(&self) {
         if CLUSTER {
             self.add(2 * now_ns() - 1);
         }
@@ -58,10 +56,10 @@ mod tests {
     #[test]
     fn call_counts_while_it_lasts_and_the_pause_after_it_does_not() {
         let clock = WorkClock::default();
-        clock.enter();
+        clock.start_timing();
         std::thread::sleep(Duration::from_millis(2));
         let during = clock.micros();
-        clock.leave();
+        clock.stop_timing();
         let after = clock.micros();
         std::thread::sleep(Duration::from_millis(1));
         assert!(2000 <= during && during <= after && after == clock.micros(), "{during} {after}");

@@ -275,7 +275,7 @@ impl Connection {
                 return;
             }
 
-            self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
+            self.server.report_stall(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, jitter.random());
             let next = u64::from(failures) + 1;

@@ -141,7 +141,7 @@ impl Publisher {
             }
 
             lock(&outgoing.state).link_error = Some(link_error.words().to_owned());
-            self.server.meets(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
+            self.server.report_stall(SubtaskStallKind::Server, self.dialler.describe_error(attempt, &link_error));
             failures = failures.saturating_add(1);
             let wait_ms = backoff::wait_ms(failures, jitter.random());
 
@@ -422,7 +422,7 @@ impl Publisher {
             let wait_ms = backoff::wait_ms(self.refusals, 1.0);
             self.again_at = Some(Instant::now() + Duration::from_millis(wait_ms));
             tracing::warn!("{}: {what}; it is published again in {wait_ms} ms", self.name);
-            self.server.meets(SubtaskStallKind::Server, format!("MQTT: {what}"));
+            self.server.report_stall(SubtaskStallKind::Server, format!("MQTT: {what}"));
             lock(&self.outgoing.state).link_error = Some(what);
         }
         Event::Declined { pkid }

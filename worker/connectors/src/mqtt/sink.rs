@@ -221,7 +221,7 @@ impl Sink for MqttSinkWriter {
         self.outgoing.check()
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let outgoing = self.outgoing.clone();
         Some(Box::new(move || outgoing.leave()))
     }
@@ -230,7 +230,7 @@ impl Sink for MqttSinkWriter {
         self.bytes
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(&self.rejected)
     }
 }

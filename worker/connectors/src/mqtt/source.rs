@@ -488,7 +488,7 @@ impl Source for MqttSourceReader {
         position::write(&self.job, self.ack, &filters, self.positions(), self.decoder.format.state())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 
@@ -513,7 +513,7 @@ impl Source for MqttSourceReader {
         self.slots.iter().for_each(|slot| slot.ingest.shared.pause());
     }
 
-    fn is_dry(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.odd.refused.is_some() || self.slots.iter().all(MqttSessionSlot::is_dry)
     }
 
@@ -536,7 +536,7 @@ impl Source for MqttSourceReader {
         owed > 0 && self.pressure.wants(owed, now_ms)
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         self.pressure.completed(self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default());
         // An undecodable message fails the job only once a checkpoint includes it. The one just completed may not, so
         // allow another request.
@@ -564,7 +564,7 @@ impl Source for MqttSourceReader {
         Ok(())
     }
 
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         to.set(Counter::Duplicates, self.duplicates);
         to.set(Counter::Tombstones, self.odd.tombstones);
         to.set(Counter::WaitingRows, self.slots.iter().map(MqttSessionSlot::unread).sum());

@@ -114,7 +114,7 @@ fn read(
 
 fn checkpoint(source: &mut MqttSourceReader, epoch: u64) -> Vec<u8> {
     let position = source.snapshot(Epoch(epoch)).expect("it is plain");
-    source.completed(Epoch(epoch)).expect("nothing can fail");
+    source.on_checkpoint_complete(Epoch(epoch)).expect("nothing can fail");
     position
 }
 
@@ -169,11 +169,11 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
         checkpoint(&mut source, epoch);
     }
     assert!(!source.wants_checkpoint(), "another one would not help");
-    let obstacle = place.stall_reasons.worst().expect("people are told");
+    let obstacle = place.stall_reasons.most_severe().expect("people are told");
     assert_eq!((obstacle.kind, obstacle.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     free.store(1 << 30, Ordering::Relaxed);
     assert_eq!(client.next(), ClientPacket::Ack(PUBACK, 2), "on the same connection");
-    assert_eq!(place.stall_reasons.worst(), None);
+    assert_eq!(place.stall_reasons.most_severe(), None);
     client.publish((1, 3, false), "a", &[], "{\"id\":3}");
     assert_eq!(read(&mut source, |_, came| came.ids.len() == 2).ids, [2, 3]);
     assert_eq!(counted(&source)[Counter::ConnectionErrors], 0);
@@ -183,7 +183,7 @@ fn fill_the_disk(retained: usize, checkpoints: u64) {
 fn until_reported(place: &SubtaskContext, unreachable_now: bool) -> Option<SubtaskStall> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let told = place.stall_reasons.worst();
+        let told = place.stall_reasons.most_severe();
         if told.is_some() == unreachable_now {
             return told;
         }
@@ -301,7 +301,7 @@ fn savepoint_resumes_the_session_on_the_same_or_another_worker() {
         assert_eq!([client.next(), client.next()], [ClientPacket::Ack(PUBACK, 1), ClientPacket::Ack(PUBACK, 2)]);
         // Stop the source while an acknowledged message is still unread, and so exists only in the on-disk log.
         old.stop();
-        assert_eq!(read(&mut old, |source, _| source.is_dry()).ids, [2]);
+        assert_eq!(read(&mut old, |source, _| source.is_drained()).ids, [2]);
         let savepoint = checkpoint(&mut old, 1);
         let leaving = std::thread::spawn(move || drop(old));
         assert_eq!(client.next(), ClientPacket::Disconnect(false));
@@ -329,7 +329,7 @@ fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log()
     client.publish((1, 1, false), "a", &[], "{\"id\":1}");
     assert_eq!(read(&mut old, |_, came| !came.ids.is_empty()).ids, [1]);
     old.stop();
-    read(&mut old, |source, _| source.is_dry());
+    read(&mut old, |source, _| source.is_drained());
     let savepoint = checkpoint(&mut old, 1);
     drop((old, client));
     let place = at("new", Some(second.path()));

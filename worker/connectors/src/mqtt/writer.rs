@@ -87,7 +87,7 @@ pub fn run<D: JournalStorage>(
                     IngestAppendResult::Failed(next, error) => {
                         tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
                         broken = true;
-                        disk.meets(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
+                        disk.report_stall(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
                         let outstanding = log.outstanding().clone();
                         if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
                             return;
@@ -98,7 +98,7 @@ pub fn run<D: JournalStorage>(
                 }
             };
 
-            disk.meets(kind, lack.as_str());
+            disk.report_stall(kind, lack.as_str());
             if !shared.short.get() {
                 shared.short.set(true);
                 times_full += 1;

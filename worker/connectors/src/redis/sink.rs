@@ -140,15 +140,15 @@ impl Sink for RedisSinkWriter {
         self.sink.on_clock(now_ms)
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
-        self.sink.interrupt()
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
+        self.sink.interrupt_callback()
     }
 
     fn bytes_written(&self) -> u64 {
         self.sink.bytes_written()
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
-        self.sink.rejected()
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
+        self.sink.rejected_rows()
     }
 }

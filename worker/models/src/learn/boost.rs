@@ -3,7 +3,7 @@
 #[cfg(feature = "boosting")]
 mod multiclass;
 
-use super::labels;
+use super::class_labels;
 use crate::error::{Error, Result};
 use crate::model::{ModelRunner, OnnxGraphWriter, Tensor, TensorValues, TreeNode};
 use ef_proto::plan::LearnerConfig;
@@ -32,7 +32,8 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
 
     let is_worse = match old.filter(|_| held_out > 0) {
         Some(old) => {
-            mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?
+            mean_loss(&ModelRunner::from_learned_file(&file, inputs)?, newest, inputs)?
+                >= mean_loss(old, newest, inputs)?
         }
         None => false,
     };
@@ -85,7 +86,7 @@ pub fn write(learner: &LearnerConfig, trees: &[Vec<TreeNode>], base: f64, inputs
     if learner.classes.is_empty() {
         writer.value()
     } else {
-        writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true)
+        writer.classes(&[0.0, 1.0], &[0.0, 0.0], &class_labels(learner), true)
     }
 }
 

@@ -96,8 +96,12 @@ fn measure_levels(settings: &GuardSettings, rows: &[f32], inputs: usize) -> Site
 
 impl SiteSums {
     /// Summarizes a training window. `base` are the parameters of the site's current version. None if no trees fit the rows.
-    #[deprecated(note = "RENAME of from_training_rows")]
-    pub fn of(learner: &LearnerConfig, rows: &[f32], inputs: usize, base: &[f64]) -> Result<Option<SiteSums>> {
+    pub fn from_training_rows(
+        learner: &LearnerConfig,
+        rows: &[f32],
+        inputs: usize,
+        base: &[f64],
+    ) -> Result<Option<SiteSums>> {
         let mut sums = SiteSums { rows: (rows.len() / (inputs + 1)) as u64, ..SiteSums::default() };
         sums.levels = GuardSettings::new(learner).map(|settings| measure_levels(&settings, rows, inputs));
         sums.labels = LabelTotals::of_rows(learner, rows, inputs);
@@ -145,7 +149,8 @@ impl SiteSums {
         let are_possible = |layout: MomentLayout| {
             values.split_off(..layout.length()).is_some_and(|it| layout.are_possible(it, weight_max))
         };
-        let loads = || ModelRunner::of_learner(&boost::write(learner, &self.trees(1.0), 0.0, inputs), inputs).is_ok();
+        let loads =
+            || ModelRunner::from_learned_file(&boost::write(learner, &self.trees(1.0), 0.0, inputs), inputs).is_ok();
         let is_valid = layouts.into_iter().all(are_possible) && (self.trees.is_empty() || loads());
         if is_valid { Ok(()) } else { Err("no rows can have them") }
     }
@@ -176,8 +181,12 @@ impl SiteTreeNode {
 
 /// Merges checked sums of at least one site. `previous` are the parameters of the last merge. None while the rows make no model,
 /// for example because they have only one class.
-#[deprecated(note = "RENAME merge merge_site_sums")]
-pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], previous: &[f64]) -> Option<MergedModel> {
+pub fn merge_site_sums(
+    learner: &LearnerConfig,
+    sites: &[SiteSums],
+    names: &[String],
+    previous: &[f64],
+) -> Option<MergedModel> {
     let inputs = names.len();
     let rows = sites.iter().map(|site| site.rows as f64).sum::<f64>();
     let values: Vec<&[f64]> = sites.iter().map(|site| &site.values[..]).collect();
@@ -196,7 +205,7 @@ pub fn merge(learner: &LearnerConfig, sites: &[SiteSums], names: &[String], prev
         Mahalanobis => [&[rows, 0.0], &moments()[0][1..]].concat(),
         _ => moments().concat(),
     };
-    Some(MergedModel { file: OnlineLearner::new(learner, inputs).write(&parameters, names)?, parameters })
+    Some(MergedModel { file: OnlineLearner::new(learner, inputs).export_onnx(&parameters, names)?, parameters })
 }
 
 /// The mean of the sites' margins, each weighted by its rows.

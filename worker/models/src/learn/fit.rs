@@ -2,7 +2,7 @@
 
 use super::validation::{HELD_OUT_STRIDE, LabelTotals, ValidationRows, count_rows_max};
 use super::window::TrainingRows;
-use super::{OnlineLearner, boost, diverged, forest, weight};
+use super::{OnlineLearner, boost, divergence_error, forest, weight};
 use crate::error::Result;
 use crate::model::ModelRunner;
 use ef_proto::plan::LearnerConfig;
@@ -99,7 +99,7 @@ fn fit_online(
     let first_validated = rows.len().saturating_sub(count_rows_max(learner, inputs)).max(rows.len() / 2);
 
     let mut online = OnlineLearner::new(learner, inputs);
-    let mut parameters = vec![0.0; online.parameters()];
+    let mut parameters = vec![0.0; online.parameter_count()];
     let mut scores = vec![0.0; learner.classes.len().max(1)];
     let mut row = Vec::new();
     for (position, values) in rows.enumerate() {
@@ -115,7 +115,7 @@ fn fit_online(
         online.learn(&mut parameters, &row[..inputs], row[inputs]);
     }
 
-    online.write(&parameters, names).ok_or_else(diverged)
+    online.export_onnx(&parameters, names).ok_or_else(divergence_error)
 }
 
 /// The candidates of `auto`, with their names.
@@ -146,7 +146,7 @@ fn candidates(auto: &LearnerConfig, inputs: usize) -> Vec<(String, LearnerConfig
 }
 
 fn score_rows(file: &[u8], rows: &[f32], inputs: usize) -> Result<Vec<f64>> {
-    let runner = ModelRunner::of_learner(file, inputs)?;
+    let runner = ModelRunner::from_learned_file(file, inputs)?;
     let mut scores = Vec::new();
     for rows in rows.chunks(256 * (inputs + 1)) {
         let values = rows.chunks_exact(inputs + 1).flat_map(|row| &row[..inputs]);

@@ -3,8 +3,8 @@
 //! The loss is the absolute error of a regression, or the Brier score of a classifier. All evidence is sums over rows, so that
 //! sites can compute it separately.
 
+use super::index_of_highest_score;
 use super::validation::ValidationRows;
-use super::winner;
 
 /// The standard errors by which a version must have a lower loss than the constant.
 const CONSTANT_ERRORS: f64 = 1.0;
@@ -147,7 +147,7 @@ impl GateEvidence {
                     * (probabilities[class] - means[class])
             };
             self.association.add((0..classes).map(compute_product).sum());
-            self.correct_weight += weight * f64::from(winner(probabilities) == label as usize);
+            self.correct_weight += weight * f64::from(index_of_highest_score(probabilities) == label as usize);
         }
     }
 

@@ -171,8 +171,7 @@ impl ItemGraph {
     }
 
     /// Counts a click of a customer with this history, oldest item first, and adds it there. A repeated click changes nothing.
-    #[deprecated(note = "RENAME click record_click")]
-    pub fn click(&mut self, history: &mut Vec<ItemHandle>, key: &[u8]) {
+    pub fn record_click(&mut self, history: &mut Vec<ItemHandle>, key: &[u8]) {
         let number = self.find(key);
         let handle = u64::from(self.generations[number as usize]) << 32 | u64::from(number);
         if history.contains(&handle) {
@@ -205,8 +204,7 @@ impl ItemGraph {
 
     /// Calls `proposed` with the key of each of the best items that are not in the history, the best first. Popular items fill
     /// the list.
-    #[deprecated(note = "RENAME propose propose_items")]
-    pub fn propose(&mut self, history: &[ItemHandle], mut proposed: impl FnMut(&[u8])) {
+    pub fn propose_items(&mut self, history: &[ItemHandle], mut proposed: impl FnMut(&[u8])) {
         self.set_scores(history, f32::NEG_INFINITY);
         let latest = self.latest(history);
         let items = &self.items;

@@ -4,7 +4,7 @@
 //! The first distinct rows become the centres. They may all come from one operating mode, so a row that is far from all
 //! centres replaces one of the two centres that are closest to each other.
 
-use super::{NEVER, dot, winner};
+use super::{NEVER, dot, index_of_highest_score};
 use crate::model::{OnnxGraphWriter, TensorValues};
 
 /// A row starts a new cluster if its squared distance from every centre exceeds this many times the squared distance
@@ -25,7 +25,7 @@ pub fn nearness(clusters: &[f64], row: &[f64], out: &mut [f64]) {
 pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     nearness(clusters, row, scores);
     let length = 1 + row.len();
-    let nearest = winner(scores);
+    let nearest = index_of_highest_score(scores);
     let empty = clusters.chunks_exact(length).position(|cluster| cluster[0] == 0.0);
     let chosen = match empty {
         Some(empty) if scores[nearest] < 0.0 => empty,

@@ -3,7 +3,7 @@
 //! A baseline is a flag, the mean of each input, and the lower triangle of their population covariance. When it stops learning,
 //! the triangle is replaced by its Cholesky factor, and the flag is 1.
 
-use super::{cholesky, dot, winner};
+use super::{cholesky, dot, index_of_highest_score};
 use crate::model::OnnxGraphWriter;
 
 /// The variances are raised by this fraction, so that inputs that move together exactly still have a distance.
@@ -88,7 +88,7 @@ fn distance(baseline: &[f64], row: &[f64], terms: &mut [f64]) -> (f64, usize) {
     let score = (dot(terms, terms) / row.len() as f64).sqrt();
     cholesky::backward(factor, terms);
     terms.iter_mut().zip(deviations()).for_each(|(term, deviation)| *term *= deviation);
-    (score, winner(terms))
+    (score, index_of_highest_score(terms))
 }
 
 /// Exports the baseline as ONNX. The inputs are standardized before they are whitened, so that `f32` suffices for the matrix.

@@ -54,15 +54,13 @@ pub struct OnlineLearner {
 }
 
 /// A classifier's class labels, as stored in its ONNX graph.
-#[deprecated(note = "RENAME labels class_labels")]
-pub fn labels(learner: &LearnerConfig) -> TensorValues {
+pub fn class_labels(learner: &LearnerConfig) -> TensorValues {
     learner.numbered_classes().map_or_else(|| TensorValues::Text(learner.classes.clone()), TensorValues::Int64)
 }
 
 /// The number of values that a model outputs per row: one per class, a single number, the scaled inputs, or a score with the
 /// position of its cause.
-#[deprecated(note = "RENAME width count_scores_per_row")]
-pub fn width(learner: &LearnerConfig, inputs: usize) -> usize {
+pub fn count_scores_per_row(learner: &LearnerConfig, inputs: usize) -> usize {
     match learner.algorithm {
         LearningAlgorithm::StandardScaler => inputs,
         LearningAlgorithm::Mahalanobis => 2,
@@ -71,27 +69,24 @@ pub fn width(learner: &LearnerConfig, inputs: usize) -> usize {
 }
 
 /// The error for parameters that no longer fit into a published model.
-#[deprecated(note = "RENAME diverged divergence_error")]
-pub fn diverged() -> Error {
+pub fn divergence_error() -> Error {
     Error::invalid(
         "the model's parameters have diverged to infinity; lower 'learning-rate' or 'clip', or set 'scale' = 'standard'",
     )
 }
 
 /// The index of the highest score; the first one on a tie.
-#[deprecated(note = "RENAME winner index_of_highest_score")]
-pub fn winner(scores: &[f64]) -> usize {
+pub fn index_of_highest_score(scores: &[f64]) -> usize {
     (1..scores.len()).fold(0, |best, class| if scores[class] > scores[best] { class } else { best })
 }
 
 /// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
-#[deprecated(note = "RENAME loss compute_prediction_loss")]
-pub fn loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> Option<f64> {
+pub fn compute_prediction_loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> Option<f64> {
     Some(match learner.algorithm {
         LearningAlgorithm::StandardScaler => return None,
         _ if learner.has_window() && !learner.algorithm.needs_label() => return None,
         // The loss of k-means is the distance to the nearest centre, and that of a baseline is the score.
-        LearningAlgorithm::KMeans => (-scores[winner(scores)]).sqrt(),
+        LearningAlgorithm::KMeans => (-scores[index_of_highest_score(scores)]).sqrt(),
         _ if learner.classes.is_empty() => (scores[0] - label).abs(),
         _ => 1.0 - scores[label as usize],
     })
@@ -102,7 +97,7 @@ fn dot(left: &[f64], right: &[f64]) -> f64 {
 }
 
 fn softmax(scores: &mut [f64]) {
-    let most = scores[winner(scores)];
+    let most = scores[index_of_highest_score(scores)];
     scores.iter_mut().for_each(|score| *score = (*score - most).exp());
     let sum: f64 = scores.iter().sum();
     scores.iter_mut().for_each(|score| *score /= sum);
@@ -164,14 +159,13 @@ impl OnlineLearner {
             variances_min: is_category.iter().map(|is_category| f64::from(*is_category) * category_variance).collect(),
             is_category,
             scaled: vec![0.0; inputs],
-            scores: vec![0.0; width(learner, inputs)],
+            scores: vec![0.0; count_scores_per_row(learner, inputs)],
             frozen: Vec::new(),
         }
     }
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
-    #[deprecated(note = "RENAME parameters parameter_count")]
-    pub fn parameters(&self) -> usize {
+    pub fn parameter_count(&self) -> usize {
         let inputs = self.inputs;
         let classes = self.scores.len();
         let own = match self.learner.algorithm {
@@ -206,14 +200,12 @@ impl OnlineLearner {
     }
 
     /// Whether the model is a baseline that learns no further rows.
-    #[deprecated(note = "RENAME is_final has_finished_learning")]
-    pub fn is_final(&self, parameters: &[f64]) -> bool {
+    pub fn has_finished_learning(&self, parameters: &[f64]) -> bool {
         self.learner.anomalies.is_some_and(|it| it.adapt == BaselineAdaptation::Never) && self.is_warm(parameters)
     }
 
     /// Whether the model learns a row for which it has predicted these scores.
-    #[deprecated(note = "RENAME learns should_learn_row")]
-    pub fn learns(&self, scores: &[f64]) -> bool {
+    pub fn should_learn_row(&self, scores: &[f64]) -> bool {
         match self.learner.anomalies {
             Some(AnomalySettings { adapt: BaselineAdaptation::Never, .. }) => false,
             Some(AnomalySettings { adapt: BaselineAdaptation::Normal, threshold, .. }) => scores[0] <= threshold,
@@ -259,7 +251,7 @@ impl OnlineLearner {
         let head = self.head();
         if self.learner.algorithm == LearningAlgorithm::Mahalanobis {
             mahalanobis::learn(&mut parameters[head..], row, rows, &mut self.scaled);
-            if self.is_final(parameters) {
+            if self.has_finished_learning(parameters) {
                 mahalanobis::freeze(&mut parameters[head..], self.inputs);
             }
             return;
@@ -286,15 +278,14 @@ impl OnlineLearner {
     }
 
     /// Exports the model, including its scaler, as an ONNX file. `names` are those of the inputs. None if the model has diverged.
-    #[deprecated(note = "RENAME write export_onnx")]
-    pub fn write(&self, parameters: &[f64], names: &[String]) -> Option<Vec<u8>> {
+    pub fn export_onnx(&self, parameters: &[f64], names: &[String]) -> Option<Vec<u8>> {
         // A baseline's parameters are not written as they are, and may be larger.
         if !parameters.iter().all(|value| (*value as f32).is_finite() || self.learner.anomalies.is_some()) {
             return None;
         }
 
         let inputs = self.inputs;
-        let labels = labels(&self.learner);
+        let labels = class_labels(&self.learner);
         let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
         if self.learner.scales {
             let (means, variances) = parameters[1..self.head()].split_at(inputs);

@@ -81,8 +81,7 @@ pub struct VersionStatistics {
 impl PublishTrigger {
     /// Records the class of the row that a classifier passes to [`PublishTrigger::record_learned_row`] next.
     #[inline]
-    #[deprecated(note = "RENAME learns_class record_class")]
-    pub fn learns_class(&mut self, class: f64) {
+    pub fn record_class(&mut self, class: f64) {
         self.sole_class = Some(class).filter(|class| self.rows == 0 || self.sole_class == Some(*class));
     }
 
@@ -92,15 +91,13 @@ impl PublishTrigger {
     }
 
     /// The number of rows still to learn before the first model version. None once a version has been created.
-    #[deprecated(note = "RENAME rows_until_first rows_until_first_version")]
-    pub fn rows_until_first(&self, publish: &PublishPolicy) -> Option<u64> {
+    pub fn rows_until_first_version(&self, publish: &PublishPolicy) -> Option<u64> {
         (self.made_ms == 0).then(|| publish.min_rows.saturating_sub(self.fresh))
     }
 
     /// Records a learned row. `loss` is that of the prediction before learning it.
     #[inline]
-    #[deprecated(note = "RENAME learned record_learned_row")]
-    pub fn learned(&mut self, publish: &PublishPolicy, row: &[f64], loss: Option<f64>) {
+    pub fn record_learned_row(&mut self, publish: &PublishPolicy, row: &[f64], loss: Option<f64>) {
         (self.rows, self.fresh) = (self.rows + 1, self.fresh + 1);
         // Reservoir sampling, with a hash instead of a random number so that a replay samples the same rows.
         if self.fresh <= SAMPLE_ROWS {
@@ -151,8 +148,7 @@ impl PublishTrigger {
     }
 
     /// Returns the reason to publish a model version now, if any.
-    #[deprecated(note = "RENAME due find_due_reason")]
-    pub fn due(&self, publish: &PublishPolicy, now_ms: i64) -> Option<&str> {
+    pub fn find_due_reason(&self, publish: &PublishPolicy, now_ms: i64) -> Option<&str> {
         let has_passed = publish.interval_ms > 0 && now_ms >= self.made_ms.saturating_add_unsigned(publish.interval_ms);
         match self.change.as_str() {
             _ if self.fresh < publish.min_rows || self.knows_one_class() => None,
@@ -173,14 +169,12 @@ impl PublishTrigger {
     }
 
     /// Whether the model has learned anything since the last published version, and can be published.
-    #[deprecated(note = "RENAME has_news has_unpublished_learning")]
-    pub fn has_news(&self) -> bool {
+    pub fn has_unpublished_learning(&self) -> bool {
         (self.fresh > 0 || !self.change.is_empty()) && !self.knows_one_class()
     }
 
     /// Records that a model version is created now and returns its statistics. `names` are the input names.
-    #[deprecated(note = "RENAME make record_new_version")]
-    pub fn make(&mut self, names: &[&str], now_ms: i64) -> VersionStatistics {
+    pub fn record_new_version(&mut self, names: &[&str], now_ms: i64) -> VersionStatistics {
         let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();
         let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);

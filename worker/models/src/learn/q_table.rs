@@ -18,8 +18,7 @@ pub struct QTable {
 }
 
 /// The number of the state that a row describes. None if an input is outside its range.
-#[deprecated(note = "RENAME state_of find_state_index")]
-pub fn state_of(policy: &PolicySettings, row: &[f64]) -> Option<usize> {
+pub fn find_state_index(policy: &PolicySettings, row: &[f64]) -> Option<usize> {
     row.iter().zip(&policy.lowest).zip(&policy.counts).try_fold(0, |state, ((value, lowest), count)| {
         let offset = value - *lowest as f64;
         (0.0..f64::from(*count)).contains(&offset).then(|| state * *count as usize + offset as usize)
@@ -45,8 +44,13 @@ impl QTable {
     }
 
     /// Learns the reward of the last action, if there is one, and returns the next action with its value.
-    #[deprecated(note = "RENAME step learn_and_choose_action")]
-    pub fn step(&mut self, policy: &PolicySettings, rate: f64, state: usize, reward: Option<f64>) -> (u32, f64) {
+    pub fn learn_and_choose_action(
+        &mut self,
+        policy: &PolicySettings,
+        rate: f64,
+        state: usize,
+        reward: Option<f64>,
+    ) -> (u32, f64) {
         if let (Some(last), Some(reward), true) = (self.last.map(|last| last as usize), reward, rate > 0.0) {
             let target = reward + policy.discount * self.value(self.best(policy, state));
             self.values[last] = self.value(last) + rate * (target - self.value(last));

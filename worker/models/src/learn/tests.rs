@@ -40,7 +40,7 @@ fn learner(algorithm: LearningAlgorithm, classes: usize) -> LearnerConfig {
 }
 
 fn learned(online: &mut OnlineLearner, rows: impl Iterator<Item = ([f64; 3], f64)>) -> Vec<f64> {
-    let mut parameters = vec![0.0; online.parameters()];
+    let mut parameters = vec![0.0; online.parameter_count()];
     rows.for_each(|(row, label)| online.learn(&mut parameters, &row, label));
     parameters
 }
@@ -52,13 +52,13 @@ fn published_graph_predicts_like_its_learner() {
         let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
         let mut online = OnlineLearner::new(&learner, 3);
         let parameters = learned(&mut online, (0..3000).map(|at| sample(at, kinds)));
-        let graph = ModelRunner::of_learner(&online.write(&parameters, &[]).unwrap(), 3).unwrap();
-        let (mut scores, mut pairs) = (vec![0.0; width(&learner, 3)], std::collections::BTreeMap::new());
+        let graph = ModelRunner::from_learned_file(&online.export_onnx(&parameters, &[]).unwrap(), 3).unwrap();
+        let (mut scores, mut pairs) = (vec![0.0; count_scores_per_row(&learner, 3)], std::collections::BTreeMap::new());
         for (row, label) in (3000..3200).map(|at| sample(at, kinds)) {
             assert!(online.predict(&parameters, &row, &mut scores));
             let outputs =
                 graph.run(Tensor::new(vec![1, 3], TensorValues::Float32(row.map(|it| it as f32).into()))).unwrap();
-            let said = if classes == 0 { scores[0].round() as usize } else { winner(&scores) };
+            let said = if classes == 0 { scores[0].round() as usize } else { index_of_highest_score(&scores) };
             assert!(classes == 0 || outputs[0].values.int64().unwrap()[0] == said as i64, "{algorithm:?}");
             let theirs = outputs.last().unwrap().values.float64().unwrap();
             let is_near = theirs.iter().zip(&scores).all(|(theirs, ours)| (theirs - ours).abs() < 2e-4);
@@ -97,7 +97,7 @@ fn window_has_the_newest_rows_also_after_its_size_has_changed() {
     let mut window = window::TrainingWindow::default();
     for (row, most) in (0..30).zip([[4; 10], [7; 10], [3; 10]].concat()) {
         window.push(&[f64::from(row)], 0.0, most);
-        let rows: Vec<f32> = window.ordered().into_iter().step_by(2).collect();
+        let rows: Vec<f32> = window.rows_oldest_first().into_iter().step_by(2).collect();
         assert!(
             rows.len() as u64 <= most && rows.iter().rev().zip(0..).all(|(found, age)| *found == (row - age) as f32)
         );
@@ -113,14 +113,14 @@ fn published_trees_predict_like_the_library_for_every_row() {
         let rows: Vec<([f64; 3], f64)> = (0..1500).map(noisy).collect();
         let flat: Vec<f32> =
             rows.iter().flat_map(|(row, label)| row.iter().chain([label])).map(|it| *it as f32).collect();
-        let trees = ModelRunner::of_learner(&boost::fit(&learner, &flat, 3, None).unwrap().unwrap(), 3).unwrap();
+        let trees = ModelRunner::from_learned_file(&boost::fit(&learner, &flat, 3, None).unwrap().unwrap(), 3).unwrap();
         let ours =
             boost::predict(&trees, rows.iter().flat_map(|(row, _)| row.map(|it| it as f32)).collect(), 3).unwrap();
         let columns: Vec<f64> = (0..3).flat_map(|input| rows.iter().map(move |(row, _)| row[input])).collect();
         let booster =
             boost::library::booster(&learner, &columns, &rows.iter().map(|row| row.1).collect::<Vec<_>>()).unwrap();
         let theirs = booster.predict(&perpetual::Matrix::new(&columns, rows.len(), 3), false);
-        for (ours, score) in ours.chunks(width(&learner, 3)).zip(theirs) {
+        for (ours, score) in ours.chunks(count_scores_per_row(&learner, 3)).zip(theirs) {
             let theirs = if classes == 0 { score } else { 1.0 / (1.0 + (-score).exp()) };
             assert!((ours[ours.len() - 1] - theirs).abs() < 1e-5, "{ours:?}, {theirs}");
         }
@@ -135,15 +135,15 @@ fn classifier_has_no_version_before_its_second_class() {
         PublishPolicy { every_ms: None, interval_ms: 1, on_loss: false, on_drift: false, min_rows: 2, action, rollout };
     let mut watch = publish_trigger::PublishTrigger::default();
     for (class, is_due) in [(1.0, false), (1.0, false), (1.0, false), (0.0, true), (0.0, true), (1.0, true)] {
-        watch.learns_class(class);
-        watch.learned(&publish, &[0.0], None);
-        assert_eq!((watch.due(&publish, 10).is_some(), watch.has_news()), (is_due, is_due));
+        watch.record_class(class);
+        watch.record_learned_row(&publish, &[0.0], None);
+        assert_eq!((watch.find_due_reason(&publish, 10).is_some(), watch.has_unpublished_learning()), (is_due, is_due));
     }
     // The state of an earlier release has rows, but no record of their classes.
     let mut restored = publish_trigger::PublishTrigger::default();
-    restored.learned(&publish, &[0.0], None);
-    restored.learns_class(1.0);
-    assert!(restored.has_news());
+    restored.record_learned_row(&publish, &[0.0], None);
+    restored.record_class(1.0);
+    assert!(restored.has_unpublished_learning());
 }
 
 #[test]
@@ -167,11 +167,13 @@ fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
         (0.5, 0.1, 120, Some("`x` has drifted")),
         (0.5, 0.9, 130, Some("its loss has changed")),
     ] {
-        rows.by_ref().take(3000).for_each(|at| watch.learned(&publish, &[offset + pseudo_random(at)], Some(loss)));
-        assert_eq!(watch.due(&publish, now_ms), why);
+        rows.by_ref()
+            .take(3000)
+            .for_each(|at| watch.record_learned_row(&publish, &[offset + pseudo_random(at)], Some(loss)));
+        assert_eq!(watch.find_due_reason(&publish, now_ms), why);
         if why.is_some() {
-            watch.make(&["x"], now_ms);
-            assert_eq!(watch.due(&publish, now_ms + 1000), None, "no rows since");
+            watch.record_new_version(&["x"], now_ms);
+            assert_eq!(watch.find_due_reason(&publish, now_ms + 1000), None, "no rows since");
         }
     }
 }

@@ -35,7 +35,7 @@ impl TrainingWindow {
         let most = rows_max as usize * (row.len() + 1);
         if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
             // The job's SQL was changed to use a training window of another size.
-            let all = self.ordered();
+            let all = self.rows_oldest_first();
             *self = TrainingWindow { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
         }
 
@@ -48,14 +48,12 @@ impl TrainingWindow {
     }
 
     /// Returns the rows, oldest first.
-    #[deprecated(note = "RENAME ordered rows_oldest_first")]
-    pub fn ordered(&self) -> Vec<f32> {
+    pub fn rows_oldest_first(&self) -> Vec<f32> {
         let (newer, older) = self.values.split_at(self.oldest as usize);
         [older, newer].concat()
     }
 
-    #[deprecated(note = "RENAME rows row_count")]
-    pub fn rows(&self, inputs: usize) -> u64 {
+    pub fn row_count(&self, inputs: usize) -> u64 {
         (self.values.len() / (inputs + 1)) as u64
     }
 

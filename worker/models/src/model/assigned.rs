@@ -190,9 +190,10 @@ async fn runner(
 
         let (answer, answered) = oneshot::channel();
         let work = move || {
-            let load = || trial::check(Some(&model), &file).and_then(|_| ModelRunner::of_version(&model, &file));
+            let load =
+                || trial::check(Some(&model), &file).and_then(|_| ModelRunner::from_registry_version(&model, &file));
             // A send error is ignored: the job that asked for the model may have been cancelled meanwhile.
-            let _ = answer.send(shared::find_or(&model, load));
+            let _ = answer.send(shared::find_or_load(&model, load));
             drop((file, turn));
         };
 
@@ -217,7 +218,7 @@ impl OfferedGeneration {
     pub fn versions(&self, operator: OperatorId) -> Result<ActiveModelVersions> {
         let mut versions =
             ActiveModelVersions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
-        versions.switch_at_once()?;
+        versions.switch_without_barrier()?;
         Ok(versions)
     }
 }
@@ -228,8 +229,7 @@ impl ActiveModelVersions {
     }
 
     /// Switches to the set of model versions with the number `generation`, which a checkpoint barrier carries.
-    #[deprecated(note = "RENAME switch switch_to_generation")]
-    pub fn switch(&mut self, generation: u32) -> Result<()> {
+    pub fn switch_to_generation(&mut self, generation: u32) -> Result<()> {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
             let loaded = offered.operators.get(&self.operator).filter(|_| offered.number == generation);
@@ -245,9 +245,8 @@ impl ActiveModelVersions {
     }
 
     /// Switches to the most recently loaded model versions without waiting for a checkpoint barrier.
-    #[deprecated(note = "RENAME switch_at_once switch_without_barrier")]
-    pub fn switch_at_once(&mut self) -> Result<()> {
+    pub fn switch_without_barrier(&mut self) -> Result<()> {
         let generation = lock(&self.offered.0).number;
-        self.switch(generation)
+        self.switch_to_generation(generation)
     }
 }

@@ -76,8 +76,7 @@ impl PatchBackbone {
     }
 
     /// The vectors of an image's patches, one after the other.
-    #[deprecated(note = "RENAME patches compute_patch_vectors")]
-    pub fn patches(&self, image: &RgbImage<'_>) -> Result<Vec<f32>, String> {
+    pub fn compute_patch_vectors(&self, image: &RgbImage<'_>) -> Result<Vec<f32>, String> {
         let outputs = self.model.outputs(image)?;
         let count = self.rows * self.columns;
         let features = outputs[0]
@@ -89,8 +88,7 @@ impl PatchBackbone {
     }
 
     /// The centre of a patch, in shares of the image.
-    #[deprecated(note = "RENAME centre patch_centre")]
-    pub fn centre(&self, patch: usize) -> [f32; 2] {
+    pub fn patch_centre(&self, patch: usize) -> [f32; 2] {
         [
             ((patch % self.columns) as f32 + 0.5) / self.columns as f32,
             ((patch / self.columns) as f32 + 0.5) / self.rows as f32,
@@ -98,8 +96,7 @@ impl PatchBackbone {
     }
 
     /// The file of a version with this memory. Its outputs are `score`, `x` and `y`.
-    #[deprecated(note = "RENAME version build_version_file")]
-    pub fn version(&self, memory: &[f32]) -> Result<Vec<u8>, String> {
+    pub fn build_version_file(&self, memory: &[f32]) -> Result<Vec<u8>, String> {
         let mut written = Vec::new();
         let mut rest = 0..self.file.len();
         let mut graph = Vec::new();
@@ -156,8 +153,8 @@ impl PatchBackbone {
             ),
             floats("norms", &[vectors], memory.chunks_exact(length).map(negated_square).collect()),
             floats("ones", &[length, 1], vec![1.0; length]),
-            floats("xs", &[patches], (0..patches).map(|patch| self.centre(patch)[0]).collect()),
-            floats("ys", &[patches], (0..patches).map(|patch| self.centre(patch)[1]).collect()),
+            floats("xs", &[patches], (0..patches).map(|patch| self.patch_centre(patch)[0]).collect()),
+            floats("ys", &[patches], (0..patches).map(|patch| self.patch_centre(patch)[1]).collect()),
             shape("flat_shape", &[length, patches]),
             shape("pairs_shape", &[1, patches, vectors]),
             shape("row_shape", &[1, 1, patches]),

@@ -149,8 +149,7 @@ fn of_classifier(outputs: &Schema, graph: &ModelGraph, found: &[Tensor]) -> Opti
 }
 
 /// Builds a model's declared output columns from tensors, whose `names` the bindings refer to.
-#[deprecated(note = "RENAME bound_columns build_output_columns")]
-pub fn bound_columns(
+pub fn build_output_columns(
     model: &ModelSpec,
     names: &[&str],
     tensors: &[Tensor],

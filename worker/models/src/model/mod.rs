@@ -64,7 +64,7 @@ mod write;
 pub use assigned::{ActiveModelVersions, LoadedVersions, ModelGeneration, OfferedGeneration};
 #[cfg(feature = "vision")]
 pub use backbone::PatchBackbone;
-pub use binding::bound_columns;
+pub use binding::build_output_columns;
 pub use ef_registry::FILE_BYTES_MAX;
 pub use engine::needs_tract;
 #[cfg(feature = "vision")]

@@ -184,7 +184,7 @@ pub struct ModelPredictions {
 impl ModelRunner {
     /// Loads and warms up the model. Fails if the file is not the one checked at plan time.
     pub fn load(model: &ModelSpec) -> Result<ModelRunner> {
-        let file = ImportedModel::of_plan(model)?.onnx;
+        let file = ImportedModel::from_plan(model)?.onnx;
         let graph =
             steps::graph(Some(model), &file).invalid(|| format!("model `{}`: file `{}`", model.name, model.path))?;
         ModelRunner::of_file(model, graph, &file, false)
@@ -192,8 +192,7 @@ impl ModelRunner {
     }
 
     /// Loads a model version from the registry and binds it to the declared columns.
-    #[deprecated(note = "RENAME of_version from_registry_version")]
-    pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
+    pub fn from_registry_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
         caught(|| {
             let graph = steps::graph(Some(model), file).map_err(|what| format!("the file {what}"))?;
             ModelRunner::of_file(model, graph, file, file.len() > SMALL_FILE_BYTES)
@@ -235,8 +234,7 @@ impl ModelRunner {
     }
 
     /// The library and the device that run the model, for users.
-    #[deprecated(note = "RENAME runtime describe_runtime")]
-    pub fn runtime(&self) -> String {
+    pub fn describe_runtime(&self) -> String {
         #[cfg(feature = "vision")]
         if let Some(images) = &self.images {
             return images.model.description();
@@ -246,15 +244,14 @@ impl ModelRunner {
 
     /// Loads an ONNX file that has `inputs` float inputs and no columns declared in SQL, for [`ModelRunner::run`] and
     /// [`ModelRunner::outputs_of`].
-    #[deprecated(note = "RENAME of_learner from_learned_file")]
-    pub fn of_learner(file: &[u8], inputs: usize) -> Result<ModelRunner> {
+    pub fn from_learned_file(file: &[u8], inputs: usize) -> Result<ModelRunner> {
         ModelRunner::of_columns(file, &vec![String::new(); inputs])
     }
 
     /// Like [`ModelRunner::from_learned_file`], but feeds a graph's named inputs from the columns with those names.
     pub fn of_columns(file: &[u8], columns: &[String]) -> Result<ModelRunner> {
         let inputs = Schema::new(columns.iter().map(|name| Field::new(name, DataType::Float32, false)).collect());
-        ModelRunner::of_version(&without_outputs(inputs), file)
+        ModelRunner::from_registry_version(&without_outputs(inputs), file)
     }
 
     pub(super) fn new(

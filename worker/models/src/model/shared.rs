@@ -20,8 +20,7 @@ pub fn find(model: &ModelSpec) -> Option<Arc<ModelRunner>> {
 }
 
 /// Returns the shared runner, calling `load` if the model is not loaded yet. Blocking.
-#[deprecated(note = "RENAME find_or find_or_load")]
-pub fn find_or(model: &ModelSpec, load: impl FnOnce() -> Result<ModelRunner>) -> Result<Arc<ModelRunner>> {
+pub fn find_or_load(model: &ModelSpec, load: impl FnOnce() -> Result<ModelRunner>) -> Result<Arc<ModelRunner>> {
     if let Some(runner) = find(model) {
         return Ok(runner);
     }

@@ -70,7 +70,7 @@ pub fn main() -> Option<ExitCode> {
 
 fn run(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     match model {
-        Some(model) => ModelRunner::of_version(model, file).map(|_| String::new()),
+        Some(model) => ModelRunner::from_registry_version(model, file).map(|_| String::new()),
         None => signature(file),
     }
 }

@@ -97,7 +97,7 @@ impl<'a> TaskBuilder<'a> {
         let requirements = connector::SinkRequirements::of(&self.plan.config);
         let files = self.downloaded_states.remove(&subtask).unwrap_or_default();
         // If the job's SQL has changed, the stored rows may have columns that the sink no longer needs.
-        let projection = self.transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
+        let projection = self.state_transfer.find_origin(op.id).and_then(|origin| origin.projections.first());
         let restore = SinkRestore { blobs: restored_blobs, permit, files, projection };
 
         match &self.context.stand_ins {
@@ -262,7 +262,7 @@ impl<'a> TaskBuilder<'a> {
         restored: Vec<DownloadedState>,
         operator: &mut dyn StreamOperator,
     ) -> Result<Vec<DownloadedState>> {
-        let Some(origin) = self.transfer.find_origin(op.id) else { return Ok(restored) };
+        let Some(origin) = self.state_transfer.find_origin(op.id) else { return Ok(restored) };
         let Some(mut migration) = StateMigration::new(op, origin, self.plan.max_parallelism)? else {
             return Ok(restored);
         };

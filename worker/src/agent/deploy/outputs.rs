@@ -22,7 +22,7 @@ impl<'a> TaskBuilder<'a> {
         // Every subtask can report why it is stalled, even one without a connector, because the upload of its state can
         // stall.
         let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.create_empty_stall_reasons());
-        let metrics = OperatorMetrics::with(stall_reasons);
+        let metrics = OperatorMetrics::with_stall_reasons(stall_reasons);
         if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
             metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
         }
@@ -57,7 +57,7 @@ impl<'a> TaskBuilder<'a> {
             // only if the coordinator, which receives the samples, is elsewhere.
             let shows_images =
                 image_sources.all(|source| source.constraint.tier.is_none_or(|tier| tier == Tier::Cloud));
-            metrics.tap.has_images(shows_images);
+            metrics.tap.mark_as_image_table(shows_images);
         }
     }
 
@@ -82,7 +82,7 @@ impl<'a> TaskBuilder<'a> {
                 output: edge.output,
                 target,
                 // If a table is read again after a change of the SQL, operators that already have its rows get none.
-                is_muted: self.transfer.rebuild.muted.contains(edge),
+                is_muted: self.state_transfer.rebuild.muted.contains(edge),
             });
         }
 

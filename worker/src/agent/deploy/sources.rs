@@ -125,14 +125,13 @@ impl<'a> TaskBuilder<'a> {
             SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
             _ => true,
         };
-        let is_read_again = self.transfer.rebuild.sources.contains(&id);
+        let is_read_again = self.state_transfer.rebuild.sources.contains(&id);
         source.connector.is_bounded() && (is_read_again || (is_unthrottled && feeds_broadcast_table(self.plan, id)))
     }
 
     /// Creates the tracker that decides when the existing rows of an unbounded broadcast table are read. None unless
     /// the source reads such a table from its beginning.
-    #[deprecated(note = "RENAME begin_table_load create_table_load_tracker")]
-    fn begin_table_load(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
+    fn create_table_load_tracker(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
         let is_new = self.find_restored_state(op.id).is_none();
         if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !feeds_broadcast_table(self.plan, op.id) {
             return None;
@@ -151,7 +150,7 @@ impl<'a> TaskBuilder<'a> {
             for id in self.plan.list_sources_of(table_edge.from).map(|(id, _)| id).chain([table_edge.from]) {
                 if let Some(op) = self.plan.operator(id)
                     && let OperatorKind::Source(source) = &op.kind
-                    && self.begin_table_load(op, source).is_some()
+                    && self.create_table_load_tracker(op, source).is_some()
                 {
                     return true;
                 }
@@ -207,7 +206,7 @@ impl<'a> TaskBuilder<'a> {
                 .skip_replay
                 .clone()
                 .map(|positions| (positions, self.context.id.job.clone())),
-            project: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
+            projection: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
             event_time,
             outputs: self.build_outputs(op, subtask, subtasks)?,
             gate,
@@ -218,8 +217,8 @@ impl<'a> TaskBuilder<'a> {
             awaited_table_copies: Vec::new(),
             outlasts_input: self.plan.feeds_broadcast(op.id),
             defers_checkpoints: self.must_finish_before_checkpoint(op.id, source),
-            table_load: self.begin_table_load(op, source),
-            position_readers,
+            table_load: self.create_table_load_tracker(op, source),
+            sinks_needing_positions: position_readers,
             state: Default::default(),
         })
     }

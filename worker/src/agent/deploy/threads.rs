@@ -5,7 +5,7 @@
 
 use super::{BuiltTask, OperatorFailure, StartedTask, TaskBuilder};
 use crate::error::{Error, ErrorCode, ErrorKind};
-use crate::metrics::{LabelledMetrics, OperatorMetrics, WithheldMessages, runs_task};
+use crate::metrics::{LabelledMetrics, OperatorMetrics, WithheldMessages, register_task_thread};
 use crate::task::{TaskExit, TaskToAgentEvent, run_on_thread};
 use ef_proto::features::Feature;
 use ef_proto::ids::OperatorId;
@@ -44,7 +44,7 @@ impl TaskBuilder<'_> {
         let spawned = thread.spawn(move || {
             crate::resources::prioritize_thread(priority);
             let _span_guard = span.entered();
-            let _running = runs_task(task_metrics);
+            let _running = register_task_thread(task_metrics);
             let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
                 .unwrap_or_else(|payload| TaskExit::Failed(root.operator, error_from_panic(payload.as_ref())));
             // Release the shared resources before `events`: the agent takes the closing of that channel as the end.

@@ -74,8 +74,8 @@ impl HostLoop<'_> {
 
             for labelled in lock(&agent.subtask_metrics).iter() {
                 // A standalone binary (`CLUSTER` is false) samples no rows.
-                let sample = if CLUSTER { labelled.metrics.tap.take(sample_bytes) } else { None };
-                loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.load(id) });
+                let sample = if CLUSTER { labelled.metrics.tap.take_sample(sample_bytes) } else { None };
+                loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.to_subtask_load(id) });
             }
         }
         loads
@@ -85,7 +85,9 @@ impl HostLoop<'_> {
     fn count_sampled_subtasks(&self) -> usize {
         self.agents
             .values()
-            .map(|agent| lock(&agent.subtask_metrics).iter().filter(|labelled| labelled.metrics.tap.is_open()).count())
+            .map(|agent| {
+                lock(&agent.subtask_metrics).iter().filter(|labelled| labelled.metrics.tap.is_sampling()).count()
+            })
             .sum()
     }
 }

@@ -144,7 +144,7 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
     let look = async {
         asked.notified().await;
         done.send(7).expect("it waits");
-        stall_reasons.worst().expect("the stall is reported").what
+        stall_reasons.most_severe().expect("the stall is reported").what
     };
     let (uploaded, stall_message) = tokio::join!(await_reporting_stalls(upload, trouble, &server), look);
     assert_eq!(
@@ -152,7 +152,7 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
         (Ok(7), "the state store does not accept the checkpoint: Connection refused")
     );
     drop(server);
-    assert_eq!(stall_reasons.worst(), None);
+    assert_eq!(stall_reasons.most_severe(), None);
 }
 
 /// Even an operator without a connector can stall, if the checkpoint store is unreachable.
@@ -173,8 +173,8 @@ async fn stall_reason_of_any_operator_keeps_its_start_time() {
     for id in plan.operators.iter().map(|op| op.id) {
         let of = metered.iter().find(|of| of.subtask.operator == id).expect("it runs here");
         let store = of.metrics.stall_reasons.reporter();
-        store.meets(SubtaskStallKind::Server, "away");
-        assert_eq!(of.metrics.stall_reasons.worst().expect("it is met").since_ms, NOW_MS as u64, "{id}");
+        store.report_stall(SubtaskStallKind::Server, "away");
+        assert_eq!(of.metrics.stall_reasons.most_severe().expect("it is met").since_ms, NOW_MS as u64, "{id}");
     }
     agent.commands.send(AgentCommand::Cancel).await.expect("it listens");
     while timeout(SOON, agent.reports.recv()).await.expect("soon") != Some(DeploymentReport::Stopped) {}

@@ -35,7 +35,7 @@ impl DeploymentAgent {
     ) -> Option<DeploymentReport> {
         let copies = self.local_state_copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = snapshot;
+        let SubtaskSnapshot { subtask, blob, staged_files: staged, state_summary: contents, watermark } = snapshot;
         let Some(staged) = staged else {
             let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
@@ -50,7 +50,7 @@ impl DeploymentAgent {
             Some(labelled) => labelled.metrics.stall_reasons.state_store_reporter(),
             None => StallReporter::default(),
         };
-        let root = job.root.clone();
+        let root = job.checkpoint_store.clone();
         let reports = self.reports.clone();
         let origin = UploadOrigin {
             operator: subtask.operator,
@@ -67,7 +67,7 @@ impl DeploymentAgent {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
                     // must know them when the checkpoint completes.
                     if let Some((control, metrics)) = task {
-                        metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
+                        metrics.time.end_checkpoint_phase(epoch.0, Counter::Upload);
                         control.send_control(TaskControlMessage::Uploaded {
                             subtask,
                             sequence,
@@ -109,7 +109,7 @@ pub(super) async fn await_reporting_stalls<T>(
         match last_error() {
             Some(error) => {
                 let reason = format!("the state store does not accept the checkpoint: {error}");
-                stall_reporter.meets(SubtaskStallKind::Server, reason);
+                stall_reporter.report_stall(SubtaskStallKind::Server, reason);
             }
             None => stall_reporter.clear(),
         }

@@ -31,7 +31,7 @@ impl CoordinatorSession {
             }
             HandshakeState::Welcomed => loop {
                 let queued_report = self.outbox.pop_front()?;
-                self.queued.remove(&queued_report);
+                self.reports_in_outbox.remove(&queued_report);
                 // Skip reports that have become obsolete since they were queued.
                 if let Some(report) = self.build_report_message(queued_report) {
                     return Some(report);
@@ -103,7 +103,7 @@ impl CoordinatorSession {
     /// Queues a report for the coordinator. Does nothing while the stream is down, because all reports are resent on
     /// the next stream.
     pub(super) fn queue_report(&mut self, queued_report: QueuedReport) {
-        if self.handshake != HandshakeState::Down && self.queued.insert(queued_report.clone()) {
+        if self.handshake != HandshakeState::Down && self.reports_in_outbox.insert(queued_report.clone()) {
             self.outbox.push_back(queued_report);
         }
     }

@@ -406,7 +406,7 @@ fn drain_ends_when_nothing_can_move_the_tasks() {
     let cancel = [Action::Command { deployment: id(1), command: AgentCommand::Cancel }];
     let draining = |coordinator_drains| {
         let mut talk = SessionFixture::new();
-        talk.session.coordinator_drains = coordinator_drains;
+        talk.session.coordinator_supports_drain = coordinator_drains;
         talk.order(1, deploy());
         let actions = talk.step(Event::Drain { within_ms: 25_000 });
         (talk, actions)

@@ -36,14 +36,11 @@ pub struct MultisetState<V> {
     /// The heap bytes of all entries, maintained incrementally.
     heap_bytes: usize,
     /// The number of distinct values that have rows.
-    #[deprecated(note = "RENAME distinct distinct_count")]
-    distinct: i64,
+    distinct_count: i64,
     /// The wrapping sum of those values, if they are integers or decimals.
-    #[deprecated(note = "RENAME sum distinct_sum")]
-    sum: i128,
+    distinct_sum: i128,
     /// Kept for a large multiset whose results are computed in floating point.
-    #[deprecated(note = "RENAME running running_moments")]
-    running: Option<Box<RunningMoments>>,
+    running_moments: Option<Box<RunningMoments>>,
 }
 
 /// Up to this many distinct values, a floating-point result is computed from all of them.
@@ -97,16 +94,16 @@ impl<V: AccumulatorValue> MultisetState<V> {
     fn add(&mut self, value: V, count_change: i64) {
         let entry_bytes = value.heap_bytes() + std::mem::size_of::<V>() + 16;
         let integer = value.to_i128();
-        let double = self.running.as_ref().map(|running| value.to_f64(&running.ty));
+        let double = self.running_moments.as_ref().map(|running| value.to_f64(&running.ty));
         let previous_count = self.counts.add(value, count_change, V::cmp);
         let new_count = previous_count + count_change;
 
         // 1 if the value got its first row, and -1 if it lost its last one.
         let distinct_change = i64::from(new_count > 0) - i64::from(previous_count > 0);
-        self.distinct += distinct_change;
-        self.sum = self.sum.wrapping_add(integer.wrapping_mul(distinct_change.into()));
+        self.distinct_count += distinct_change;
+        self.distinct_sum = self.distinct_sum.wrapping_add(integer.wrapping_mul(distinct_change.into()));
         if distinct_change != 0
-            && let Some(running) = &mut self.running
+            && let Some(running) = &mut self.running_moments
             && let Some(double) = double
         {
             running.sums.add_or_retract(double, distinct_change as i8);
@@ -153,17 +150,18 @@ impl<V: AccumulatorValue> MultisetState<V> {
 
     /// Starts the running sums when the multiset has become large.
     fn start_running_sums_if_large(&mut self, ty: &DataType) {
-        if self.running.is_none() {
-            self.running = self.exact_sums_if_large(ty).map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums }));
+        if self.running_moments.is_none() {
+            self.running_moments =
+                self.exact_sums_if_large(ty).map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums }));
         }
     }
 
     /// The sums of the distinct values and of their squares. None if the multiset is small enough to scan.
     fn exact_sums_if_large(&self, ty: &DataType) -> Option<ExactMoments<2>> {
-        if self.distinct <= RECOMPUTED_MAX {
+        if self.distinct_count <= RECOMPUTED_MAX {
             return None;
         }
-        if let Some(running) = &self.running {
+        if let Some(running) = &self.running_moments {
             return Some(running.sums.clone());
         }
 
@@ -177,7 +175,7 @@ impl<V: AccumulatorValue> MultisetState<V> {
             Some(sums) => sums.to_sum().sum,
             None => self.iter_distinct_values().map(|value| value.to_f64(ty)).sum(),
         };
-        SumState { sum, count: self.distinct }
+        SumState { sum, count: self.distinct_count }
     }
 
     fn compute_variance_state(&self, ty: &DataType) -> Result<VarianceState> {
@@ -333,8 +331,8 @@ fn sum_distinct_integers<V: AccumulatorValue>(multiset: &MultisetState<V>) -> Re
     // The running sum is exact unless the values are so large that it may have overflowed.
     let extremes =
         multiset.counts.find_value_at_rank(0).map(|(least, _)| least).into_iter().chain(multiset.counts.max_value());
-    if extremes.map(|value| value.to_i128().checked_mul(multiset.distinct.into())).all(|bound| bound.is_some()) {
-        return Ok(SumState { sum: multiset.sum, count: multiset.distinct });
+    if extremes.map(|value| value.to_i128().checked_mul(multiset.distinct_count.into())).all(|bound| bound.is_some()) {
+        return Ok(SumState { sum: multiset.distinct_sum, count: multiset.distinct_count });
     }
     let mut sum = SumState::default();
     multiset.iter_distinct_values().try_for_each(|value| sum.add(value.to_i128()))?;
@@ -362,15 +360,16 @@ mod tests {
             }
             outlier.into_iter().for_each(|value| multiset.add(float_to_ordered_bits(value), 1));
             multiset.start_running_sums_if_large(&ty);
-            running += usize::from(multiset.running.is_some());
+            running += usize::from(multiset.running_moments.is_some());
             let results = |multiset: &MultisetState<i64>| {
                 [
                     multiset.sum_distinct_floats(&ty).sum,
                     multiset.compute_variance_state(&ty).expect("doubles").squared_deviations,
                 ]
             };
-            for (found, expected) in
-                results(&multiset).into_iter().zip(results(&MultisetState { running: None, ..multiset.clone() }))
+            for (found, expected) in results(&multiset)
+                .into_iter()
+                .zip(results(&MultisetState { running_moments: None, ..multiset.clone() }))
             {
                 let is_same = found.to_bits() == expected.to_bits() || (found / expected - 1.0).abs() < 1e-12;
                 assert!(is_same, "step {step}: {found}, expected {expected}");

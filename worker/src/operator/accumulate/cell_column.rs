@@ -45,8 +45,8 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
     fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &AccumulatorColumn<K> =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        for (i, group) in cells.to.iter().enumerate() {
-            let other = &other.cells[cells.from.at(i)];
+        for (i, group) in cells.target_groups.iter().enumerate() {
+            let other = &other.cells[cells.source_groups.row_at(i)];
             // A sliding window undoes an earlier merge when those rows exit it. Testing the constant removes this
             // branch for the state types that cannot subtract.
             if K::Cell::SUBTRACTS && cells.subtracts {

@@ -3,7 +3,7 @@
 use super::numbers::decimal_overflow_error;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, ErrorCode, Result};
-use crate::keys::{as_i64, from_i64};
+use crate::keys::{as_i64, build_column_from_i64};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, Float32Array, Float64Array, Int64Array};
@@ -57,7 +57,7 @@ pub fn build_column_from_integers(ty: &DataType, values: impl Iterator<Item = Op
         DataType::Float32 | DataType::Float64 => {
             build_column_from_doubles(ty, valid.iter().zip(values).map(|(valid, value)| valid.then_some(value as f64)))
         }
-        _ => from_i64(ty, values, Some(valid)),
+        _ => build_column_from_i64(ty, values, Some(valid)),
     }
 }
 

@@ -32,7 +32,7 @@ impl AccumulatorRows<'_> {
     }
 
     pub(super) fn sequence_number(&self, row: usize) -> u64 {
-        self.first_sequence + self.batch_positions.at(row) as u64
+        self.first_sequence + self.batch_positions.row_at(row) as u64
     }
 
     #[inline(always)]

@@ -18,21 +18,19 @@ const NO_SUFFIX: u32 = u32::MAX;
 /// Which states a merge combines: the other accumulator's i-th source group goes into the i-th target group.
 #[derive(Clone, Copy)]
 pub(super) struct MergedCells<'a> {
-    #[deprecated(note = "RENAME to target_groups")]
-    pub to: &'a [u32],
-    #[deprecated(note = "RENAME from source_groups")]
-    pub from: RowSelection<'a>,
+    pub target_groups: &'a [u32],
+    pub source_groups: RowSelection<'a>,
     /// Whether an earlier merge is undone.
     pub subtracts: bool,
 }
 
 impl<'a> MergedCells<'a> {
     fn from_all_groups(to: &'a [u32]) -> MergedCells<'a> {
-        MergedCells { to, from: RowSelection::All(to.len()), subtracts: false }
+        MergedCells { target_groups: to, source_groups: RowSelection::All(to.len()), subtracts: false }
     }
 
     fn from_selected_groups(to: &'a [u32], from: &'a [u32]) -> MergedCells<'a> {
-        MergedCells { to, from: RowSelection::Some(from), subtracts: false }
+        MergedCells { target_groups: to, source_groups: RowSelection::Some(from), subtracts: false }
     }
 }
 

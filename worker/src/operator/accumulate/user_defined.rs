@@ -153,8 +153,8 @@ impl Accumulator for UserDefinedAccumulator {
         let mut queued_groups: Vec<u32> = Vec::new();
         let mut queued_states: Vec<Option<&[u8]>> = Vec::new();
 
-        for (i, group) in cells.to.iter().enumerate() {
-            let Some(other_state) = &other.states[cells.from.at(i)] else { continue };
+        for (i, group) in cells.target_groups.iter().enumerate() {
+            let Some(other_state) = &other.states[cells.source_groups.row_at(i)] else { continue };
             if self.states[*group as usize].is_none() {
                 self.set_state(*group, Some(other_state.clone()));
                 continue;

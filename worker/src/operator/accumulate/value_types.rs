@@ -2,7 +2,7 @@
 //! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
 use crate::error::{Error, ErrorCode, Result};
-use crate::keys::{as_i64, from_i64};
+use crate::keys::{as_i64, build_column_from_i64};
 use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
@@ -110,7 +110,7 @@ impl AccumulatorValue for i64 {
             }
             _ => {
                 let valid = values.iter().map(Option::is_some).collect();
-                from_i64(ty, values.into_iter().map(Option::unwrap_or_default).collect(), Some(valid))?
+                build_column_from_i64(ty, values.into_iter().map(Option::unwrap_or_default).collect(), Some(valid))?
             }
         })
     }

@@ -70,8 +70,7 @@ pub struct RegularJoinOperator {
 /// Once one join input has ended this long ago, the other input's rows are no longer stored, because no new match can
 /// arrive. The delay protects jobs stopped with drain: their inputs all end within seconds, but deliver more rows after
 /// resuming from the savepoint.
-#[deprecated(note = "RENAME SETTLED_MS STORE_AFTER_END_MS")]
-const SETTLED_MS: i64 = 60_000;
+const STORE_AFTER_END_MS: i64 = 60_000;
 
 /// Smaller batches are not deferred, because they take more memory than their stored rows would. Lower in tests.
 const DEFERRED_ROWS_MIN: usize = if cfg!(test) { 2 } else { 256 };
@@ -246,7 +245,7 @@ impl RegularJoinOperator {
 
     /// Whether the rows of this input can no longer be matched, even after a restart.
     fn can_skip_storing(&self, input: usize) -> bool {
-        self.ended_ms[1 - input].is_some_and(|ended_ms| self.now_ms - ended_ms >= SETTLED_MS)
+        self.ended_ms[1 - input].is_some_and(|ended_ms| self.now_ms - ended_ms >= STORE_AFTER_END_MS)
     }
 
     /// Whether a batch of this input can wait in `deferred`: nothing will read, retract or expire its rows.

@@ -50,8 +50,7 @@ pub struct JoinSideState {
     row_format: RowFormat,
     rows_by_slot: Vec<Vec<StoredJoinRow>>,
     /// A hash index that finds a stored row by its key and contents, for retractions. None if the input is append-only.
-    #[deprecated(note = "RENAME index positions_by_content")]
-    index: Option<HashTable<JoinRowPosition>>,
+    positions_by_content: Option<HashTable<JoinRowPosition>>,
     hasher: RandomState,
     /// The (slot, segment) pairs that have changed since the last write. None for the memory backend, which writes all
     /// state at every snapshot.
@@ -67,7 +66,7 @@ impl JoinSideState {
                 .invalid(|| "rows with these columns cannot be stored in a join's state".into())?,
             schema: schema.to_arrow(),
             rows_by_slot: Vec::new(),
-            index: retracting.then(HashTable::new),
+            positions_by_content: retracting.then(HashTable::new),
             hasher: RandomState::default(),
             dirty_segments: None,
             bytes: 0,
@@ -86,7 +85,7 @@ impl JoinSideState {
     pub fn clear(&mut self) {
         self.rows_by_slot = Vec::new();
         self.bytes = 0;
-        self.index = self.index.as_ref().map(|_| HashTable::new());
+        self.positions_by_content = self.positions_by_content.as_ref().map(|_| HashTable::new());
         self.dirty_segments = self.dirty_segments.as_ref().map(|_| HashSet::default());
     }
 
@@ -119,7 +118,7 @@ impl JoinSideState {
         }
 
         self.bytes += row.bytes.len() + ROW_OVERHEAD_BYTES;
-        if let Some(positions) = &mut self.index {
+        if let Some(positions) = &mut self.positions_by_content {
             let hash = self.hasher.hash_one((slot, &row.bytes));
             rows.push(row);
             let rows_by_slot = &self.rows_by_slot;
@@ -134,7 +133,7 @@ impl JoinSideState {
 
     /// Removes one row with these contents, and returns whether there was one.
     pub fn remove_row(&mut self, slot: u32, bytes: &[u8]) -> bool {
-        let Some(positions) = &mut self.index else { return false };
+        let Some(positions) = &mut self.positions_by_content else { return false };
         let hash = self.hasher.hash_one((slot, bytes));
         let found = positions.find_entry(hash, |(row_slot, row_index)| {
             *row_slot == slot && *self.rows_by_slot[slot as usize][*row_index as usize].bytes == *bytes
@@ -151,7 +150,7 @@ impl JoinSideState {
         let rows = &mut self.rows_by_slot[slot as usize];
         let last = rows.len() as u32 - 1;
         if row_index != last
-            && let Some(positions) = &mut self.index
+            && let Some(positions) = &mut self.positions_by_content
         {
             let hash = self.hasher.hash_one((slot, &rows[last as usize].bytes));
             if let Some(position) = positions.find_mut(hash, |position| *position == (slot, last)) {
@@ -194,7 +193,7 @@ impl JoinSideState {
                     row_index += 1;
                     continue;
                 }
-                if let Some(positions) = &mut self.index {
+                if let Some(positions) = &mut self.positions_by_content {
                     let hash = self.hasher.hash_one((slot, &row.bytes));
                     if let Ok(found) = positions.find_entry(hash, |position| *position == (slot, row_index)) {
                         found.remove();
@@ -213,7 +212,7 @@ impl JoinSideState {
 
     pub fn memory_bytes(&self) -> usize {
         let dirty_segments = self.dirty_segments.as_ref().map_or(0, HashSet::allocation_size);
-        let positions = self.index.as_ref().map_or(0, HashTable::allocation_size);
+        let positions = self.positions_by_content.as_ref().map_or(0, HashTable::allocation_size);
         self.bytes + self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty_segments + positions
     }
 

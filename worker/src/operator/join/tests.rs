@@ -132,7 +132,7 @@ fn run(seed: u64, store: StateStoreKind) {
             }
         }
         // Until the other input has settled, batches are deferred.
-        world.now_ms = if over.is_some() && step > 22 { SETTLED_MS } else { 0 };
+        world.now_ms = if over.is_some() && step > 22 { STORE_AFTER_END_MS } else { 0 };
         join.on_batch(input, batch(&rows, retracting[input]), &mut world.scope()).expect("joined");
         match rng.random_range(0..8) {
             0 => {
@@ -175,7 +175,7 @@ fn rows_are_not_stored_after_the_other_input_has_ended() {
         // A job stopped with drain may still resume, so this row must be stored to match the rows that arrive then.
         join.on_batch(0, batch(&[((Some(1), 2), false)], false), &mut world.at(2_000)).expect("joined");
         let rows: Vec<(Pair, bool)> = (0..5000).map(|row| ((Some(row % 1000), row), false)).collect();
-        join.on_batch(0, batch(&rows, false), &mut world.at(1_000 + SETTLED_MS)).expect("joined");
+        join.on_batch(0, batch(&rows, false), &mut world.at(1_000 + STORE_AFTER_END_MS)).expect("joined");
         join.snapshot(&mut world.store).expect("written");
         assert_eq!(world.store.map.len(), 2, "{kind:?}: a row of each input");
     }

@@ -76,7 +76,8 @@ fn find_rejection_reason(
 }
 
 fn score_rows(plan: &Learn, file: &[u8], rows: &ValidationRows) -> Result<Vec<f64>> {
-    ModelRunner::of_version(&ModelRunner::declare_learner_inputs(plan), file)?.score_learner_rows(plan, rows.rows())
+    ModelRunner::from_registry_version(&ModelRunner::declare_learner_inputs(plan), file)?
+        .score_learner_rows(plan, rows.rows())
 }
 
 /// The champion's scores for the rows, without the older ones that it may have memorized.

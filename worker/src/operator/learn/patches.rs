@@ -18,7 +18,7 @@ use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::learn::publish_trigger::PublishTrigger;
 use crate::metrics::OperatorMetrics;
-use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, bound_columns};
+use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, build_output_columns};
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
 use crate::operator::state::AnyKeyedState;
 use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator};
@@ -110,7 +110,7 @@ pub struct PatchMemoryOperator {
 
 fn load_backbone(plan: &plan::Learn) -> Result<PatchBackbone> {
     let path = PatchMemorySettings::parse(&plan.model.name, &plan.model.steps)?.backbone;
-    let file = ImportedModel::of_plan(&ModelSpec { path: path.clone(), ..plan.model.clone() })?.onnx;
+    let file = ImportedModel::from_plan(&ModelSpec { path: path.clone(), ..plan.model.clone() })?.onnx;
     PatchBackbone::new(&plan.model, file).invalid(|| format!("backbone `{path}`"))
 }
 
@@ -168,9 +168,9 @@ impl PatchMemoryOperator {
 
         let slot = state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
         let trigger = &state.entry(slot).trigger;
-        let reason = match trigger.due(publish, context.now_ms) {
+        let reason = match trigger.find_due_reason(publish, context.now_ms) {
             Some(reason) => reason.to_owned(),
-            None if has_input_ended && trigger.has_news() => "its input has ended".to_owned(),
+            None if has_input_ended && trigger.has_unpublished_learning() => "its input has ended".to_owned(),
             None => {
                 state.remove_empty_keys();
                 return Ok(());
@@ -179,7 +179,7 @@ impl PatchMemoryOperator {
 
         if let Some(federation) = plan.at_sites() {
             let columns = state.update_entry(slot, |state| {
-                state.trigger.make(&[], context.now_ms);
+                state.trigger.record_new_version(&[], context.now_ms);
                 summarize_sample(state, backbone, &plan.model.digest, &federation.site)
             });
             context.emit(schema, columns, "a site's vectors")?;
@@ -187,7 +187,7 @@ impl PatchMemoryOperator {
             let (file, statistics) = state.update_entry(slot, |state| {
                 state.memory =
                     state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
-                (backbone.version(&state.memory), state.trigger.make(&[], context.now_ms))
+                (backbone.build_version_file(&state.memory), state.trigger.record_new_version(&[], context.now_ms))
             });
             publisher.add_version(plan, file.map_err(Error::invalid)?, statistics, &reason, context.now_ms)?;
         }
@@ -202,7 +202,7 @@ impl PatchMemoryOperator {
         let PatchMemoryOperator { plan, backbone, state, .. } = self;
         let memory = &state.entry(slot).memory;
         let results = backbone.model.map_images(images, |image| {
-            let patches = backbone.patches(image)?;
+            let patches = backbone.compute_patch_vectors(image)?;
             let farthest =
                 if memory.is_empty() { None } else { Some(farthest_patch(&patches, memory, backbone.length)) };
             Ok((farthest, patches))
@@ -223,13 +223,13 @@ impl PatchMemoryOperator {
             };
 
             scores.push(farthest.map(|(patch, score)| {
-                let [x, y] = backbone.centre(patch);
+                let [x, y] = backbone.patch_centre(patch);
                 [score, x, y]
             }));
             state.update_entry(slot, |state| {
                 state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));
                 if let Some(publish) = &plan.publish {
-                    state.trigger.learned(publish, &[], None);
+                    state.trigger.record_learned_row(publish, &[], None);
                 }
             });
         }
@@ -254,7 +254,8 @@ impl StreamOperator for PatchMemoryOperator {
             Tensor::new(vec![scores.len(), 1], TensorValues::Float32(values))
         });
         let validity = scores.iter().map(Option::is_some).collect();
-        let outputs = bound_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
+        let outputs =
+            build_output_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
         context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 

@@ -75,7 +75,10 @@ impl LearnOperator {
         }
 
         let model = self.models.entry(slot);
-        let is_due = model.watch.as_ref().is_some_and(|trigger| trigger.rows >= publish.min_rows && trigger.has_news());
+        let is_due = model
+            .watch
+            .as_ref()
+            .is_some_and(|trigger| trigger.rows >= publish.min_rows && trigger.has_unpublished_learning());
         if is_due && self.row_trainer.online.is_warm(&model.parameters) {
             let fitted = self.export_online_model(slot)?;
             self.publish_version(slot, Some(fitted), &describe_period(end_ms), end_ms, context.now_ms)?;

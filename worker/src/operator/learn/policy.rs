@@ -7,9 +7,9 @@ use super::rows::{LearnerBatch, TrainingLabel};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::learn::guard::is_register_limit;
-use crate::learn::q_table::{QTable, state_of};
+use crate::learn::q_table::{QTable, find_state_index};
 use crate::metrics::OperatorMetrics;
-use crate::model::{Tensor, TensorValues, bound_columns};
+use crate::model::{Tensor, TensorValues, build_output_columns};
 use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
 use crate::operator::state::AnyKeyedState;
 use crate::operator::{OperatorContext, StreamOperator, key_types};
@@ -116,12 +116,12 @@ impl StreamOperator for QLearningOperator {
             }
 
             if let Some(row) = rows.get_usable_row(row_index)
-                && let Some(state) = state_of(&self.policy, row.inputs)
+                && let Some(state) = find_state_index(&self.policy, row.inputs)
             {
                 let reward = self.extract_usable_reward(row.label);
-                let choice = self
-                    .tables
-                    .update_entry(slot, |table| table.step(&self.policy, self.plan.learner.rate, state, reward));
+                let choice = self.tables.update_entry(slot, |table| {
+                    table.learn_and_choose_action(&self.policy, self.plan.learner.rate, state, reward)
+                });
                 choices.push(Some(choice));
             } else {
                 // This row gets no action, so the next reward must not be credited to the previous one.
@@ -139,7 +139,8 @@ impl StreamOperator for QLearningOperator {
             Tensor::new(vec![row_count], TensorValues::Float64(values)),
         ];
         let validity = choices.iter().map(Option::is_some).collect();
-        let outputs = bound_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
+        let outputs =
+            build_output_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
         context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 

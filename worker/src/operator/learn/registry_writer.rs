@@ -84,7 +84,7 @@ impl RegistryWriter {
         loop {
             match self.try_store(&staged).await {
                 Err(error) if error.code == ErrorCode::Unavailable => {
-                    self.stalls.meets(
+                    self.stalls.report_stall(
                         SubtaskStallKind::Server,
                         format!("the model registry does not accept the version: {error}"),
                     );

@@ -5,8 +5,8 @@
 //! ONNX form. A baseline is an anomaly detector that learns row by row.
 
 use crate::error::Result;
-use crate::learn::{labels, width, winner};
-use crate::model::{ModelRunner, Tensor, TensorValues, bound_columns, numbers};
+use crate::learn::{class_labels, count_scores_per_row, index_of_highest_score};
+use crate::model::{ModelRunner, Tensor, TensorValues, build_output_columns, numbers};
 use crate::operator::window_assign::read_timestamps_as_ms;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -163,7 +163,7 @@ impl LearnerBatch {
     pub fn new(plan: &plan::Learn, batch: &RecordBatch) -> Result<LearnerBatch> {
         let row_count = batch.num_rows();
         let inputs_per_row = plan.columns();
-        let scores_per_row = width(&plan.learner, inputs_per_row);
+        let scores_per_row = count_scores_per_row(&plan.learner, inputs_per_row);
 
         let mut values = vec![0.0; row_count * inputs_per_row];
         for (column, EncodedInput { encoding, offset, .. }) in plan.args.iter().zip(list_encoded_inputs(plan)) {
@@ -264,7 +264,7 @@ impl LearnerBatch {
         if let Some(outputs) = self.graph_outputs
             && outputs.len() >= learner.graph_outputs().len()
         {
-            return bound_columns(&plan.model, learner.graph_outputs(), &outputs, validity);
+            return build_output_columns(&plan.model, learner.graph_outputs(), &outputs, validity);
         }
 
         // No suitable graph has been fitted to the training window yet, so there are no predictions.
@@ -286,18 +286,18 @@ impl LearnerBatch {
         let mut tensors = Vec::new();
         let row_scores = self.scores.chunks_exact(self.scores_per_row);
         if !learner.classes.is_empty() {
-            let winners = Vec::from_iter(row_scores.clone().map(winner));
-            tensors.push(Tensor::new(vec![row_count], labels(learner).pick(&winners)));
+            let winners = Vec::from_iter(row_scores.clone().map(index_of_highest_score));
+            tensors.push(Tensor::new(vec![row_count], class_labels(learner).pick(&winners)));
         }
 
         if learner.algorithm == LearningAlgorithm::KMeans {
             // The scores of k-means are negative squared distances, so the highest belongs to the nearest cluster.
-            let distances = row_scores.map(|scores| scores[winner(scores)].abs().sqrt()).collect();
+            let distances = row_scores.map(|scores| scores[index_of_highest_score(scores)].abs().sqrt()).collect();
             tensors.push(Tensor::new(vec![row_count], TensorValues::Float64(distances)));
         } else {
             tensors.push(Tensor::new(vec![row_count, self.scores_per_row], TensorValues::Float64(self.scores)));
         }
-        bound_columns(&plan.model, learner.graph_outputs(), &tensors, validity)
+        build_output_columns(&plan.model, learner.graph_outputs(), &tensors, validity)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::learn::federated::{MergedModel, SiteSums, merge};
+use crate::learn::federated::{MergedModel, SiteSums, merge_site_sums};
 use crate::learn::publish_trigger::VersionStatistics;
 use crate::learn::site_gate::SiteGate;
 use crate::learn::validation::LabelTotals;
@@ -214,8 +214,11 @@ impl SiteMergeOperator {
         let usual_sites = state.sites.iter().filter(|(site, _)| !state.gate.outlying.contains_key(*site));
         let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode_sums(sums).ok()).collect();
         let rows = sites.iter().map(|site| site.rows).sum();
-        let merged =
-            if rows >= rows_min { merge(learner, &sites, &column_names(&self.plan), &state.parameters) } else { None };
+        let merged = if rows >= rows_min {
+            merge_site_sums(learner, &sites, &column_names(&self.plan), &state.parameters)
+        } else {
+            None
+        };
         if merged.is_none() && has_input_ended {
             tracing::warn!(
                 "no version of model `{}` is published: the sites have too few rows, or one class",

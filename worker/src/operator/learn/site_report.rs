@@ -8,7 +8,7 @@
 use super::rows::column_names;
 use crate::error::Result;
 use crate::learn::boost;
-use crate::learn::federated::{SiteSums, merge};
+use crate::learn::federated::{SiteSums, merge_site_sums};
 use crate::learn::gate::GateEvidence;
 use crate::learn::site_gate::SiteValidation;
 use crate::learn::validation::{HELD_OUT_STRIDE, ValidationRows, count_rows_max};
@@ -46,13 +46,14 @@ impl SiteReport {
         let learner = &self.plan.learner;
         let inputs = self.plan.columns();
         if !learner.has_gate() {
-            return SiteSums::of(learner, &self.rows, inputs, &self.versions.parameters);
+            return SiteSums::from_training_rows(learner, &self.rows, inputs, &self.versions.parameters);
         }
 
         let split = (learner.algorithm == LearningAlgorithm::BoostedTrees).then(|| self.split_rows());
         let fitted_rows = split.as_ref().map_or(&self.rows, |split| &split.fitted);
         let held_out_rows = split.as_ref().map(|split| split.held_out.as_slice());
-        let Some(mut sums) = SiteSums::of(learner, fitted_rows, inputs, &self.versions.parameters)? else {
+        let Some(mut sums) = SiteSums::from_training_rows(learner, fitted_rows, inputs, &self.versions.parameters)?
+        else {
             return Ok(None);
         };
 
@@ -114,12 +115,12 @@ impl SiteReport {
     /// None if its rows alone make no model.
     fn validate_own_model(&self, sums: &SiteSums, held_out_rows: Option<&[f32]>) -> Option<SiteValidation> {
         let inputs = self.plan.columns();
-        let model = merge(&self.plan.learner, std::slice::from_ref(sums), &column_names(&self.plan), &[])?;
+        let model = merge_site_sums(&self.plan.learner, std::slice::from_ref(sums), &column_names(&self.plan), &[])?;
 
         let constant = sums.labels.compute_constant(&self.plan.learner);
         let evidence = self.collect_evidence(held_out_rows, constant, |rows| {
             let values = rows.rows().flat_map(|row| &row[..inputs]).copied().collect();
-            boost::predict(&ModelRunner::of_learner(&model.file, inputs)?, values, inputs)
+            boost::predict(&ModelRunner::from_learned_file(&model.file, inputs)?, values, inputs)
         })?;
 
         // This model is not registered, so it has no version number.

@@ -198,7 +198,7 @@ impl SiteSumsOperator {
     fn start_summing_if_due(&mut self, slot: u32, interval_ms: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
         let state = self.state.entry(slot);
         let learned_rows = state.learned;
-        if state.window.rows(self.plan.columns()) < self.federation.min_rows {
+        if state.window.row_count(self.plan.columns()) < self.federation.min_rows {
             if has_input_ended && learned_rows > 0 {
                 tracing::warn!(
                     "model `{}` gets no sums from here: the {learned_rows} rows are fewer than 'federated.min-rows'",
@@ -232,7 +232,7 @@ impl SiteSumsOperator {
 
         let report = SiteReport {
             plan: self.plan.clone(),
-            rows: state.window.ordered(),
+            rows: state.window.rows_oldest_first(),
             learned_rows,
             new_rows: learned_rows.saturating_sub(state.sent_learned),
             versions: loaded.clone(),
@@ -298,7 +298,7 @@ impl StreamOperator for SiteSumsOperator {
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
-        self.versions.switch(generation)
+        self.versions.switch_to_generation(generation)
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

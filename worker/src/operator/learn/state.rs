@@ -91,7 +91,7 @@ impl LearnedModelState {
     /// The rows for a fit. A window of event time ends at `end_ms`, or with its newest row.
     pub fn training_rows(&self, learner: &LearnerConfig, end_ms: Option<i64>) -> TrainingRows {
         match (&self.window, &self.retraining) {
-            (Some(window), _) => TrainingRows { values: window.ordered(), ..TrainingRows::default() },
+            (Some(window), _) => TrainingRows { values: window.rows_oldest_first(), ..TrainingRows::default() },
             (None, Some(retraining)) => retraining.window.sample(learner, end_ms),
             (None, None) => TrainingRows::default(),
         }

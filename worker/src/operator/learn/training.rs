@@ -10,7 +10,7 @@ use super::state::LearnedModelState;
 use super::warnings::{OutlierCounts, OutlyingSites};
 use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
 use crate::learn::site_levels::SiteScreening;
-use crate::learn::{OnlineLearner, loss};
+use crate::learn::{OnlineLearner, compute_prediction_loss};
 use crate::metrics::OperatorMetrics;
 use arrow_array::{ArrayRef, StringArray};
 use ef_proto::counters::Counter;
@@ -117,7 +117,7 @@ impl RowTrainer {
         }
         if is_fault {
             self.outliers.rows += 1;
-        } else if scores.is_none_or(|scores| self.online.learns(scores)) {
+        } else if scores.is_none_or(|scores| self.online.should_learn_row(scores)) {
             self.learn_row_unless_outlier(model, row, scores);
         }
     }
@@ -200,7 +200,7 @@ impl RowTrainer {
         }
 
         // A model that learns no more needs no guard, so free its memory.
-        if self.online.is_final(&model.parameters) {
+        if self.online.has_finished_learning(&model.parameters) {
             model.guard = OutlierGuard::default();
         }
     }
@@ -226,7 +226,7 @@ impl RowTrainer {
 
         let trigger = model.watch.get_or_insert_default();
         if learner.is_classifier() {
-            trigger.learns_class(row.label);
+            trigger.record_class(row.label);
         }
 
         let mut profiled_values = row.inputs;
@@ -235,7 +235,11 @@ impl RowTrainer {
             self.profiled_values.extend(self.profiled_offsets.iter().map(|offset| row.inputs[*offset]));
             profiled_values = &self.profiled_values;
         }
-        trigger.learned(publish, profiled_values, scores.and_then(|scores| loss(learner, scores, row.label)));
+        trigger.record_learned_row(
+            publish,
+            profiled_values,
+            scores.and_then(|scores| compute_prediction_loss(learner, scores, row.label)),
+        );
     }
 
     pub fn update_metrics(&self, metrics: &OperatorMetrics, held_version: Option<InputWarning>) {

@@ -10,7 +10,7 @@ use super::rows::{column_names, list_scalar_inputs};
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
 use crate::keys::RowSelection;
-use crate::learn::diverged;
+use crate::learn::divergence_error;
 use crate::learn::fit::FittedModel;
 use crate::learn::publish_trigger::{PublishTrigger, VersionStatistics};
 use arrow_array::RecordBatch;
@@ -49,7 +49,7 @@ impl LearnOperator {
 
         let slot = self.find_unkeyed_model_slot(context)?;
         let rows = match &self.models.entry(slot).watch {
-            Some(trigger) => trigger.rows_until_first(&publish),
+            Some(trigger) => trigger.rows_until_first_version(&publish),
             None => Some(publish.min_rows),
         };
         self.models.remove_empty_keys();
@@ -98,8 +98,11 @@ impl LearnOperator {
         }
 
         let due_reason = trigger.and_then(|trigger| self.find_reason_to_publish(trigger, &publish, context.now_ms));
-        let is_triggered =
-            if has_input_ended { trigger.is_some_and(PublishTrigger::has_news) } else { due_reason.is_some() };
+        let is_triggered = if has_input_ended {
+            trigger.is_some_and(PublishTrigger::has_unpublished_learning)
+        } else {
+            due_reason.is_some()
+        };
         let is_due = is_warm && is_triggered;
         let reason = due_reason.as_deref().unwrap_or("its input has ended");
 
@@ -129,19 +132,20 @@ impl LearnOperator {
     }
 
     fn find_reason_to_publish(&self, trigger: &PublishTrigger, publish: &PublishPolicy, now_ms: i64) -> Option<String> {
-        if let Some(reason) = trigger.due(publish, now_ms) {
+        if let Some(reason) = trigger.find_due_reason(publish, now_ms) {
             return Some(reason.to_owned());
         }
 
         let is_held_back = self.publisher.as_ref().is_some_and(|publisher| publisher.describe_held_version().is_some());
-        let should_retry = is_held_back && trigger.is_retry_due(publish) && trigger.has_news();
+        let should_retry = is_held_back && trigger.is_retry_due(publish) && trigger.has_unpublished_learning();
         should_retry.then(|| "its last version was held back".to_owned())
     }
 
     /// Writes the ONNX file of a model that learns row by row, and selects its validation rows.
     pub(super) fn export_online_model(&mut self, slot: u32) -> Result<FittedModel> {
         let parameters = &self.models.entry(slot).parameters;
-        let file = self.row_trainer.online.write(parameters, &column_names(&self.plan)).ok_or_else(diverged)?;
+        let file =
+            self.row_trainer.online.export_onnx(parameters, &column_names(&self.plan)).ok_or_else(divergence_error)?;
 
         let mut fitted = FittedModel { file, compared: Vec::new(), validation: None };
         let learner = &self.plan.learner;
@@ -171,7 +175,7 @@ impl LearnOperator {
         models.update_entry(slot, |model| {
             let names: Vec<&str> = list_scalar_inputs(plan).map(|(name, _)| name).collect();
             let first_version_ms = model.watch.as_deref().and_then(PublishTrigger::find_first_version_ms);
-            let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
+            let statistics = model.watch.get_or_insert_default().record_new_version(&names, now_ms);
             let Some(FittedModel { file, compared, mut validation }) = fitted else { return Ok(()) };
 
             // Earlier versions were fitted to overlapping windows, so they may have memorized some validation rows.

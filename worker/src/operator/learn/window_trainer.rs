@@ -41,7 +41,7 @@ impl WindowTrainer {
         if file.is_empty() {
             self.runner = None;
         } else if self.runner.is_none() {
-            self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.column_names.len())?));
+            self.runner = Some(Arc::new(ModelRunner::from_learned_file(file, self.column_names.len())?));
         }
         Ok(self.runner.clone())
     }

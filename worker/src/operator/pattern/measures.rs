@@ -32,8 +32,7 @@ pub struct PendingMatches {
     /// For each match, the slot of its key.
     slots: Vec<u32>,
     /// For each match, whether its key completed so many at once that it pays to share aggregate state between them.
-    #[deprecated(note = "RENAME is_among_many may_share_state")]
-    is_among_many: Vec<bool>,
+    may_share_state: Vec<bool>,
     /// The copied rows, and the end of each.
     row_bytes: Vec<u8>,
     row_ends: Vec<usize>,
@@ -45,8 +44,7 @@ struct MeasuredItem {
     item: PatternItem,
     accumulators: Option<GroupAccumulators>,
     /// For each match, the copied rows that the item reads: at most one, unless it is an aggregate.
-    #[deprecated(note = "RENAME rows copied_ranges")]
-    rows: Vec<Range<u32>>,
+    copied_ranges: Vec<Range<u32>>,
 }
 
 impl PendingMatches {
@@ -66,7 +64,7 @@ impl PendingMatches {
                 }
                 PatternItemKind::First(_) | PatternItemKind::Last(_) => None,
             };
-            measured_items.push(MeasuredItem { index, item, accumulators, rows: Vec::new() });
+            measured_items.push(MeasuredItem { index, item, accumulators, copied_ranges: Vec::new() });
         }
 
         Ok(PendingMatches {
@@ -75,7 +73,7 @@ impl PendingMatches {
             measured_items,
             row_format: RowFormat::of(&input.fields).invalid(|| CANNOT_READ.into())?,
             slots: Vec::new(),
-            is_among_many: Vec::new(),
+            may_share_state: Vec::new(),
             row_bytes: Vec::new(),
             row_ends: Vec::new(),
         })
@@ -93,7 +91,7 @@ impl PendingMatches {
     pub fn add_completed_matches(&mut self, slot: u32, rows: &PatternRowBuffer, matches: &[MatchPath]) {
         let Some(first_row) = matches.iter().map(|path| path.start).min() else { return };
         self.slots.resize(self.slots.len() + matches.len(), slot);
-        self.is_among_many.resize(self.slots.len(), matches.len() >= MANY_MATCHES);
+        self.may_share_state.resize(self.slots.len(), matches.len() >= MANY_MATCHES);
 
         let first_copy = self.row_ends.len() as u32;
         // Copies a row, and returns the range that contains just the copy's index.
@@ -116,7 +114,7 @@ impl PendingMatches {
         // Converts row numbers to indexes of copies. Valid only if all rows were copied.
         let to_copied_range =
             |rows: Range<u64>| first_copy + (rows.start - first_row) as u32..first_copy + (rows.end - first_row) as u32;
-        for MeasuredItem { item, accumulators, rows, .. } in &mut self.measured_items {
+        for MeasuredItem { item, accumulators, copied_ranges: rows, .. } in &mut self.measured_items {
             rows.extend(matches.iter().map(|path| match path.find_item_row(item, None) {
                 _ if accumulators.is_some() => to_copied_range(path.variable_row_range(item.variable, None)),
                 Some(row) if copies_all => to_copied_range(row..row + 1),
@@ -129,7 +127,7 @@ impl PendingMatches {
     /// Removes all matches, and returns the slots of their keys and a column for each measure.
     pub fn drain_and_evaluate_measures(&mut self, now_ms: i64) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
         let slots = std::mem::take(&mut self.slots);
-        let may_share_state = std::mem::take(&mut self.is_among_many);
+        let may_share_state = std::mem::take(&mut self.may_share_state);
         let bytes = std::mem::take(&mut self.row_bytes);
         let row_ends = std::mem::take(&mut self.row_ends);
 
@@ -138,7 +136,7 @@ impl PendingMatches {
             self.row_format.decode(starts.zip(&row_ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
         let mut values = self.nulls.clone();
 
-        for MeasuredItem { index, item, accumulators, rows } in &mut self.measured_items {
+        for MeasuredItem { index, item, accumulators, copied_ranges: rows } in &mut self.measured_items {
             let rows = std::mem::take(rows);
             values[*index] = match (&item.kind, accumulators) {
                 (PatternItemKind::First(navigation) | PatternItemKind::Last(navigation), _) => {

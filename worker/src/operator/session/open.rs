@@ -26,8 +26,7 @@ const SESSION_TIMES_BYTES: usize = 16;
 pub struct OpenSessionWindow {
     pub start: i64,
     /// The time of the session's last row; the session ends `gap` later.
-    #[deprecated(note = "RENAME last last_row_ms")]
-    pub last: i64,
+    pub last_row_ms: i64,
     pub key: u32,
     /// The next session in the key's unordered linked list.
     pub next: u32,
@@ -40,8 +39,7 @@ pub struct OpenSessionWindow {
 pub struct SessionWindowValues {
     pub gap: i64,
     /// For each key in memory, the head of its linked list of session windows.
-    #[deprecated(note = "RENAME heads first_session_by_key")]
-    pub heads: Vec<u32>,
+    pub first_session_by_key: Vec<u32>,
     pub sessions: Vec<OpenSessionWindow>,
     free_indexes: Vec<u32>,
     aggregates: Vec<AggregateCall>,
@@ -53,8 +51,7 @@ pub struct SessionWindowValues {
     pub next_sequence: u64,
     pub spilled_timers: SpilledSessionTimers,
     /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
-    #[deprecated(note = "RENAME due_by load_only_if_due_by")]
-    pub due_by: Option<i64>,
+    pub load_only_if_due_by: Option<i64>,
 }
 
 /// A session that is ready to fire. The order of the fields is the order of firing.
@@ -80,7 +77,7 @@ impl SessionWindowValues {
     pub fn new(gap: i64, aggregates: &[AggregateCall]) -> Result<SessionWindowValues> {
         Ok(SessionWindowValues {
             gap,
-            heads: Vec::new(),
+            first_session_by_key: Vec::new(),
             sessions: Vec::new(),
             free_indexes: Vec::new(),
             aggregates: aggregates.to_vec(),
@@ -89,12 +86,12 @@ impl SessionWindowValues {
             timer_granularity: (gap / TIMER_TIMES_PER_GAP).max(1),
             next_sequence: 0,
             spilled_timers: SpilledSessionTimers::default(),
-            due_by: None,
+            load_only_if_due_by: None,
         })
     }
 
     pub fn session_end(&self, session: u32) -> i64 {
-        self.sessions[session as usize].last.saturating_add(self.gap)
+        self.sessions[session as usize].last_row_ms.saturating_add(self.gap)
     }
 
     /// The time of the timer for a session window: its end, rounded up to the timer granularity.
@@ -105,12 +102,18 @@ impl SessionWindowValues {
     }
 
     pub fn set_timer(&mut self, session: u32) {
-        let due = self.compute_timer_time(self.sessions[session as usize].last);
+        let due = self.compute_timer_time(self.sessions[session as usize].last_row_ms);
         self.timers.entry(due).or_default().push(session);
     }
 
     fn open_session(&mut self, key: u32, start: i64, last: i64) -> u32 {
-        let session = OpenSessionWindow { start, last, key, next: self.heads[key as usize], is_open: true };
+        let session = OpenSessionWindow {
+            start,
+            last_row_ms: last,
+            key,
+            next: self.first_session_by_key[key as usize],
+            is_open: true,
+        };
         let index = match self.free_indexes.pop() {
             Some(index) => {
                 self.sessions[index as usize] = session;
@@ -123,7 +126,7 @@ impl SessionWindowValues {
         };
 
         self.accumulators.resize(self.sessions.len());
-        self.heads[key as usize] = index;
+        self.first_session_by_key[key as usize] = index;
         self.set_timer(index);
         index
     }
@@ -131,7 +134,7 @@ impl SessionWindowValues {
     /// Removes the session from its key's list.
     fn unlink_session(&mut self, index: u32) {
         let OpenSessionWindow { key, next, .. } = self.sessions[index as usize];
-        let head = &mut self.heads[key as usize];
+        let head = &mut self.first_session_by_key[key as usize];
         if *head == index {
             *head = next;
             return;
@@ -153,11 +156,14 @@ impl SessionWindowValues {
         pending: &mut PendingSessionRows<'_>,
     ) -> Result<Option<u32>> {
         // Fast path: the key has one session, and the row extends it or falls into it.
-        let head = self.heads[key as usize];
+        let head = self.first_session_by_key[key as usize];
         if head != NO_SESSION {
             let session = &mut self.sessions[head as usize];
-            if session.next == NO_SESSION && time >= session.start && time <= session.last.saturating_add(self.gap) {
-                session.last = session.last.max(time);
+            if session.next == NO_SESSION
+                && time >= session.start
+                && time <= session.last_row_ms.saturating_add(self.gap)
+            {
+                session.last_row_ms = session.last_row_ms.max(time);
                 return Ok(Some(head));
             }
         }
@@ -168,12 +174,12 @@ impl SessionWindowValues {
         let mut candidate = head;
         while candidate != NO_SESSION {
             let session = self.sessions[candidate as usize];
-            if time <= session.last.saturating_add(self.gap) && end >= session.start {
+            if time <= session.last_row_ms.saturating_add(self.gap) && end >= session.start {
                 match assigned {
                     None => {
                         let session = &mut self.sessions[candidate as usize];
                         session.start = session.start.min(time);
-                        session.last = session.last.max(time);
+                        session.last_row_ms = session.last_row_ms.max(time);
                         assigned = Some(candidate);
                     }
                     Some(target) => {
@@ -199,10 +205,10 @@ impl SessionWindowValues {
 
     fn merge_sessions(&mut self, target: u32, source: u32) -> Result<()> {
         self.unlink_session(source);
-        let OpenSessionWindow { start, last, .. } = self.sessions[source as usize];
+        let OpenSessionWindow { start, last_row_ms: last, .. } = self.sessions[source as usize];
         let session = &mut self.sessions[target as usize];
         session.start = session.start.min(start);
-        session.last = session.last.max(last);
+        session.last_row_ms = session.last_row_ms.max(last);
         self.sessions[source as usize].is_open = false;
 
         // Two groups of the same accumulator cannot be merged directly, so merge through encoded bytes. That is slower,
@@ -283,7 +289,7 @@ impl SessionWindowValues {
 
     /// The sessions of a key, each with its index.
     fn iter_key_sessions(&self, slot: u32) -> impl Iterator<Item = (u32, OpenSessionWindow)> {
-        let mut next = self.heads[slot as usize];
+        let mut next = self.first_session_by_key[slot as usize];
         std::iter::from_fn(move || {
             if next == NO_SESSION {
                 return None;
@@ -303,7 +309,7 @@ impl SessionWindowValues {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         let due: Vec<i64> =
-            self.iter_key_sessions(slot).map(|(_, session)| self.compute_timer_time(session.last)).collect();
+            self.iter_key_sessions(slot).map(|(_, session)| self.compute_timer_time(session.last_row_ms)).collect();
         due.into_iter().try_for_each(|due| self.spilled_timers.set_timer(store_key, due, store))
     }
 }
@@ -314,14 +320,14 @@ impl KeyedValues for SessionWindowValues {
     const ALWAYS_RECORDS_CHANGE_TIME: bool = false;
 
     fn resize(&mut self, slots: usize) {
-        self.heads.resize(slots, NO_SESSION);
+        self.first_session_by_key.resize(slots, NO_SESSION);
     }
 
     fn encode_slot_value(&self, slot: u32, _changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.iter_key_sessions(slot).count() as u32).to_le_bytes());
         for (_, session) in self.iter_key_sessions(slot) {
             out.extend_from_slice(&session.start.to_le_bytes());
-            out.extend_from_slice(&session.last.to_le_bytes());
+            out.extend_from_slice(&session.last_row_ms.to_le_bytes());
         }
         self.iter_key_sessions(slot).for_each(|(index, _)| self.accumulators.encode_group(index, out));
     }
@@ -337,22 +343,22 @@ impl KeyedValues for SessionWindowValues {
     }
 
     fn should_skip_loading(&self, value: &[u8]) -> Result<bool> {
-        let Some(due_by) = self.due_by else { return Ok(false) };
+        let Some(due_by) = self.load_only_if_due_by else { return Ok(false) };
         Ok(parse_stored_sessions(value)?.times.iter().all(|(_, last)| self.compute_timer_time(*last) > due_by))
     }
 
     fn are_all_keys_in_memory(&self) -> bool {
         // While due keys are being loaded, their timers are already deleted but their sessions are still on disk.
-        self.spilled_timers.is_empty() && self.due_by.is_none()
+        self.spilled_timers.is_empty() && self.load_only_if_due_by.is_none()
     }
 
     fn reset_slot(&mut self, slot: u32) {
-        self.heads[slot as usize] = NO_SESSION;
+        self.first_session_by_key[slot as usize] = NO_SESSION;
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.accumulators = GroupAccumulators::new(&self.aggregates, false)?;
-        self.heads = Vec::new();
+        self.first_session_by_key = Vec::new();
         self.sessions = Vec::new();
         self.free_indexes = Vec::new();
         self.timers = BTreeMap::new();
@@ -361,7 +367,8 @@ impl KeyedValues for SessionWindowValues {
 
     fn memory_bytes(&self) -> usize {
         let timers = (self.sessions.len() + self.timers.len() * 16) * 4;
-        let sessions = self.sessions.capacity() * size_of::<OpenSessionWindow>() + self.heads.capacity() * 4;
+        let sessions =
+            self.sessions.capacity() * size_of::<OpenSessionWindow>() + self.first_session_by_key.capacity() * 4;
         self.accumulators.memory_bytes() + sessions + timers + self.spilled_timers.memory_bytes()
     }
 }

@@ -12,8 +12,7 @@ pub struct EventTimeProgress {
     pub newest_ms: i64,
     pub watermark: i64,
     /// Extrapolates event time from processing time while the input is idle.
-    #[deprecated(note = "RENAME pause idle_clock")]
-    pub pause: IdleEventTime,
+    pub idle_clock: IdleEventTime,
 }
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
@@ -25,12 +24,12 @@ impl EventTimeProgress {
             emitted_until_ms: i64::MIN,
             newest_ms: i64::MIN,
             watermark: i64::MIN,
-            pause: IdleEventTime::default(),
+            idle_clock: IdleEventTime::default(),
         }
     }
 
     pub fn advance_watermark(&mut self, watermark: i64) {
-        self.pause.end_idle_period();
+        self.idle_clock.end_idle_period();
         self.watermark = self.watermark.max(watermark);
         if watermark != END_OF_TIME {
             // A watermark is at least 1 ms behind the newest row.

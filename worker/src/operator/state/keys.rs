@@ -54,12 +54,12 @@ impl KeySlots {
 
     /// The slots of the keys that the last call of `assign_slots` or `assign_slots_to_encoded` added.
     pub fn newly_added_slots(&self) -> impl ExactSizeIterator<Item = u32> {
-        self.table.fresh().iter().map(|(slot, _)| *slot)
+        self.table.newly_added_keys().iter().map(|(slot, _)| *slot)
     }
 
     /// An exclusive upper bound on the slots in use.
     pub fn slot_bound(&self) -> usize {
-        self.table.bound()
+        self.table.group_index_bound()
     }
 
     pub fn len(&self) -> usize {
@@ -68,7 +68,7 @@ impl KeySlots {
 
     /// Returns the keys in these slots as columns.
     pub fn export_key_columns(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.table.export(slots)
+        self.table.build_key_columns(slots)
     }
 
     pub fn encode_key(&self, slot: u32, out: &mut Vec<u8>) {
@@ -76,7 +76,7 @@ impl KeySlots {
     }
 
     pub fn encode_store_key(&self, slot: u32, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key_group(self.table.hash_of(slot), self.max_parallelism).to_be_bytes());
+        out.extend_from_slice(&key_group(self.table.key_hash(slot), self.max_parallelism).to_be_bytes());
         out.extend_from_slice(self.prefix);
         self.table.encode(slot, out);
     }
@@ -92,7 +92,7 @@ impl KeySlots {
 
     /// Returns whether the store may have values for the newly added keys. If so, makes the store ready to be read.
     pub fn prepare_store_lookup(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
-        if !self.has_keys_only_on_disk || self.table.fresh().is_empty() {
+        if !self.has_keys_only_on_disk || self.table.newly_added_keys().is_empty() {
             return Ok(false);
         }
         // Apply pending deletes first, so that removed keys are not read back.

@@ -35,8 +35,7 @@ struct BestRow {
     /// The length of the sort key.
     sort_key_len: u32,
     /// The position of this key's winner in the batch's list of winners, counted from 1. Storing the winner resets it.
-    #[deprecated(note = "RENAME winner winner_position")]
-    winner: Option<NonZeroU32>,
+    winner_position: Option<NonZeroU32>,
 }
 
 impl BestRow {
@@ -65,7 +64,7 @@ struct BestRows {
 
 impl BestRows {
     fn replace_row(&mut self, slot: u32, bytes: Option<&[u8]>, sort_key_len: u32) -> BestRow {
-        let new = BestRow { bytes: bytes.map(Into::into), sort_key_len, winner: None };
+        let new = BestRow { bytes: bytes.map(Into::into), sort_key_len, winner_position: None };
         self.allocated_bytes =
             self.allocated_bytes + new.allocated_bytes() - self.rows[slot as usize].allocated_bytes();
         std::mem::replace(&mut self.rows[slot as usize], new)
@@ -152,8 +151,11 @@ impl BestRowOperator {
             return Vec::new();
         }
 
-        let mut unchanged: Vec<u32> =
-            slots.iter().copied().filter(|slot| self.state.values.rows[*slot as usize].winner.is_none()).collect();
+        let mut unchanged: Vec<u32> = slots
+            .iter()
+            .copied()
+            .filter(|slot| self.state.values.rows[*slot as usize].winner_position.is_none())
+            .collect();
         unchanged.sort_unstable();
         unchanged.dedup();
         unchanged.iter().for_each(|slot| self.state.mark_changed(*slot));
@@ -174,7 +176,7 @@ impl BestRowOperator {
 
             let best = &mut rows[*slot as usize];
             let sort_key = sort_keys.row(row).data();
-            if let Some(position) = best.winner {
+            if let Some(position) = best.winner_position {
                 // An earlier row of the batch has already beaten the stored one.
                 let winner = &mut winners[position.get() as usize - 1];
                 if !new_row_ranks_after_old(self.plan.time, sort_keys.row(*winner as usize).data(), sort_key) {
@@ -182,7 +184,7 @@ impl BestRowOperator {
                 }
             } else if best.sort_key().is_none_or(|stored| !new_row_ranks_after_old(self.plan.time, stored, sort_key)) {
                 winners.push(row as u32);
-                best.winner = NonZeroU32::new(winners.len() as u32);
+                best.winner_position = NonZeroU32::new(winners.len() as u32);
             }
         }
         winners

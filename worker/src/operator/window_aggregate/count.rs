@@ -45,8 +45,10 @@ impl WindowAggregateOperator {
                 if key_windows.len() + slice.keys.len() > EXACT_COUNT_MAX {
                     return None;
                 }
-                key_windows
-                    .extend((0..slice.keys.bound() as u32).map(|key_index| (slice.keys.hash_of(key_index), window)));
+                key_windows.extend(
+                    (0..slice.keys.group_index_bound() as u32)
+                        .map(|key_index| (slice.keys.key_hash(key_index), window)),
+                );
             }
         }
         Some(key_windows)

@@ -19,13 +19,12 @@ pub const DUE_AT_ONCE: i64 = i64::MIN;
 pub struct EarlyFiredWindows {
     pub windows: BTreeSet<TimeSpan>,
     /// No window can fire early before event time reaches this value.
-    #[deprecated(note = "RENAME due next_due_ms")]
-    pub due: i64,
+    pub next_due_ms: i64,
 }
 
 impl Default for EarlyFiredWindows {
     fn default() -> EarlyFiredWindows {
-        EarlyFiredWindows { windows: BTreeSet::new(), due: DUE_AT_ONCE }
+        EarlyFiredWindows { windows: BTreeSet::new(), next_due_ms: DUE_AT_ONCE }
     }
 }
 
@@ -39,7 +38,7 @@ impl EarlyFiredWindows {
 
     /// Makes the windows that include this slice fire again, because it gets new rows.
     pub fn reopen_windows_including(&mut self, slice: TimeSpan, is_sliced: bool) {
-        self.due = DUE_AT_ONCE;
+        self.next_due_ms = DUE_AT_ONCE;
         if !self.windows.is_empty() {
             self.windows.retain(|window| !window.includes_slice(slice, is_sliced));
         }
@@ -55,13 +54,13 @@ impl WindowAggregateOperator {
     /// Fires windows while the input is idle and event time follows the processing clock; see
     /// [`crate::time::IdleEventTime`].
     pub(super) fn fire_windows_while_idle(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        if time < self.early_fired.due {
+        if time < self.early_fired.next_due_ms {
             return Ok(());
         }
 
         // If downstream operators need each result exactly once, this firing is final: rows that arrive for these
         // windows later are dropped as late.
-        if self.pause.feeds_stateful_operator()
+        if self.idle_clock.feeds_stateful_operator()
             && let Some(last_fired_end) = self.fire_ended_windows(time, context)?
         {
             self.progress = self.progress.max(last_fired_end - 1);
@@ -90,7 +89,7 @@ impl WindowAggregateOperator {
             self.early_fired.windows.insert(window);
         }
 
-        self.early_fired.due = next_due;
+        self.early_fired.next_due_ms = next_due;
         Ok(())
     }
 }

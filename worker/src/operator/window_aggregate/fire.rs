@@ -178,7 +178,7 @@ impl WindowAggregateOperator {
     }
 
     fn emit_slice(&self, slice: &SliceState, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
-        let all_groups: Vec<u32> = (0..slice.keys.bound() as u32).collect();
+        let all_groups: Vec<u32> = (0..slice.keys.group_index_bound() as u32).collect();
         self.emit_window(&slice.keys, &slice.accumulators, &all_groups, window, context)
     }
 
@@ -197,7 +197,7 @@ impl WindowAggregateOperator {
         }
 
         for groups in groups.chunks(BATCH_ROWS) {
-            let mut columns = keys.export(groups)?;
+            let mut columns = keys.build_key_columns(groups)?;
             columns.extend(accumulators.build_results_for_percentiles(groups, &self.fractions)?);
             columns.push(self.build_window_bound_column(window.start, groups.len()));
             columns.push(self.build_window_bound_column(window.end, groups.len()));
@@ -239,9 +239,9 @@ impl WindowAggregateOperator {
         slice_end: i64,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let all_groups: Vec<u32> = (0..slice.keys.bound() as u32).collect();
+        let all_groups: Vec<u32> = (0..slice.keys.group_index_bound() as u32).collect();
         for groups in all_groups.chunks(BATCH_ROWS) {
-            let mut columns = slice.keys.export(groups)?;
+            let mut columns = slice.keys.build_key_columns(groups)?;
             columns.extend(slice.accumulators.build_partial_results(groups)?);
 
             // Insert `slice_end` before the last column, the row count.

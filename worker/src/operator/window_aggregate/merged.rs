@@ -91,7 +91,7 @@ impl SliceMergeTable {
 
         // Add the slices that enter. The accumulators need those before the pivot from the newest to the oldest.
         self.register_slice_keys(slices.range_mut(slices_between(merged_until, window.end)))?;
-        self.accumulators.resize(self.keys.bound());
+        self.accumulators.resize(self.keys.group_index_bound());
         for (_, slice) in slices.range(slices_between(merged_until, window.pivot)).rev() {
             self.accumulators.add_slice_before_pivot(&slice.merge_table_groups, &slice.accumulators)?;
         }
@@ -117,13 +117,14 @@ impl SliceMergeTable {
         let mut groups = Vec::new();
         for (_, slice) in entering_slices {
             // A slice only ever appends keys, so the cache covers a prefix of them.
-            let uncached: Vec<u32> = (slice.merge_table_groups.len() as u32..slice.keys.bound() as u32).collect();
+            let uncached: Vec<u32> =
+                (slice.merge_table_groups.len() as u32..slice.keys.group_index_bound() as u32).collect();
             if !uncached.is_empty() {
-                let columns = slice.keys.export(&uncached)?;
+                let columns = slice.keys.build_key_columns(&uncached)?;
                 hash_rows(&columns, &mut hashes)?;
                 self.keys.intern(&columns, &hashes, RowSelection::All(uncached.len()), &mut groups)?;
                 slice.merge_table_groups.extend_from_slice(&groups);
-                self.slice_counts.resize(self.keys.bound(), 0);
+                self.slice_counts.resize(self.keys.group_index_bound(), 0);
             }
 
             slice.merge_table_groups.iter().for_each(|group| self.slice_counts[*group as usize] += 1);
@@ -167,7 +168,7 @@ impl SliceMergeTable {
 
     /// Clears the key table once most of its keys are stale. `live_keys` is the number of keys in the last window.
     pub fn clear_if_mostly_stale(&mut self, live_keys: usize, slices: &mut BTreeMap<TimeSpan, SliceState>) {
-        if self.keys.bound() > 2 * live_keys + STALE_KEYS_MAX {
+        if self.keys.group_index_bound() > 2 * live_keys + STALE_KEYS_MAX {
             self.keys.clear();
             self.slice_counts.clear();
             self.current_window = None;

@@ -55,8 +55,7 @@ const SPARE_SLICES_MAX: usize = 16;
 const NO_TIME_YET: i64 = i64::MIN;
 
 /// The COUNT that is appended to the aggregates of partial results: the number of input rows that they cover.
-#[deprecated(note = "RENAME ROWS ROW_COUNT_CALL")]
-pub const ROWS: AggregateCall = AggregateCall {
+pub const ROW_COUNT_CALL: AggregateCall = AggregateCall {
     own: None,
     function: AggregateFunction::Count,
     arg: None,
@@ -92,8 +91,7 @@ pub struct WindowAggregateOperator {
     must_rewind: bool,
     watermark: i64,
     /// Extrapolates event time from processing time while the input is idle.
-    #[deprecated(note = "RENAME pause idle_clock")]
-    pause: IdleEventTime,
+    idle_clock: IdleEventTime,
     /// Whether the input has just become idle.
     has_become_idle: bool,
     /// Whether the input is idle. Rows can still arrive then, from operators that release them by the clock.
@@ -148,7 +146,7 @@ impl WindowAggregateOperator {
         let key_types = key_types(&plan.keys, input)?;
         let mut plan = plan.clone();
         if plan.phase.is_partial() {
-            plan.aggregates.push(ROWS);
+            plan.aggregates.push(ROW_COUNT_CALL);
         }
 
         let merge_table = SliceMergeTable::new(&key_types, &plan.aggregates)?;
@@ -169,7 +167,7 @@ impl WindowAggregateOperator {
             restored: RestoredProgress::default(),
             must_rewind: false,
             watermark: NO_TIME_YET,
-            pause: IdleEventTime::default(),
+            idle_clock: IdleEventTime::default(),
             has_become_idle: false,
             is_idle: false,
             last_fired_end: None,
@@ -228,7 +226,7 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.pause.end_idle_period();
+        self.idle_clock.end_idle_period();
         self.is_idle = false;
         self.watermark = self.watermark.max(watermark);
 
@@ -279,8 +277,8 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
         let fires_while_idle = !self.uses_processing_time() && !self.plan.phase.is_partial();
-        self.pause.begin_idle_period(if fires_while_idle { since_ms } else { None });
-        self.early_fired.due = early_firing::DUE_AT_ONCE;
+        self.idle_clock.begin_idle_period(if fires_while_idle { since_ms } else { None });
+        self.early_fired.next_due_ms = early_firing::DUE_AT_ONCE;
         self.has_become_idle = true;
         self.is_idle = true;
     }
@@ -295,7 +293,7 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.pause = idle_clock;
+        self.idle_clock = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -308,7 +306,7 @@ impl StreamOperator for WindowAggregateOperator {
             );
         }
 
-        if let Some(time) = self.pause.extrapolate_event_time(self.watermark, context.now_ms) {
+        if let Some(time) = self.idle_clock.extrapolate_event_time(self.watermark, context.now_ms) {
             self.fire_windows_while_idle(self.time_zone.watermark_to_local(time), context)?;
         }
         Ok(())
@@ -319,7 +317,7 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn needs_clock_ticks(&self) -> bool {
-        self.uses_processing_time() || self.pause.is_idle()
+        self.uses_processing_time() || self.idle_clock.is_idle()
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {

@@ -68,10 +68,10 @@ impl WindowAggregateOperator {
     /// The hashes that these keys had in the checkpoint.
     fn hash_stored_keys(&self, keys: &KeyTable, groups: &[u32]) -> Result<Vec<u64>> {
         if self.restored.key_order.is_empty() {
-            return Ok(groups.iter().map(|group| keys.hash_of(*group)).collect());
+            return Ok(groups.iter().map(|group| keys.key_hash(*group)).collect());
         }
 
-        let columns = keys.export(groups)?;
+        let columns = keys.build_key_columns(groups)?;
         let mut stored_columns = columns.clone();
         for (column, position) in columns.into_iter().zip(&self.restored.key_order) {
             stored_columns[*position] = column;

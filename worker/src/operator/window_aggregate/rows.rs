@@ -221,7 +221,7 @@ impl WindowAggregateOperator {
         rows: RowSelection<'_>,
         first_sequence: u64,
     ) -> Result<()> {
-        if self.pause.is_idle() || !self.early_fired.windows.is_empty() {
+        if self.idle_clock.is_idle() || !self.early_fired.windows.is_empty() {
             let is_sliced = self.slicer.is_some();
             self.early_fired.reopen_windows_including(span, is_sliced);
         }

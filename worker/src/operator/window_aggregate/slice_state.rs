@@ -110,7 +110,7 @@ impl SliceState {
         groups: &mut Vec<u32>,
     ) -> Result<()> {
         self.keys.intern(columns, hashes, rows, groups)?;
-        self.accumulators.resize(self.keys.bound());
+        self.accumulators.resize(self.keys.group_index_bound());
         Ok(())
     }
 
@@ -124,7 +124,7 @@ impl SliceState {
     fn grow_flags(&mut self) {
         // A key that is new in memory may still have state in the store, if the slice was spilled.
         let initial_flags = if self.is_spilled { 0 } else { COMPLETE };
-        self.flags.resize(self.keys.bound().max(self.flags.len()), initial_flags);
+        self.flags.resize(self.keys.group_index_bound().max(self.flags.len()), initial_flags);
     }
 
     pub fn clear(&mut self) {
@@ -138,7 +138,7 @@ impl SliceState {
 
     /// Appends the group's store key to `out` and returns its key group.
     fn write_store_key(&self, group: u32, span: TimeSpan, max_parallelism: u16, out: &mut Vec<u8>) -> u16 {
-        let key_group = key_group(self.keys.hash_of(group), max_parallelism);
+        let key_group = key_group(self.keys.key_hash(group), max_parallelism);
         write_store_key_prefix(key_group, span, out);
         self.keys.encode(group, out);
         key_group
@@ -168,7 +168,7 @@ impl SliceState {
     ) -> Result<()> {
         let mut key = Vec::new();
         let mut value = Vec::new();
-        for group in 0..self.keys.bound() as u32 {
+        for group in 0..self.keys.group_index_bound() as u32 {
             key.clear();
             let key_group = self.write_store_key(group, span, max_parallelism, &mut key);
             self.stored_key_groups.insert(key_group);
@@ -187,7 +187,7 @@ impl SliceState {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         let mut dirty_keys = SortedStoreKeys::with_common_byte_range(KEY_GROUP_BYTES..KEY_PREFIX_BYTES);
-        for group in 0..self.keys.bound() as u32 {
+        for group in 0..self.keys.group_index_bound() as u32 {
             if self.flags[group as usize] & DIRTY != 0 {
                 dirty_keys.push(group, |out| {
                     let key_group = self.write_store_key(group, span, max_parallelism, out);
@@ -316,7 +316,7 @@ impl SliceState {
 
         let keys: Vec<&[u8]> = entries.iter().map(|(key, _)| key.as_slice()).collect();
         let groups = self.keys.intern_encoded(&keys, &mut Vec::new())?;
-        self.accumulators.resize(self.keys.bound());
+        self.accumulators.resize(self.keys.group_index_bound());
         self.grow_flags();
 
         let mut max_sequence = 0;

@@ -350,7 +350,10 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
         operator.on_watermark(slice * 10, &mut out.scope()).unwrap();
         // Keys of past windows must not pile up in the table that merges slices: it may hold only a little more than
         // twice a window's `2 * keys` keys.
-        assert!(operator.merge_table.keys.bound() < 6 * keys as usize, "slice {slice}: keys of the past pile up");
+        assert!(
+            operator.merge_table.keys.group_index_bound() < 6 * keys as usize,
+            "slice {slice}: keys of the past pile up"
+        );
     }
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     let mut expected = Vec::new();

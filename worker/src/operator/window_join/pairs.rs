@@ -5,7 +5,7 @@
 
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
-use crate::keys::normal_floats;
+use crate::keys::normalize_floats;
 use crate::operator::OutputCollector;
 use crate::operator::batches::{combine_null_masks, gather_rows};
 use arrow_array::cast::AsArray;
@@ -238,7 +238,7 @@ fn encode_join_keys(
     key_columns: &[usize],
 ) -> Result<Vec<Option<Box<[u8]>>>> {
     let nulls = combine_null_masks(key_columns.iter().map(|column| batch.column(*column)));
-    let columns: Vec<_> = key_columns.iter().map(|column| normal_floats(batch.column(*column))).collect();
+    let columns: Vec<_> = key_columns.iter().map(|column| normalize_floats(batch.column(*column))).collect();
     let encoded = converter.convert_columns(&columns).internal(|| "encoding join keys".into())?;
 
     let keys = (0..encoded.num_rows()).map(|row| {

@@ -77,7 +77,7 @@ impl SourceEventTime {
         let TimeSummary { watermark: mut batch_watermark, oldest_ms, future_rows } =
             summarize_times(evaluator, &times, now_ms);
         let delay_ms = evaluator.watermark_delay_ms();
-        if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_ms, batch_watermark) {
+        if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_row_ms, batch_watermark) {
             *newest_ms = watermark.saturating_add(delay_ms).max(*newest_ms);
         }
 
@@ -85,7 +85,7 @@ impl SourceEventTime {
         if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
             recent_rows.record_batch(rows.num_rows() as u64, oldest_ms, now_ms);
 
-            let oldest_unread_ms = source.and_then(|source| source.least_ahead(partition));
+            let oldest_unread_ms = source.and_then(|source| source.oldest_unread_time_ms(partition));
             let oldest_row_watermark = oldest_ms.map(|oldest_ms| oldest_ms.saturating_sub(delay_ms));
             // Even the oldest row may be too far in the future. `batch_watermark` is then None, and so is the minimum.
             batch_watermark = oldest_unread_ms.or(oldest_row_watermark.min(batch_watermark));

@@ -85,18 +85,15 @@ pub struct SourceEventTime {
     /// Whether the connector closes a partition that is merely idle, and may reopen it without its watermark.
     closes_idle_partitions: bool,
     /// Whether the source's position includes the watermarks of its partitions.
-    #[deprecated(note = "RENAME stores_watermarks source_stores_watermarks")]
-    stores_watermarks: bool,
+    source_stores_watermarks: bool,
     /// False while a bounded source has yet to notify downstream tasks that rows will follow.
     is_announced: bool,
     /// The watermark and the idle status that were last sent downstream.
-    #[deprecated(note = "RENAME watermark sent_watermark")]
-    watermark: i64,
+    sent_watermark: i64,
     is_idle: bool,
     /// The time of the newest row. It is sent as the last watermark before the end, so that operators that fill gaps in
     /// time know where to stop. None if there is no such operator.
-    #[deprecated(note = "RENAME newest_ms newest_row_ms")]
-    newest_ms: Option<i64>,
+    newest_row_ms: Option<i64>,
     /// The output of the current call, which each `on_…` method drains and returns.
     emissions: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is split, each with the watermark to insert there.
@@ -117,11 +114,11 @@ impl SourceEventTime {
         let settling = SettledTimeTracker::new(window_ends.has_time_ordered_operator());
         let newest_ms = window_ends.has_gap_filling_operator().then_some(NO_ROW_YET);
         let watermark = source.watermark.as_ref();
-        let is_bounded = reader.bounded();
+        let is_bounded = reader.is_bounded();
 
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
             WatermarkProgress::LookAhead if is_bounded && window_ends.needs_all_rows() => {
-                let is_fully_prescanned = reader.partition_times().is_some_and(|times| times.sees_ahead());
+                let is_fully_prescanned = reader.partition_times().is_some_and(|times| times.prescans_whole_input());
                 WatermarkPace::LookAhead(RecentRowsWatermark::new(if is_fully_prescanned {
                     RECENT_ROWS_AFTER_PRESCAN
                 } else {
@@ -142,10 +139,10 @@ impl SourceEventTime {
         Ok(SourceEventTime {
             idle_timeout_ms: watermark.and_then(|watermark| watermark.idle_timeout_ms),
             closes_idle_partitions: reader.partition_times().is_some_and(|times| times.closes_idle_partitions()),
-            stores_watermarks: reader.partition_times().is_some_and(|times| !times.closes_idle_partitions()),
+            source_stores_watermarks: reader.partition_times().is_some_and(|times| !times.closes_idle_partitions()),
             parked,
             settling,
-            newest_ms,
+            newest_row_ms: newest_ms,
             ..SourceEventTime::with_pace(pace, evaluator, is_bounded)
         })
     }
@@ -161,11 +158,11 @@ impl SourceEventTime {
             idle_timeout_ms: None,
             are_senders_idle: false,
             closes_idle_partitions: false,
-            stores_watermarks: false,
+            source_stores_watermarks: false,
             is_announced: !is_bounded,
-            watermark: NO_WATERMARK,
+            sent_watermark: NO_WATERMARK,
             is_idle: false,
-            newest_ms: None,
+            newest_row_ms: None,
             emissions: Vec::new(),
             cuts: Vec::new(),
         }
@@ -181,12 +178,13 @@ impl SourceEventTime {
         // The time of the newest row must survive a restart, so it is stored in the form of a watermark. The
         // partitions' watermarks cannot always replace it: a source that stores them itself may end without reopening a
         // partition, and those of a bounded source trail its rows.
-        let newest_ms = self.newest_ms.filter(|ms| *ms > NO_ROW_YET && (self.stores_watermarks || self.is_bounded));
+        let newest_ms =
+            self.newest_row_ms.filter(|ms| *ms > NO_ROW_YET && (self.source_stores_watermarks || self.is_bounded));
         let newest_row_watermark = newest_ms
             .zip(self.time_evaluator.as_ref())
             .map(|(ms, evaluator)| ms.saturating_sub(evaluator.watermark_delay_ms()));
 
-        if self.stores_watermarks {
+        if self.source_stores_watermarks {
             newest_row_watermark
         } else {
             self.partitions.greatest_watermark().max(newest_row_watermark)
@@ -195,7 +193,7 @@ impl SourceEventTime {
 
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest_watermark(if self.stores_watermarks { None } else { watermark });
+        self.partitions.restore_greatest_watermark(if self.source_stores_watermarks { None } else { watermark });
         self.restore_newest_time(watermark);
     }
 
@@ -207,7 +205,7 @@ impl SourceEventTime {
     /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
     pub fn restore_newest_time(&mut self, watermark: Option<i64>) {
         let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
-        if let Some(newest_ms) = &mut self.newest_ms
+        if let Some(newest_ms) = &mut self.newest_row_ms
             && let Some(watermark) = watermark
             && let Some(evaluator) = &self.time_evaluator
         {
@@ -233,7 +231,7 @@ impl SourceEventTime {
     /// Lets the source pre-scan part of its input. Returns true when the scan is complete.
     pub fn continue_prescan(&mut self, source: &mut dyn Source, now_ms: i64) -> Result<bool> {
         match (&mut self.time_evaluator, source.partition_times()) {
-            (Some(evaluator), Some(source)) => source.look_ahead(&mut PrescanTimeEvaluator { evaluator, now_ms }),
+            (Some(evaluator), Some(source)) => source.continue_prescan(&mut PrescanTimeEvaluator { evaluator, now_ms }),
             _ => Ok(true),
         }
     }
@@ -327,7 +325,7 @@ impl SourceEventTime {
     /// Must be called every few milliseconds.
     pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
         // A source that always has rows never sees an empty poll, so a stalled watermark also counts as settled.
-        if !self.is_bounded && self.settling.is_watermark_stalled(self.watermark, now_ms) {
+        if !self.is_bounded && self.settling.track_watermark_and_check_stalled(self.sent_watermark, now_ms) {
             self.emit_settled_if_due();
         }
         self.emissions.drain(..)
@@ -339,9 +337,9 @@ impl SourceEventTime {
 
         // Operators that fill gaps, here or at the parent site, take the last finite watermark as the newest row's
         // time.
-        if let Some(newest_ms) = self.newest_ms {
+        if let Some(newest_ms) = self.newest_row_ms {
             let last_watermark = newest_ms.max(self.partitions.greatest_watermark().unwrap_or(NO_WATERMARK));
-            if last_watermark > self.watermark {
+            if last_watermark > self.sent_watermark {
                 self.emit_watermark(last_watermark);
             }
         }
@@ -365,7 +363,7 @@ impl SourceEventTime {
     fn open_partition(&mut self, partition: usize, source: Option<&dyn PartitionTimes>) {
         let initial_watermark = source.and_then(|source| match self.pace {
             WatermarkPace::ByRow(_) => source.restored_watermark(partition),
-            WatermarkPace::LookAhead(_) => source.least_ahead(partition),
+            WatermarkPace::LookAhead(_) => source.oldest_unread_time_ms(partition),
             WatermarkPace::AtEnd => None,
         });
         if matches!(self.pace, WatermarkPace::ByRow(_)) {
@@ -394,7 +392,7 @@ impl SourceEventTime {
     /// Emits the held-back rows that are late at `watermark`. Each is preceded by the watermark that makes it late.
     fn release_parked_rows(&mut self, watermark: i64) {
         while let Some((awaited_watermark, rows)) = self.parked.pop_due_rows(watermark) {
-            if awaited_watermark > self.watermark {
+            if awaited_watermark > self.sent_watermark {
                 self.emit_watermark(awaited_watermark);
             }
             self.emissions.push(SourceEmission::Rows(rows));
@@ -426,7 +424,7 @@ impl SourceEventTime {
 
     fn emit_watermark(&mut self, watermark: i64) {
         self.settling.record_activity();
-        self.watermark = watermark;
+        self.sent_watermark = watermark;
         self.is_idle = false;
         self.emissions.push(SourceEmission::Watermark(watermark));
     }
@@ -434,8 +432,8 @@ impl SourceEventTime {
     /// Reports downstream that the source has nothing more to read for now, unless that is already known. An idle
     /// source does not report it, because any message would make downstream tasks wait for this source again.
     fn emit_settled_if_due(&mut self) {
-        if !self.is_idle && self.settling.should_report_settled(self.watermark) {
-            self.emissions.push(SourceEmission::Settled(self.watermark));
+        if !self.is_idle && self.settling.claim_settled_report(self.sent_watermark) {
+            self.emissions.push(SourceEmission::Settled(self.sent_watermark));
         }
     }
 }

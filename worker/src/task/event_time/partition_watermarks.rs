@@ -28,8 +28,7 @@ pub struct PartitionWatermarks {
     /// The wait clock at the last rows from any partition.
     last_rows_at: u64,
     /// For each partition, the wait clock at its last rows. None if it is closed or has timed out.
-    #[deprecated(note = "RENAME active_at last_active_at")]
-    active_at: Vec<Option<u64>>,
+    last_active_at: Vec<Option<u64>>,
     /// The wait clock when the last active partition timed out or was closed.
     all_idle_since: Option<u64>,
     /// The greatest watermark before a restart. Event time advances to it when all partitions are idle, as it would
@@ -78,13 +77,13 @@ impl PartitionWatermarks {
     pub fn open_partition(&mut self, partition: usize) {
         self.merger.open_channel(partition);
         self.watermarks.resize(self.watermarks.len().max(partition + 1), NO_WATERMARK);
-        self.active_at.resize(self.watermarks.len(), None);
+        self.last_active_at.resize(self.watermarks.len(), None);
         self.future_rows.resize(self.watermarks.len(), 0);
 
         self.watermarks[partition] = NO_WATERMARK;
         self.future_rows[partition] = 0;
         self.all_idle_since = None;
-        self.active_at[partition] = Some(self.waited_ms);
+        self.last_active_at[partition] = Some(self.waited_ms);
     }
 
     /// Opens a partition with a restored watermark.
@@ -97,7 +96,7 @@ impl PartitionWatermarks {
 
     pub fn close_partition(&mut self, partition: usize) -> WatermarkChange {
         self.watermarks[partition] = END_OF_TIME;
-        self.active_at[partition] = None;
+        self.last_active_at[partition] = None;
         self.merger.close_channel(partition)
     }
 
@@ -120,7 +119,7 @@ impl PartitionWatermarks {
     /// Records that the partition had rows, even if they do not advance its watermark.
     pub fn record_activity(&mut self, partition: usize) {
         self.last_rows_at = self.waited_ms;
-        self.active_at[partition] = Some(self.waited_ms);
+        self.last_active_at[partition] = Some(self.waited_ms);
     }
 
     pub fn advance_watermark(&mut self, partition: usize, watermark: i64) -> WatermarkChange {
@@ -163,13 +162,13 @@ impl PartitionWatermarks {
     /// Marks partitions as idle after the timeout without rows, and likewise a source without partitions. Must be
     /// called until it returns `WatermarkChange::None`.
     pub fn apply_idle_timeout(&mut self, timeout_ms: u64) -> WatermarkChange {
-        for partition in 0..self.active_at.len() {
-            let Some(active_at) = self.active_at[partition] else { continue };
+        for partition in 0..self.last_active_at.len() {
+            let Some(active_at) = self.last_active_at[partition] else { continue };
             if self.waited_ms - active_at < timeout_ms {
                 continue;
             }
 
-            self.active_at[partition] = None;
+            self.last_active_at[partition] = None;
             // When all partitions are idle, the merger advances to the greatest watermark. Give the last one the
             // watermark from before the restart, so that it counts too.
             if let Some(restored) = self.restored_watermark
@@ -194,7 +193,7 @@ impl PartitionWatermarks {
     }
 
     fn has_active_partition(&self) -> bool {
-        self.active_at.iter().any(Option::is_some)
+        self.last_active_at.iter().any(Option::is_some)
     }
 }
 

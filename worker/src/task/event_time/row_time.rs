@@ -166,7 +166,7 @@ pub struct PrescanTimeEvaluator<'a> {
 }
 
 impl EventTimeExtractor for PrescanTimeEvaluator<'_> {
-    fn of(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>> {
+    fn extract_event_times(&mut self, batch: &RecordBatch) -> Result<Vec<Option<i64>>> {
         let times = self.evaluator.evaluate_event_times(batch, &EvalContext::at(self.now_ms))?;
         Ok(self.evaluator.convert_times_to_ms(&times))
     }

@@ -36,8 +36,7 @@ impl SettledTimeTracker {
 
     /// Whether to report now that the source has no more rows at this watermark. If true, the caller must send that
     /// message.
-    #[deprecated(note = "RENAME should_report_settled claim_settled_report")]
-    pub fn should_report_settled(&mut self, watermark: i64) -> bool {
+    pub fn claim_settled_report(&mut self, watermark: i64) -> bool {
         let is_finite = !matches!(watermark, NO_WATERMARK | END_OF_TIME);
         if !self.is_enabled || !is_finite {
             return false;
@@ -49,8 +48,7 @@ impl SettledTimeTracker {
     }
 
     /// Whether the watermark has not moved for too long.
-    #[deprecated(note = "RENAME is_watermark_stalled track_watermark_and_check_stalled")]
-    pub fn is_watermark_stalled(&mut self, watermark: i64, now_ms: i64) -> bool {
+    pub fn track_watermark_and_check_stalled(&mut self, watermark: i64, now_ms: i64) -> bool {
         match self.unchanged_watermark {
             Some((last_watermark, since_ms)) if last_watermark == watermark => {
                 self.is_enabled && now_ms.saturating_sub(since_ms) >= STALLED_MS
@@ -72,27 +70,27 @@ mod tests {
         let mut settling = SettledTimeTracker::new(true);
         assert_eq!(
             [
-                settling.should_report_settled(i64::MIN),
-                settling.should_report_settled(5),
-                settling.should_report_settled(5)
+                settling.claim_settled_report(i64::MIN),
+                settling.claim_settled_report(5),
+                settling.claim_settled_report(5)
             ],
             [false, true, false]
         );
         settling.record_activity();
         assert_eq!(
-            [settling.should_report_settled(5), settling.should_report_settled(5), settling.should_report_settled(6)],
+            [settling.claim_settled_report(5), settling.claim_settled_report(5), settling.claim_settled_report(6)],
             [true, false, true]
         );
         settling.record_activity();
-        assert!(!settling.should_report_settled(END_OF_TIME));
-        assert!(!SettledTimeTracker::new(false).should_report_settled(5), "nobody waits for it");
+        assert!(!settling.claim_settled_report(END_OF_TIME));
+        assert!(!SettledTimeTracker::new(false).claim_settled_report(5), "nobody waits for it");
     }
 
     #[test]
     fn silent_partition_does_not_hold_rows_forever_while_others_are_read() {
         let mut settling = SettledTimeTracker::new(true);
-        let overdue: Vec<bool> = (0..5).map(|step| settling.is_watermark_stalled(7, step * 100)).collect();
+        let overdue: Vec<bool> = (0..5).map(|step| settling.track_watermark_and_check_stalled(7, step * 100)).collect();
         assert_eq!(overdue, [false, false, true, true, true]);
-        assert!(!settling.is_watermark_stalled(8, 500));
+        assert!(!settling.track_watermark_and_check_stalled(8, 500));
     }
 }

@@ -205,7 +205,7 @@ fn task(
         name: "source".into(),
         source,
         skip_replay_bug: None,
-        project: CompiledCalc::compile(&calc, &plan.physical, &plan.physical).expect("columns"),
+        projection: CompiledCalc::compile(&calc, &plan.physical, &plan.physical).expect("columns"),
         event_time,
         outputs: outputs(subtask.operator, vec![out]),
         gate,
@@ -216,7 +216,7 @@ fn task(
         outlasts_input: false,
         defers_checkpoints: false,
         table_load: None,
-        position_readers: Vec::new(),
+        sinks_needing_positions: Vec::new(),
         state: Default::default(),
     }
 }
@@ -233,7 +233,7 @@ impl Source for ScriptedPollSource {
         Ok(vec![])
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 }

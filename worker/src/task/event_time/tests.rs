@@ -118,7 +118,7 @@ fn partition_without_rows_becomes_idle_after_the_timeout() {
 struct FixedPartitionTimes;
 
 impl PartitionTimes for FixedPartitionTimes {
-    fn least_ahead(&self, _: usize) -> Option<i64> {
+    fn oldest_unread_time_ms(&self, _: usize) -> Option<i64> {
         Some(40)
     }
 

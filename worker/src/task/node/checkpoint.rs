@@ -42,7 +42,7 @@ impl TaskNode {
     pub fn snapshot(&mut self, epoch: Epoch) -> Result<SubtaskSnapshot> {
         let (mut blob, staged) = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
-                let staged = sink.stage(epoch)?;
+                let staged = sink.stage_for_checkpoint(epoch)?;
                 update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
                 staged
             }
@@ -68,7 +68,13 @@ impl TaskNode {
             OperatorOrSink::Sink(_) => None,
         };
         let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
-        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.summarize_state(), watermark })
+        Ok(SubtaskSnapshot {
+            subtask: self.subtask,
+            blob,
+            staged_files: staged,
+            state_summary: self.summarize_state(),
+            watermark,
+        })
     }
 
     fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
@@ -99,7 +105,7 @@ impl TaskNode {
             // An older snapshot whose checkpoint has not completed is dropped: its files must not be reused.
             if snapshot_epoch == epoch {
                 match &mut self.body {
-                    OperatorOrSink::Sink(sink) => sink.confirm(sequence),
+                    OperatorOrSink::Sink(sink) => sink.confirm_snapshot(sequence),
                     OperatorOrSink::Operator(_) => self.store.confirm_snapshot(sequence),
                 }
             }
@@ -114,12 +120,12 @@ impl TaskNode {
         }
         if let Some(publisher) = self.checkpoint_publisher() {
             publisher.commit(epoch);
-            self.epoch_to_publish = self.epoch_to_publish.max(Some(epoch));
+            self.epoch_to_commit = self.epoch_to_commit.max(Some(epoch));
         }
 
         let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
         sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
-        self.epoch_to_publish = self.epoch_to_publish.max(Some(epoch));
+        self.epoch_to_commit = self.epoch_to_commit.max(Some(epoch));
         update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
         Ok(())
     }
@@ -127,10 +133,10 @@ impl TaskNode {
     /// Returns the epoch of a completed checkpoint once the sink has committed all rows up to it. Each epoch is
     /// returned once.
     pub fn take_committed_epoch(&mut self) -> TaskResult<Option<Epoch>> {
-        let Some(awaited_epoch) = self.epoch_to_publish else { return Ok(None) };
+        let Some(awaited_epoch) = self.epoch_to_commit else { return Ok(None) };
         let progress = match &mut self.body {
             OperatorOrSink::Sink(sink) => {
-                let progress = sink.published();
+                let progress = sink.poll_publish_progress();
                 // Update the sink's metrics here, because it may write its last rows long after its input has ended.
                 update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
                 progress
@@ -147,7 +153,7 @@ impl TaskNode {
             PublishProgress::UpTo(epoch) if epoch < awaited_epoch => Ok(None),
             PublishProgress::UpTo(_) | PublishProgress::All => {
                 self.end_outputs_if_drained(awaited_epoch)?;
-                Ok(self.epoch_to_publish.take())
+                Ok(self.epoch_to_commit.take())
             }
         }
     }
@@ -169,7 +175,7 @@ impl TaskNode {
 
     pub fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
         match &mut self.body {
-            OperatorOrSink::Sink(sink) => sink.uploaded(sequence, files),
+            OperatorOrSink::Sink(sink) => sink.record_uploaded_files(sequence, files),
             OperatorOrSink::Operator(_) => self.store.record_uploaded_files(sequence, files),
         }
     }

@@ -24,9 +24,9 @@ impl TaskNode {
         self.is_input_complete = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             if self.is_input_complete {
-                sink.ended().map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
+                sink.on_input_end().map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
             } else {
-                sink.stopped();
+                sink.on_job_stop();
             }
             sink.on_clock(now_ms).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
         }

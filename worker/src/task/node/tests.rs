@@ -204,9 +204,9 @@ impl StreamOperator for Endless {
 fn endless_call_ends_when_the_task_is_cancelled() {
     let gate = create_input_gate::<TaskControlMessage>(0, 1);
     let mut below = node(2, BufferingOperator(None), None);
-    below.register_for_cancellation(&gate);
+    below.set_up_cancellation_and_memory_limit(&gate);
     let mut above = node(1, Endless, Some(OutputTarget::Node(Box::new(below))));
-    above.register_for_cancellation(&gate);
+    above.set_up_cancellation_and_memory_limit(&gate);
     let control = gate.sender(0);
     let working = std::thread::spawn(move || above.on_batch(0, one_row(), 1));
     control.cancel(TaskControlMessage::Cancel);

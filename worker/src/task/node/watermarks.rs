@@ -35,7 +35,7 @@ impl TaskNode {
 
     fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         if let Some(release) = &mut self.idle_release {
-            release.end_pause();
+            release.end_idle_period();
         }
         self.call_operator(now_ms, |operator, context| {
             operator.on_watermark(to_operator_watermark(watermark), context)
@@ -67,7 +67,7 @@ impl TaskNode {
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
     fn compute_output_watermark(&self, input_watermark: i64) -> i64 {
         let input_watermark =
-            self.idle_release.map_or(input_watermark, |release| release.raise_watermark(input_watermark));
+            self.idle_release.map_or(input_watermark, |release| release.effective_watermark(input_watermark));
         match &self.body {
             OperatorOrSink::Operator(operator) if input_watermark != END_OF_TIME => {
                 input_watermark.saturating_sub_unsigned(operator.watermark_delay_ms()).min(operator.watermark_limit())
@@ -78,14 +78,13 @@ impl TaskNode {
 
     /// Handles the notification that the sources have no more rows for now; see
     /// [`crate::frame::StreamElement::Settled`].
-    #[deprecated(note = "RENAME on_settled on_sources_caught_up")]
-    pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+    pub fn on_sources_caught_up(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call_operator(now_ms, |operator, context| operator.on_input_caught_up(watermark, context))?;
         // The output has not caught up while the operator holds back a result with this time.
         if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
             return Ok(());
         }
-        self.outputs.send_settled(self.compute_output_watermark(watermark))
+        self.outputs.send_sources_caught_up(self.compute_output_watermark(watermark))
     }
 
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
@@ -111,7 +110,7 @@ impl TaskNode {
             && let Some(silent_ms) = silent_ms
         {
             // Such an operator may have to release its rows before the idle status is forwarded.
-            release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
+            release.begin_idle_period(now_ms.saturating_sub_unsigned(silent_ms));
             return self.release_rows_while_idle(now_ms);
         }
         if let OperatorOrSink::Sink(sink) = &mut self.body {

@@ -7,7 +7,7 @@ use super::SourceTask;
 use crate::connector::Source;
 use crate::error::Result;
 use crate::frame::CheckpointBarrier;
-use crate::metrics::checkpoint_passed;
+use crate::metrics::end_checkpoint_phase;
 use crate::task::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
 use crate::task::control::{apply_control_message, send_to_agent};
 use crate::task::driver::TaskInput;
@@ -29,7 +29,7 @@ impl SourceTask {
             TaskControlMessage::Complete(epoch) => {
                 self.state.checkpoints.completed = *epoch;
                 self.state.position_file.confirm_snapshot(epoch.0);
-                self.source.completed(*epoch).map_err(|e| self.exit_for_error(e))?;
+                self.source.on_checkpoint_complete(*epoch).map_err(|e| self.exit_for_error(e))?;
             }
             TaskControlMessage::Uploaded { subtask, sequence, files } if *subtask == self.subtask => {
                 self.state.position_file.record_upload(*sequence, files.clone());
@@ -45,7 +45,7 @@ impl SourceTask {
     fn start_checkpoint(&mut self, epoch: Epoch, generation: u32) -> TaskResult {
         self.state.checkpoints.newest_trigger = (epoch, generation);
         self.state.checkpoints.snapshotted = epoch;
-        checkpoint_passed(epoch.0, Counter::StartDelay);
+        end_checkpoint_phase(epoch.0, Counter::StartDelay);
 
         let mut source_snapshot =
             snapshot_source(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted)
@@ -59,7 +59,7 @@ impl SourceTask {
         let barrier = CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation };
         self.outputs.send_barrier(barrier, &mut snapshots)?;
 
-        checkpoint_passed(epoch.0, Counter::Snapshot);
+        end_checkpoint_phase(epoch.0, Counter::Snapshot);
         send_to_agent(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })
     }
 
@@ -71,7 +71,7 @@ impl SourceTask {
         step_finished_task(input, &mut state.checkpoints, &mut |event| match event {
             FinishedTaskEvent::Control(message) => {
                 if let TaskControlMessage::Complete(epoch) = message {
-                    source.completed(epoch).map_err(|e| exit_with_failure(subtask, name, e))?;
+                    source.on_checkpoint_complete(epoch).map_err(|e| exit_with_failure(subtask, name, e))?;
                 }
                 forward_control_message(outputs, &message, events)
             }
@@ -108,7 +108,7 @@ fn snapshot_source(
     let blob = event_time.encode_position_with_parked_rows(source.snapshot(epoch)?)?;
     // A source that has read all of its input reports an empty summary; any other reports none.
     let summary = is_exhausted.then(Default::default);
-    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: summary, watermark })
+    Ok(SubtaskSnapshot { subtask, blob, staged_files: None, state_summary: summary, watermark })
 }
 
 /// Handles a control message for all operators fused to a source.

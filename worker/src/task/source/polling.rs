@@ -19,14 +19,14 @@ impl SourceTask {
     pub(super) fn poll_source(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
         // Buffer debloating shrinks batches under backpressure. A bounded input is exempt: batch boundaries affect
         // which updates a changelog contains, and its results must not depend on timing.
-        if !self.source.bounded() {
+        if !self.source.is_bounded() {
             self.source.limit_rows(self.debloater.batch_rows(now_ms));
         }
 
         let polled = self.source.poll(self.event_time.partition_watermarks());
-        for notice in self.source.notes() {
-            if self.outputs.metrics.note(&notice) {
-                tracing::info!("{}: {}: {}", self.name, notice.place, notice.what);
+        for notice in self.source.take_notices() {
+            if self.outputs.metrics.record_notice_if_new(&notice) {
+                tracing::info!("{}: {}: {}", self.name, notice.location, notice.message);
             }
         }
 
@@ -48,7 +48,7 @@ impl SourceTask {
         // Publish how many rows were too far in the future to advance the watermark.
         if let (future_rows, Some(first_ms)) = self.event_time.future_row_count_and_first_time() {
             self.outputs.metrics.set(Counter::AheadRows, future_rows);
-            self.outputs.metrics.ahead_ms.store(first_ms, Ordering::Relaxed);
+            self.outputs.metrics.first_future_time_ms.store(first_ms, Ordering::Relaxed);
         }
         // Only in tests that inject a bug: remember the position, so that a restart fails to rewind.
         if let Some((positions, job)) = &self.skip_replay_bug {
@@ -73,7 +73,7 @@ impl SourceTask {
         }
         self.debloater.record(batch.batch.num_rows(), now_ms);
         // Only binaries that can run as an edge site have such sinks.
-        if Feature::Site.is_built() && !self.position_readers.is_empty() {
+        if Feature::Site.is_built() && !self.sinks_needing_positions.is_empty() {
             self.send_read_position_to_sinks()?;
         }
 
@@ -94,7 +94,7 @@ impl SourceTask {
                 .send_batch(EdgeOutput::Errors, errors)
                 .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
         }
-        self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
+        self.projection.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
     }
 
     /// Passes the range of the input (span) that the batch was read from to the chained sinks that send it to the
@@ -102,7 +102,7 @@ impl SourceTask {
     fn send_read_position_to_sinks(&mut self) -> TaskResult {
         let span = self.source.last_span();
         self.outputs.visit_downstream_nodes(&mut |node| match &mut node.body {
-            OperatorOrSink::Sink(sink) if self.position_readers.contains(&node.subtask.operator) => {
+            OperatorOrSink::Sink(sink) if self.sinks_needing_positions.contains(&node.subtask.operator) => {
                 sink.begin_span(span).map_err(|error| node.exit_for_sink_error(error))
             }
             _ => Ok(()),

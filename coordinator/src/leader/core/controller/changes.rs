@@ -63,7 +63,7 @@ impl JobController<'_> {
     /// A job that is not fully running takes no checkpoints, and may only fit on the workers after the change.
     fn can_change_without_checkpoint(&self, pending: &PendingJobChange) -> bool {
         let regions = &self.execution.regions;
-        let has_new_sql = pending.text().is_some();
+        let has_new_sql = pending.pending_sql_revision().is_some();
 
         if has_new_sql {
             let region_count = self.execution.tasks.regions;
@@ -77,7 +77,8 @@ impl JobController<'_> {
 
     /// Whether a restart should take up the pending change at once. New SQL may fix the failure.
     pub fn should_apply_change_on_restart(&self) -> bool {
-        let has_new_sql = self.context.job.pending.as_ref().is_some_and(|pending| pending.text().is_some());
+        let has_new_sql =
+            self.context.job.pending.as_ref().is_some_and(|pending| pending.pending_sql_revision().is_some());
         has_new_sql || self.execution.change.was_sink_commit_interrupted()
     }
 
@@ -125,7 +126,7 @@ impl JobController<'_> {
     pub(super) fn report_state_dropped_by_plan(&mut self, plan: &Plan) {
         let Some(manifest) = self.execution.checkpoints.latest_manifest() else { return };
         let JobContext { job, now, .. } = self.context;
-        let mapping = savepoint::mapping(manifest, plan);
+        let mapping = savepoint::list_state_mappings(manifest, plan);
         report_unrestored_state(&job.id, Some(job), manifest.epoch, &mapping, self.context.outbox, now);
     }
 
@@ -156,7 +157,7 @@ impl JobController<'_> {
         }
 
         // If the parent coordinator has paused the job, its metrics still show how many rows wait at this site.
-        if !job.is_held() {
+        if !job.is_paused_for_parent() {
             for subtask in &subtasks {
                 self.execution.metrics.reset_subtask(subtask);
             }

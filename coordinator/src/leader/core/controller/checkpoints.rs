@@ -75,7 +75,7 @@ impl JobController<'_> {
     fn trigger_checkpoint(&mut self, epoch: Epoch, cause: CheckpointCause) {
         let JobExecution { checkpoints, diagnostics, prefetch, change, .. } = self.execution;
         checkpoints.begin_checkpoint(epoch, cause, &mut self.context);
-        diagnostics.update_traces(|traces| traces.trigger(epoch, self.context.now));
+        diagnostics.update_traces(|traces| traces.start_checkpoint_trace(epoch, self.context.now));
 
         // A pending change starts from this checkpoint, unless it is the job's final one, after which nothing is
         // redeployed.
@@ -166,7 +166,7 @@ impl JobController<'_> {
         let JobExecution { checkpoints, models, diagnostics, change, regions, .. } = self.execution;
         let was_switching_models = checkpoints.is_switching_models(self.context.job);
         let Some(aborted) = checkpoints.abort_checkpoint(epoch, reason, now) else { return };
-        diagnostics.update_traces(|traces| traces.checkpoint_failed(epoch, reason, now));
+        diagnostics.update_traces(|traces| traces.fail_checkpoint_trace(epoch, reason, now));
         if was_switching_models {
             models.set_interrupted(true);
         }
@@ -217,6 +217,6 @@ impl JobController<'_> {
 
     #[inline]
     fn trace_checkpoint_step(&mut self, epoch: Epoch, step: TraceStep) {
-        self.execution.diagnostics.update_traces(|traces| traces.checkpoint_passed(epoch, step, self.context.now));
+        self.execution.diagnostics.update_traces(|traces| traces.record_checkpoint_step(epoch, step, self.context.now));
     }
 }

@@ -42,7 +42,7 @@ impl JobController<'_> {
         let reason = format!("{problem}: {}", error.message);
         if job.reason != reason && job.state != JobState::Stopping {
             let failure = JobFailure::new(error.kind.unwrap_or(ErrorKind::StateStore), reason);
-            self.context.propose(MetaCommand::failure(&job.id, now, JobState::Restarting, failure));
+            self.context.propose(MetaCommand::for_job_failure(&job.id, now, JobState::Restarting, failure));
         }
     }
 

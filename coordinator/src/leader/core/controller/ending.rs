@@ -33,7 +33,7 @@ impl JobController<'_> {
         if !self.execution.is_over() {
             self.execution.end = JobEndPhase::Decided;
             let JobContext { job, now, .. } = self.context;
-            self.context.propose(MetaCommand::failure(&job.id, now, JobState::Failed, failure));
+            self.context.propose(MetaCommand::for_job_failure(&job.id, now, JobState::Failed, failure));
         }
     }
 
@@ -66,15 +66,16 @@ impl JobController<'_> {
     pub(super) fn stop_command_if_due(&self) -> Option<AgentCommand> {
         let job = self.context.job;
         let drain = job.stopping.as_ref()?.drain;
-        let waits_for_sites =
-            self.execution.end != JobEndPhase::SitesAreDone && job.awaits_sites() && job.offered().is_some();
+        let waits_for_sites = self.execution.end != JobEndPhase::SitesAreDone
+            && job.awaits_sites()
+            && job.revision_and_split_for_sites().is_some();
         if waits_for_sites { None } else { Some(AgentCommand::Stop { drain }) }
     }
 
     /// A job that runs only at sites needs no worker, and is running until it is cancelled or stopped. Does nothing for
     /// other jobs.
     pub fn update_state_of_site_only_job(&mut self) {
-        if !self.execution.runs_only_at_sites() || self.context.job.is_held() {
+        if !self.execution.runs_only_at_sites() || self.context.job.is_paused_for_parent() {
             return;
         }
 

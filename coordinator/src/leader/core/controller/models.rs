@@ -121,7 +121,7 @@ impl JobController<'_> {
     pub(super) fn model_registry_location(&self) -> String {
         let plan = &self.execution.plan;
         let config = self.context.config;
-        let is_from_parent = self.context.job.above().is_some();
+        let is_from_parent = self.context.job.job_id_at_parent().is_some();
 
         if !plan.uses_registry() {
             String::new()

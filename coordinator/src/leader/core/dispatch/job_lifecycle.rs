@@ -20,7 +20,7 @@ impl LeaderCore {
             // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let failure = JobFailure::new(ErrorKind::Other, format!("the job's plan cannot be read: {error}"));
-                self.outbox.propose(MetaCommand::failure(job_id, now, JobState::Failed, failure));
+                self.outbox.propose(MetaCommand::for_job_failure(job_id, now, JobState::Failed, failure));
                 return;
             }
         };

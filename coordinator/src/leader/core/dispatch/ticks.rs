@@ -101,7 +101,7 @@ impl LeaderCore {
             self.autoscale_job(job_id, now);
         }
 
-        let supports_failover = self.supports(1);
+        let supports_failover = self.supports_feature_level(1);
         let Some(mut controller) = self.job_controller(job_id, now) else { return };
         if supports_failover {
             controller.persist_restart_and_loss_totals();

@@ -3,7 +3,7 @@
 
 use super::sharing::SharingState;
 use crate::autoscale::{Autoscaler, LoadSample, ScalingAdvice};
-use crate::insight::formatting::counted;
+use crate::insight::formatting::format_count_with_noun;
 use ef_proto::job_config::AutoscaleOptions;
 
 /// The autoscaling state of one job.
@@ -54,7 +54,7 @@ impl JobAutoscaler {
 
     /// The parallelism that the job's load calls for, whether or not the autoscaler may act on it.
     pub fn current_advice(&self) -> Option<&ScalingAdvice> {
-        self.load_scaler.advice()
+        self.load_scaler.latest_advice()
     }
 
     /// A lower parallelism for a job that has waited for slots throughout its metrics window.
@@ -69,7 +69,7 @@ impl JobAutoscaler {
             return None;
         }
 
-        let reason = format!("only {} can be used", counted(input.usable_slots.into(), "slot"));
+        let reason = format!("only {} can be used", format_count_with_noun(input.usable_slots.into(), "slot"));
         Some(ScalingAdvice { parallelism, reason })
     }
 }

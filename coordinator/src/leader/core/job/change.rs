@@ -119,7 +119,7 @@ impl ChangeProgress {
         context: &mut JobContext<'_>,
     ) {
         let ChangePhase::AwaitsCommit { epoch, deadline_ms } = self.phase else { return };
-        let is_move = context.job.pending.as_ref().is_some_and(|pending| pending.text().is_none());
+        let is_move = context.job.pending.as_ref().is_some_and(|pending| pending.pending_sql_revision().is_none());
         let must_evacuate = CLUSTER && is_move && evacuation_deadline_ms.is_some_and(|due_ms| due_ms <= context.now);
         if context.now < deadline_ms && !must_evacuate {
             return;

@@ -241,7 +241,7 @@ impl JobCheckpoints {
         });
         self.idle.record_completion(checkpoint.triggered_at_ms, context.now);
 
-        if let Some(record) = context.job.newest().filter(|record| record.epoch == epoch) {
+        if let Some(record) = context.job.latest_checkpoint().filter(|record| record.epoch == epoch) {
             self.history.upsert_entry(CheckpointView {
                 epoch,
                 cause: checkpoint.cause,

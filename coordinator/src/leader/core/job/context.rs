@@ -23,7 +23,7 @@ impl JobContext<'_> {
     }
 
     pub fn last_completed_epoch(&self) -> Option<Epoch> {
-        self.job.newest().map(|checkpoint| checkpoint.epoch)
+        self.job.latest_checkpoint().map(|checkpoint| checkpoint.epoch)
     }
 
     /// Whether the job's SQL was replaced and has not completed a checkpoint yet, so that it can still be rolled back.

@@ -32,10 +32,10 @@ impl JobDiagnostics {
 
     /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it.
     pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &mut SubtaskLoad, job_count: usize, now: u64) {
-        self.rates.hear(load, now);
-        self.traces.hear(load.subtask, &load.counts);
+        self.rates.record_subtask_load(load, now);
+        self.traces.record_phase_durations(load.subtask, &load.counts);
         if load.counts[Counter::RowsIn] > 0 {
-            self.traces.change_passed(TraceStep::FirstRow, now);
+            self.traces.record_change_step(TraceStep::FirstRow, now);
         }
 
         for (counter, total) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
@@ -47,7 +47,11 @@ impl JobDiagnostics {
         if let Some(sample) = load.sample.as_mut().map(std::mem::take)
             && sample != Default::default()
         {
-            self.sampled_rows_mut(load.subtask.operator).add(sample, job_count, load.deployment.job.is_preview());
+            self.sampled_rows_mut(load.subtask.operator).store_row_sample(
+                sample,
+                job_count,
+                load.deployment.job.is_preview(),
+            );
         }
     }
 
@@ -63,7 +67,7 @@ impl JobDiagnostics {
     }
 
     pub fn rates_reported_since(&self, since_ms: u64) -> RecentRates<'_> {
-        self.rates.since(since_ms)
+        self.rates.rates_reported_since(since_ms)
     }
 
     pub fn sampled_rows(&self, operator: OperatorId) -> Option<&SampledRows> {

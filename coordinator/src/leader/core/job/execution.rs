@@ -112,7 +112,7 @@ impl JobExecution {
             _ => RunTotals::default(),
         };
 
-        let last_completed = job.newest().map_or(Epoch(0), |checkpoint| checkpoint.epoch);
+        let last_completed = job.latest_checkpoint().map_or(Epoch(0), |checkpoint| checkpoint.epoch);
         let last_used_epoch = match &previous {
             Some(previous) => previous.checkpoints.machine().last(),
             None if config.reuse_epoch => last_completed,

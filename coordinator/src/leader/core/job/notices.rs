@@ -71,7 +71,7 @@ impl NoticeReporter {
     /// Records one job event for each kind of lost rows.
     pub fn report_lost_rows(&mut self, plan: &Plan, metrics: &ExecutionMetrics, context: &mut JobContext<'_>) {
         let loads: Vec<&SubtaskLoad> = metrics.iter_loads().collect();
-        for LossNotice { key, message } in losses::notices(plan, &loads, NOTICE_ROWS_MIN) {
+        for LossNotice { key, message } in losses::list_lost_row_notices(plan, &loads, NOTICE_ROWS_MIN) {
             let is_recorded = context
                 .job
                 .events

@@ -8,7 +8,7 @@ use super::context::JobContext;
 use super::models::ModelSwitch;
 use crate::leader::core::outbox::event_kind;
 use crate::meta::{JobRecord, JobState};
-use crate::stall::{self, JobStallTracker, SourceWatermarks, StallKind, StallReason, since};
+use crate::stall::{self, JobStallTracker, SourceWatermarks, StallKind, StallReason, format_stall_time};
 use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::OperatorId;
@@ -67,7 +67,10 @@ impl StallDetector {
             job.events.iter().rfind(|event| event.kind == event_kind::STALL && event.at_ms >= job.since_ms);
 
         StallDetector {
-            tracker: JobStallTracker::resumed(last_event.map(|event| (event.message.as_str(), event.at_ms)), now),
+            tracker: JobStallTracker::resume_from_last_event(
+                last_event.map(|event| (event.message.as_str(), event.at_ms)),
+                now,
+            ),
             watermarks: SourceWatermarks::default(),
             // The time without a leader does not count towards a checkpoint stall.
             last_blocked_ms: now,
@@ -79,12 +82,12 @@ impl StallDetector {
     }
 
     pub fn current_stall(&self) -> Option<&StallReason> {
-        self.tracker.now()
+        self.tracker.current_stall_reason()
     }
 
     /// None if the job is not stalled, or only briefly.
     pub fn reported_stall_message(&self) -> Option<&str> {
-        self.tracker.told()
+        self.tracker.last_reported_message()
     }
 
     pub fn event_time_ms(&self) -> Option<i64> {
@@ -94,13 +97,16 @@ impl StallDetector {
     /// Records a job event when a stall begins, changes or ends.
     pub fn detect_and_report_stall(&mut self, evidence: StallEvidence<'_>, context: &mut JobContext<'_>) {
         let job = context.job;
-        if job.is_held() || job.state.has_ended() {
-            return self.tracker.forget();
+        if job.is_paused_for_parent() || job.state.has_ended() {
+            return self.tracker.clear_stall();
         }
         if !matches!(job.state, JobState::Running | JobState::Stopping) {
-            let failure =
-                if job.cause.is_empty() { None } else { Some(stall::failure(&job.cause, job.failure_kind())) };
-            return self.tracker.away(failure, context.now);
+            let failure = if job.cause.is_empty() {
+                None
+            } else {
+                Some(stall::stall_reason_for_failure(&job.cause, job.failure_kind()))
+            };
+            return self.tracker.record_job_restarting(failure, context.now);
         }
 
         let reason = self.find_stall_reason(evidence, job, context.now);
@@ -116,14 +122,14 @@ impl StallDetector {
     /// Returns the most important of the reasons that apply.
     fn find_stall_reason(&mut self, evidence: StallEvidence<'_>, job: &JobRecord, now: u64) -> Option<StallReason> {
         let StallEvidence { plan, loads, checkpoints, models, sites } = evidence;
-        self.watermarks.look(plan, &loads, now);
+        self.watermarks.update_from_metrics(plan, &loads, now);
 
         // A job continues without a camera, so that must not hide anything that stalls it.
-        let mut blocked_task = stall::obstacle(plan, &loads, now);
+        let mut blocked_task = stall::find_worst_subtask_stall(plan, &loads, now);
         let missing_camera = blocked_task.take_if(|reason| reason.kind == StallKind::Camera);
         if blocked_task.is_some() {
             self.last_blocked_ms = now;
-            self.watermarks.rest(now);
+            self.watermarks.reset_silence_timers(now);
             return blocked_task;
         }
 
@@ -137,8 +143,17 @@ impl StallDetector {
 
         let interval_ms = checkpoints.config().interval_ms.unwrap_or_default();
         checkpoint_stall
-            .or_else(|| stall::event_time(plan, &loads, &self.watermarks, &sites.holding_event_time, interval_ms, now))
-            .or_else(|| stall::at_sites(&sites.stalled))
+            .or_else(|| {
+                stall::find_event_time_stall(
+                    plan,
+                    &loads,
+                    &self.watermarks,
+                    &sites.holding_event_time,
+                    interval_ms,
+                    now,
+                )
+            })
+            .or_else(|| stall::combine_site_stalls(&sites.stalled))
             .or(sites.all_offline)
             .or_else(|| models.find_stall_reason(&job.scoring.current))
             .or(missing_camera)
@@ -152,7 +167,8 @@ impl StallDetector {
     ) -> Option<StallReason> {
         let config = checkpoints.config();
         let interval_ms = config.interval_ms.filter(|ms| *ms > 0)?.max(config.min_pause_ms);
-        let last_success_ms = job.newest().map_or(0, |checkpoint| checkpoint.completed_at_ms).max(job.since_ms);
+        let last_success_ms =
+            job.latest_checkpoint().map_or(0, |checkpoint| checkpoint.completed_at_ms).max(job.since_ms);
         let waited_ms = now.saturating_sub(last_success_ms.max(self.last_blocked_ms));
         if waited_ms < FAILING_CHECKPOINTS_MS.max(3 * interval_ms) {
             return None;
@@ -165,7 +181,7 @@ impl StallDetector {
             .take_while(|entry| entry.triggered_at_ms >= last_success_ms)
             .find_map(CheckpointView::failure_reason)?;
         let excerpt: String = failure.chars().take(FAILURE_CHARS_MAX).collect();
-        let message = format!("no checkpoint has completed since {}: {excerpt}", since(last_success_ms));
+        let message = format!("no checkpoint has completed since {}: {excerpt}", format_stall_time(last_success_ms));
         Some(StallReason::new(StallKind::Checkpoint, "", message).caused_by(checkpoints.last_error_kind()))
     }
 
@@ -191,14 +207,14 @@ impl StallDetector {
                 (format_operators_without_ack(checkpoints, plan), ErrorKind::Backpressure)
             }
         };
-        let message = format!("checkpoint {epoch} waits for {waits_for} since {}", since(*triggered_at_ms));
+        let message = format!("checkpoint {epoch} waits for {waits_for} since {}", format_stall_time(*triggered_at_ms));
         Some(StallReason::new(StallKind::Checkpoint, "", message).caused_by(cause))
     }
 }
 
 fn longest_recent_checkpoint_ms(checkpoints: &JobCheckpoints, job: &JobRecord) -> u64 {
     // A new leader has no history, so also use the duration stored with the latest checkpoint.
-    let latest_ms = job.newest().map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms));
+    let latest_ms = job.latest_checkpoint().map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms));
     let completed = checkpoints.history().iter().filter(|entry| entry.result == Some(Ok(())));
     completed.map(|entry| entry.duration_ms).chain(latest_ms).max().unwrap_or(0)
 }

@@ -52,7 +52,8 @@ impl SweepSchedule {
 }
 
 pub fn choose_sweep_interval_ms(job: &JobRecord, checkpoint_interval_ms: Option<u64>, tier: Tier) -> u64 {
-    let has_small_checkpoints = job.newest().is_some_and(|checkpoint| checkpoint.new_bytes < SMALL_CHECKPOINT_BYTES);
+    let has_small_checkpoints =
+        job.latest_checkpoint().is_some_and(|checkpoint| checkpoint.new_bytes < SMALL_CHECKPOINT_BYTES);
     match checkpoint_interval_ms {
         Some(interval_ms) if tier <= Tier::Gateway && has_small_checkpoints && !job.state.has_ended() => {
             interval_ms.saturating_mul(FLASH_SWEEP_INTERVALS).clamp(SWEEP_INTERVAL_MIN_MS, SWEEP_INTERVAL_MAX_MS)

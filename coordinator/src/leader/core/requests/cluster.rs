@@ -107,7 +107,7 @@ impl RequestHandler<'_> {
     }
 
     pub fn change_coordinator_group(&mut self, change: Box<GroupChange>, dry_run: bool) -> Result<(), Error> {
-        self.view.meta.group.check(&change, &self.view.meta.access)?;
+        self.view.meta.group.check_group_change(&change, &self.view.meta.access)?;
         self.propose_unless_dry_run(MetaCommand::Group(change), LeaderResponse::Done, dry_run);
         Ok(())
     }

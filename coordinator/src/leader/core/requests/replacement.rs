@@ -39,7 +39,7 @@ impl<'a> RequestHandler<'a> {
         }
         self.view.check_no_plan_change_pending(job)?;
 
-        let last_completed = job.newest().map(|checkpoint| checkpoint.epoch);
+        let last_completed = job.latest_checkpoint().map(|checkpoint| checkpoint.epoch);
         let loaded = self.view.executions.get(&job.id).and_then(|execution| execution.checkpoints.latest_manifest());
         let manifest = loaded.filter(|manifest| Some(manifest.epoch) == last_completed).cloned();
         let split = self.choose_tier_split_for_request(&request, &job.id, Some(job))?;
@@ -107,7 +107,8 @@ fn is_autoscaling_enabled(plan: &Plan) -> bool {
 /// Returns the revision number if the job already has this SQL, or is about to get it.
 fn find_revision_identical_to_request(job: &JobRecord, request: &SubmitRequest) -> Option<u32> {
     let pending = job.pending.as_ref();
-    let latest = pending.and_then(PendingJobChange::text).cloned().unwrap_or_else(|| job.text());
+    let latest =
+        pending.and_then(PendingJobChange::pending_sql_revision).cloned().unwrap_or_else(|| job.current_sql_revision());
     let (parallelism, overrides) = match pending.and_then(|pending| pending.rescale.as_ref()) {
         Some(change) => (change.parallelism, &change.overrides),
         None => (job.parallelism, &job.overrides),

@@ -58,8 +58,8 @@ impl<'a> RequestHandler<'a> {
     fn find_stoppable_job(&self, request: &StopJobRequest) -> Result<&'a JobRecord, Error> {
         // With `--force`, accept a job that is already stopping, so that it no longer waits for its edge sites.
         let job = self.view.find_job(&request.job)?;
-        let waits_for_sites =
-            job.state == JobState::Stopping && job.told().is_some_and(|site_entry| site_entry.drain || site_entry.stop);
+        let waits_for_sites = job.state == JobState::Stopping
+            && job.build_site_job_list_entry().is_some_and(|site_entry| site_entry.drain || site_entry.stop);
         if request.force && waits_for_sites {
             return Ok(job);
         }
@@ -126,6 +126,6 @@ pub fn is_forced_stop_of_undeployed_job(request: &StopJobRequest, job: &JobRecor
     request.force
         && !request.drain
         && request.savepoint.is_none()
-        && job.above().is_none()
+        && job.job_id_at_parent().is_none()
         && matches!(job.state, JobState::Pending | JobState::Restarting)
 }

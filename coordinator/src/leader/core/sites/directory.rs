@@ -90,7 +90,7 @@ impl<'a> SiteDirectory<'a> {
 
     pub(super) fn list_sites_in_split(&self, split: &TierSplit) -> Vec<JobAtSite<'a>> {
         let mut sites = Vec::new();
-        for (name, record) in self.meta.sites.iter().filter(|(name, record)| split.concerns(name, record)) {
+        for (name, record) in self.meta.sites.iter().filter(|(name, record)| split.involves_site(name, record)) {
             let registered = self.find_registered_site(name);
             let last_report = registered.and_then(|site| site.last_report.as_ref());
             let jobs = last_report.map_or(&record.jobs, |report| &report.jobs);
@@ -106,7 +106,7 @@ impl<'a> SiteDirectory<'a> {
 
     /// The sites that should run operators of a job. An ended job has none.
     pub fn list_sites_of_job(&self, job: &JobRecord) -> Vec<JobAtSite<'a>> {
-        match job.offered() {
+        match job.revision_and_split_for_sites() {
             Some((_, split)) if !job.state.has_ended() => self.list_sites_in_split(split),
             _ => Vec::new(),
         }

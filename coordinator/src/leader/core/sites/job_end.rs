@@ -80,15 +80,17 @@ impl<'a> SiteDirectory<'a> {
 
     /// Empty for a job that this coordinator runs for its parent.
     fn list_sites_of_locally_submitted_job(&self, job: &JobRecord) -> Vec<JobAtSite<'a>> {
-        match job.offered() {
-            Some((_, split)) if job.above().is_none() => self.list_sites_in_split(split),
+        match job.revision_and_split_for_sites() {
+            Some((_, split)) if job.job_id_at_parent().is_none() => self.list_sites_in_split(split),
             _ => Vec::new(),
         }
     }
 
     pub fn find_sites_awaited_by_stopping_job(&self, job: &JobRecord, now: u64) -> AwaitedSites<'a> {
         let mut awaited = AwaitedSites::default();
-        let (Some((_, split)), Some(stopping)) = (job.offered(), &job.stopping) else { return awaited };
+        let (Some((_, split)), Some(stopping)) = (job.revision_and_split_for_sites(), &job.stopping) else {
+            return awaited;
+        };
         if stopping.alone {
             return awaited; // the user has asked not to wait for any site
         }
@@ -119,7 +121,7 @@ impl<'a> SiteDirectory<'a> {
 
     /// Whether the job has sites, and all have reached the end of their input with its current SQL.
     pub fn have_all_sites_finished(&self, job: &JobRecord) -> bool {
-        let Some((revision, _)) = job.offered() else { return false };
+        let Some((revision, _)) = job.revision_and_split_for_sites() else { return false };
         let parts = self.list_sites_of_job(job);
 
         !parts.is_empty()

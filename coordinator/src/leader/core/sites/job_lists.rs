@@ -19,7 +19,8 @@ impl SiteRegistry {
             return;
         }
 
-        let offered_jobs: Vec<SiteRevision> = meta.jobs.values().filter_map(JobRecord::told).collect();
+        let offered_jobs: Vec<SiteRevision> =
+            meta.jobs.values().filter_map(JobRecord::build_site_job_list_entry).collect();
         if offered_jobs != self.offered_jobs {
             self.offered_jobs = offered_jobs;
             for (name, site) in &mut self.sites {
@@ -68,7 +69,11 @@ impl RegisteredSite {
 /// If a site's labels have changed so that it should no longer run a job, it first sends the rows that it has already
 /// read. None if the job has ended here or there, or has other SQL by now.
 fn build_entry_to_drain_job(report: &SiteJob, meta: &ClusterMetadata) -> Option<SiteRevision> {
-    let offered = meta.jobs.values().filter_map(JobRecord::told).find(|offered| offered.job == report.job)?;
+    let offered = meta
+        .jobs
+        .values()
+        .filter_map(JobRecord::build_site_job_list_entry)
+        .find(|offered| offered.job == report.job)?;
     if offered.revision != report.revision || SiteJobState::from_report(report).has_ended() {
         return None;
     }
@@ -81,12 +86,15 @@ pub fn find_sql_for_site(wanted: SiteRevision, meta: &ClusterMetadata) -> Result
     let job = meta
         .jobs
         .values()
-        .find(|job| job.offered().is_some_and(|(offered, split)| offered == revision && split.job.0 == id))
+        .find(|job| {
+            job.revision_and_split_for_sites().is_some_and(|(offered, split)| offered == revision && split.job.0 == id)
+        })
         .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("job `{id}` no longer has revision {revision}")))?;
 
     // Allow dropping state at the site: the coordinator that the user submitted the SQL to has already checked
     // state compatibility.
-    let request = SubmitRequest { allow_non_restored_state: true, ..build_submit_request(job, job.settled())? };
+    let request =
+        SubmitRequest { allow_non_restored_state: true, ..build_submit_request(job, job.sql_revision_for_sites())? };
     Ok(SiteText { job: id, revision, request: Some(request) })
 }
 
@@ -105,7 +113,7 @@ pub fn replan_pending_jobs_for_new_sites(meta: &ClusterMetadata, config: &Leader
             .iter()
             .filter_map(|operator| operator.constraint.tier)
             .any(|tier| tier != split.here && split.tiers.contains(&tier));
-        if has_operators_for_sites && let Ok(request) = build_submit_request(job, job.text()) {
+        if has_operators_for_sites && let Ok(request) = build_submit_request(job, job.current_sql_revision()) {
             outbox.push(LeaderEffect::Replace {
                 id: RequestId::INTERNAL,
                 job: job.id.clone(),

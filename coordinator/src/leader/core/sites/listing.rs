@@ -37,7 +37,7 @@ impl<'a> SiteDirectory<'a> {
 
     fn collect_job_names(&self) -> JobNames<'a> {
         // Jobs that resume from one another share one id at sites. List the current one last, so that its name is used.
-        let current_jobs = self.meta.jobs.values().filter(|job| job.offered().is_some());
+        let current_jobs = self.meta.jobs.values().filter(|job| job.revision_and_split_for_sites().is_some());
         self.meta
             .jobs
             .values()

@@ -136,9 +136,9 @@ fn propose_site_loss_event(job: &JobRecord, site: &str, site_message: &str, outb
 
 /// Sites know a job by its original id, assigned where the job was first submitted.
 fn find_active_job_of_report<'a>(report: &SiteJob, meta: &'a ClusterMetadata) -> Option<&'a JobRecord> {
-    meta.jobs
-        .values()
-        .find(|job| !job.state.has_ended() && job.offered().is_some_and(|(_, split)| split.job.0 == report.job))
+    meta.jobs.values().find(|job| {
+        !job.state.has_ended() && job.revision_and_split_for_sites().is_some_and(|(_, split)| split.job.0 == report.job)
+    })
 }
 
 fn find_report_on_same_job<'a>(reports: &'a [SiteJob], other: &SiteJob) -> Option<&'a SiteJob> {

@@ -6,7 +6,7 @@ use crate::leader::core::job::plans::is_local_source;
 use crate::leader::core::job::stall_detection::SiteStalls;
 use crate::leader::core::job::{JobContext, JobEndPhase, JobExecution};
 use crate::meta::JobRecord;
-use crate::stall::{StallKind, StallReason, since};
+use crate::stall::{StallKind, StallReason, format_stall_time};
 use ef_proto::placement::is_within;
 use std::collections::BTreeMap;
 
@@ -47,13 +47,13 @@ impl SiteDirectory<'_> {
         if let Some(site) = self.find_registered_site(part.site)
             && site.has_missed_heartbeats(context.now)
         {
-            let last_seen = since(site.last_seen_ms);
+            let last_seen = format_stall_time(site.last_seen_ms);
             return Some(format!("no heartbeat since {last_seen}; it is frozen, or its link is down or overloaded"));
         }
 
         if let Some(split) = &context.job.part
             && let Some(record) = self.meta.sites.get(part.site)
-            && let Some(reason) = split.stranded(part.site, record, context.config.tier)
+            && let Some(reason) = split.explain_undeliverable_rows(part.site, record, context.config.tier)
         {
             return Some(reason);
         }
@@ -78,7 +78,7 @@ impl SiteDirectory<'_> {
             if is_direct_child {
                 return None;
             }
-            let last_seen = since(self.last_seen_ms(child));
+            let last_seen = format_stall_time(self.last_seen_ms(child));
             return Some(format!("its rows pass through site `{child}`, which is offline since {last_seen}"));
         };
 
@@ -105,7 +105,7 @@ impl SiteDirectory<'_> {
             return None;
         }
 
-        let last_seen = since(last_seen_ms);
+        let last_seen = format_stall_time(last_seen_ms);
         let message = match parts {
             [only] => format!("waits for site `{}`, which is offline since {last_seen}", only.site),
             _ => format!("waits for its {} sites, which are all offline since {last_seen}", parts.len()),

@@ -61,7 +61,7 @@ impl<'a> SlotPlanner<'a> {
         for (job_id, execution) in self.executions {
             if execution.regions.is_any_waiting()
                 && let Some(job) = self.meta.jobs.get(job_id)
-                && !job.is_held()
+                && !job.is_paused_for_parent()
             {
                 queue.push((execution.scheduling.priority, job.submitted_at_ms, job_id));
             }
@@ -114,7 +114,7 @@ impl<'a> SlotPlanner<'a> {
             return Err(PlacementError("the job no longer exists".into()));
         };
 
-        let restore = job.newest().map(|checkpoint| checkpoint.epoch);
+        let restore = job.latest_checkpoint().map(|checkpoint| checkpoint.epoch);
         let mut incarnation = self.find_highest_incarnation(job);
         let mut remaining = workers.to_vec();
         let mut regions = BTreeMap::new();
@@ -128,7 +128,7 @@ impl<'a> SlotPlanner<'a> {
             let prefetched = execution.prefetch.prefetched_placement();
             let preferred = last_placement.clone().into_iter().chain(prefetched.clone()).compact_collect();
             let placed = place_region(&execution.tasks, region, &mut remaining, &preferred)
-                .map_err(|error| error.beside(slots.values().sum()))?;
+                .map_err(|error| error.with_reserved_slots(slots.values().sum()))?;
 
             for (worker, count) in &placed.slots {
                 *slots.entry(worker.clone()).or_default() += count;
@@ -168,7 +168,7 @@ impl<'a> SlotPlanner<'a> {
         for region in request.regions {
             match place_region(request.tasks, *region, &mut workers, &BTreeMap::new()) {
                 Ok(placed) => placed_slots += placed.slots.values().sum::<u32>(),
-                Err(error) => return Err(error.beside(placed_slots).0),
+                Err(error) => return Err(error.with_reserved_slots(placed_slots).0),
             }
         }
         Ok(())
@@ -194,7 +194,7 @@ impl<'a> SlotPlanner<'a> {
 
         for region in request.regions {
             let tasks: Vec<&PlanTask> = request.tasks.in_region(*region).collect();
-            scheduler::place(&tasks, &workers, &BTreeMap::new())?;
+            scheduler::assign_tasks_to_workers(&tasks, &workers, &BTreeMap::new())?;
         }
         Ok(())
     }
@@ -219,7 +219,10 @@ impl<'a> SlotPlanner<'a> {
         let job = self.meta.jobs.get(job_id)?;
         let manifest = execution.checkpoints.latest_manifest()?;
         let pending = job.pending.as_ref()?;
-        if job.is_held() || execution.sharing.preemption().is_some() || !manifest.files().any(StateFile::is_sst) {
+        if job.is_paused_for_parent()
+            || execution.sharing.preemption().is_some()
+            || !manifest.files().any(StateFile::is_sst)
+        {
             return None;
         }
 
@@ -246,7 +249,7 @@ fn place_region(
     preferred: &SubtaskPlacement,
 ) -> Result<SchedulerPlacement, PlacementError> {
     let region_tasks: Vec<&PlanTask> = tasks.in_region(region).collect();
-    let placed = scheduler::place(&region_tasks, workers, preferred)?;
+    let placed = scheduler::assign_tasks_to_workers(&region_tasks, workers, preferred)?;
     for worker in workers {
         worker.taken += placed.slots.get(&worker.id).copied().unwrap_or(0);
     }

@@ -43,7 +43,7 @@ impl SlotPlanner<'_> {
             }
         }
 
-        for job in self.meta.jobs.values().filter(|job| !job.state.has_ended() && !job.is_held()) {
+        for job in self.meta.jobs.values().filter(|job| !job.state.has_ended() && !job.is_paused_for_parent()) {
             let Some(execution) = self.executions.get(&job.id) else { continue };
             for (name, demand) in compute_demand_by_pool(job, execution, &workers, now) {
                 // An isolated job takes whole workers.

@@ -34,7 +34,7 @@ fn complete_is_sent_after_the_manifest_is_stored_and_recorded() {
     for line in ["w2: complete 1 0#1", "w1: complete 1 1#2", "w2: complete 1 1#2"] {
         assert!(cluster.at(line) > cluster.at("record 1"));
     }
-    assert_eq!(cluster.job("j").newest().map(|record| record.epoch), Some(Epoch(1)));
+    assert_eq!(cluster.job("j").latest_checkpoint().map(|record| record.epoch), Some(Epoch(1)));
     cluster.pass(1_000);
     let retired = (cluster.at("record 2"), cluster.at("retire [1]"));
     assert!(retired.0 < retired.1, "the old one goes after the new one is recorded");
@@ -354,7 +354,7 @@ fn sweep_deletes_retired_checkpoints_but_not_a_savepoint_source() {
     for _ in 0..8 {
         cluster.pass(1_000);
     }
-    let newest = cluster.job("j").newest().expect("some").epoch;
+    let newest = cluster.job("j").latest_checkpoint().expect("some").epoch;
     let swept = cluster.lines("sweep all but");
     assert!(!swept.is_empty() && swept.len() <= 2, "not each time: {swept:?}");
     assert!(newest > Epoch(5));

@@ -93,7 +93,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     // must be unchanged.
     let first = submit(&mut cluster, again()).expect("it starts").job;
     assert_eq!(cluster.cut.take().expect("divided").job, job, "its streams keep their names");
-    assert_eq!(cluster.job(&first).above(), None);
+    assert_eq!(cluster.job(&first).job_id_at_parent(), None);
     submit(&mut cluster, again()).expect("it starts beside the other");
     let own = cluster.cut.take().expect("divided").job;
     assert!(own != job && own != first, "{own} begins anew at the sites");
@@ -103,7 +103,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
 
     // Starting from an earlier job's last checkpoint, instead of its savepoint, also takes over that job's operators at
     // edge sites.
-    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("its last").epoch);
+    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).latest_checkpoint().expect("its last").epoch);
     let directory = newest.trim_end_matches("/manifest").to_string();
     for from_savepoint in [newest, directory] {
         let dry_run = SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) };
@@ -116,7 +116,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     cluster.pass(3_000);
     assert_eq!(held(&gateway), [(job.clone(), 2, false)], "{:#?}", cluster.transcript);
     cluster.restart_leader();
-    assert_eq!(cluster.job(&second).above(), None);
+    assert_eq!(cluster.job(&second).job_id_at_parent(), None);
     submit(&mut cluster, again()).expect("it starts");
     assert_ne!(cluster.cut.take().expect("divided").job, job, "another job has the parts");
 }
@@ -177,7 +177,7 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
         "{:#?}",
         cluster.transcript
     );
-    let newest = cluster.job(&job).newest().expect("its last").epoch;
+    let newest = cluster.job(&job).latest_checkpoint().expect("its last").epoch;
     cluster.restart_leader();
     cluster.dial("w1");
     cluster.forget();
@@ -226,7 +226,7 @@ fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
     [0, 1].into_iter().for_each(|region| cluster.ends(region));
     cluster.pass(20);
     assert_eq!(cluster.job(&job).state, JobState::Finished, "{:#?}", cluster.transcript);
-    let last = cluster.job(&job).newest().expect("its last").epoch;
+    let last = cluster.job(&job).latest_checkpoint().expect("its last").epoch;
     cluster.forget();
     submit(&mut cluster, from_above(OTHER)).expect("it starts again");
     cluster.pass(20);
@@ -249,7 +249,8 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     cluster.pass(1_000);
     cluster.fails("w1", COPIES, "the disk is full");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![(job.clone(), 1, true)]));
-    let from_savepoint = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("its last").epoch);
+    let from_savepoint =
+        cluster.job(&job).checkpoint_path(cluster.job(&job).latest_checkpoint().expect("its last").epoch);
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
     // Cancelling the failed job deletes the state that the site retains for it.

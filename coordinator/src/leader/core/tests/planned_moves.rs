@@ -21,7 +21,7 @@ fn with_state(parallelism: u32) -> ScriptedCluster {
 }
 
 fn newest(cluster: &ScriptedCluster) -> Epoch {
-    cluster.job("j").newest().expect("a checkpoint").epoch
+    cluster.job("j").latest_checkpoint().expect("a checkpoint").epoch
 }
 
 fn prefetched(epoch: Epoch) -> WorkerMessage {

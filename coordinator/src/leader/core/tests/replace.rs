@@ -418,7 +418,7 @@ fn planned(
 #[test]
 fn rescale_that_was_planned_before_another_completed_is_rejected() {
     let mut cluster = running(&[("w1", 8)]);
-    let basis = PlanBasis::of(cluster.job("j"));
+    let basis = PlanBasis::from_job(cluster.job("j"));
     let of = |parallelism| plan_of(&format!("{EVERY_SECOND}{SQL}"), parallelism, &[]);
     cluster.replan = Some(of(3));
     let rescale = RescaleJobRequest { job: "j".into(), parallelism: Some(3), ..RescaleJobRequest::default() };
@@ -435,7 +435,7 @@ fn changes_planned_for_a_revision_that_is_rolled_back_are_rejected() {
     let mut cluster = running(&[("w1", 8)]);
     replace(&mut cluster, OTHER);
     let wider = plan_of(&format!("{EVERY_SECOND}{OTHER}"), 2, &[]);
-    let basis = PlanBasis::of(cluster.job("j"));
+    let basis = PlanBasis::from_job(cluster.job("j"));
     // This rescale is planned while the rollback waits for the log.
     cluster.stop_log();
     cluster.blames("w1", 0, "a bad row");

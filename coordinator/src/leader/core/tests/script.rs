@@ -215,7 +215,7 @@ impl ScriptedCluster {
                 let change =
                     PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
                 let (dry_run, change) = (request.dry_run, Box::new(change));
-                let basis = PlanBasis::of(self.job(&job.0));
+                let basis = PlanBasis::from_job(self.job(&job.0));
                 events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response: None });
             }
             LeaderEffect::Replace { id, job, request, cut, .. } => {
@@ -227,7 +227,7 @@ impl ScriptedCluster {
                 let text = JobRevision { sql: request.sql, lets_state_go, part, ..JobRevision::default() };
                 let change = PlanChange { plan, parallelism: None, overrides: BTreeMap::new(), text: Some(text) };
                 let (dry_run, change, response) = (request.dry_run, Box::new(change), Some(Box::new(response)));
-                let basis = PlanBasis::of(self.job(&job.0));
+                let basis = PlanBasis::from_job(self.job(&job.0));
                 events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response });
             }
             LeaderEffect::Plan { id, request, job, cut, state, .. } => {
@@ -255,7 +255,7 @@ impl ScriptedCluster {
                 let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
                 events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
             }
-            LeaderEffect::Tell { link, told } => link.tell(told),
+            LeaderEffect::Tell { link, told } => link.send_job_list(told),
             LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } => {}
         }
     }
@@ -559,7 +559,7 @@ fn part(cut: &JobPartSpec) -> TierSplit {
         ..PlacementConstraint::default()
     };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();
-    let version = if cut.is_top() { VERSION.into() } else { String::new() };
+    let version = if cut.is_top_tier() { VERSION.into() } else { String::new() };
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());
     let (tiers, origins, labels) = (cut.tiers.clone(), BTreeMap::new(), BTreeMap::new());
     TierSplit {

@@ -74,7 +74,7 @@ fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
 #[test]
 fn job_from_a_savepoint_stays_on_the_gateway_worker() {
     let (mut cluster, _gateway, job) = before_the_first_site();
-    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("one a second").epoch);
+    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).latest_checkpoint().expect("one a second").epoch);
     let create = CreateSavepointRequest { job, ..CreateSavepointRequest::default() };
     let Ok(LeaderResponse::Savepoint(savepoint)) = answer(&mut cluster, LeaderRequest::CreateSavepoint(create)) else {
         panic!("it runs")

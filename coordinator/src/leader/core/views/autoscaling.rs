@@ -48,7 +48,7 @@ impl ClusterView<'_> {
     ) -> Option<LoadSample> {
         let load = self.compute_job_load(job, execution, now);
         let busiest = load.busiest_task()?;
-        let (input_rate, _) = load.rows();
+        let (input_rate, _) = load.source_and_sink_row_rates();
 
         // More subtasks than the busiest task has partitions or key groups would be idle.
         let partitions: u64 =
@@ -62,7 +62,7 @@ impl ClusterView<'_> {
             rows_per_second: input_rate?,
             busy: busiest.pace.busy,
             backlog_rows: execution.metrics.estimate_source_backlog_rows(),
-            obstacle: load.scaling_obstacle(input.parallelism),
+            obstacle: load.explain_why_scaling_cannot_help(input.parallelism),
         })
     }
 }
@@ -92,7 +92,7 @@ pub(super) fn describe_autoscaler_advice(job: &JobRecord, execution: &JobExecuti
     };
 
     let subject = FindingSubject { about: "job", id: &job.id.0, name: &job.name };
-    Some(subject.finds(FindingSeverity::Notice, "autoscale", message, remedy, &commands))
+    Some(subject.build_finding(FindingSeverity::Notice, "autoscale", message, remedy, &commands))
 }
 
 /// The parallelism of the job's operators, except for those that have their own.

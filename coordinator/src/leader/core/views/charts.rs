@@ -23,7 +23,7 @@ impl ClusterView<'_> {
             let load = self.compute_job_load(job, execution, now);
             samples.push((format!("{}{}", history::JOB, job.id), sample_job_metrics(job, execution, &load, now)));
 
-            let (input_rate, output_rate) = load.rows();
+            let (input_rate, output_rate) = load.source_and_sink_row_rates();
             total_input_rate += input_rate.unwrap_or_default();
             total_output_rate += output_rate.unwrap_or_default();
             running_jobs += u32::from(job.state == JobState::Running);
@@ -37,31 +37,32 @@ impl ClusterView<'_> {
         let connected_workers = self.workers.iter_connected().count() as f64;
         let connected_sites = sites.iter().filter(|site| site.is_connected()).count() as f64;
         let totals = [total_input_rate, total_output_rate, running_jobs.into(), connected_workers, connected_sites];
-        samples.push((history::CLUSTER.into(), history::values(&totals.map(Some))));
+        samples.push((history::CLUSTER.into(), history::build_chart_values(&totals.map(Some))));
         samples
     }
 }
 
 fn sample_job_metrics(job: &JobRecord, execution: &JobExecution, load: &JobLoad<'_>, now: u64) -> ChartValues {
-    let (input_rate, output_rate) = load.rows();
+    let (input_rate, output_rate) = load.source_and_sink_row_rates();
     let lag_ms = execution.stalls.event_time_ms().map(|time_ms| (now as i64).saturating_sub(time_ms).max(0) as f64);
     let waiting_rows: u64 = execution.metrics.iter_loads().map(|load| load.counts[Counter::WaitingRows]).sum();
     let has_reported = input_rate.is_some();
 
-    history::values(&[
+    history::build_chart_values(&[
         input_rate,
         output_rate,
-        load.busiest(),
-        load.most_blocked(),
+        load.highest_busy_ratio(),
+        load.highest_blocked_ratio(),
         lag_ms,
         has_reported.then_some(waiting_rows as f64),
-        job.newest().map(|checkpoint| checkpoint.completed_at_ms.saturating_sub(checkpoint.triggered_at_ms) as f64),
-        job.newest().map(|checkpoint| checkpoint.bytes as f64),
+        job.latest_checkpoint()
+            .map(|checkpoint| checkpoint.completed_at_ms.saturating_sub(checkpoint.triggered_at_ms) as f64),
+        job.latest_checkpoint().map(|checkpoint| checkpoint.bytes as f64),
     ])
 }
 
 fn sample_site_metrics(site: &Site, now: u64) -> ChartValues {
     let (unsent, _) = backlog::by_now(site, &site.jobs, now);
     let free_bytes = (site.free_bytes > 0).then_some(site.free_bytes as f64);
-    history::values(&[Some(unsent.rows as f64), Some(unsent.bytes as f64), free_bytes])
+    history::build_chart_values(&[Some(unsent.rows as f64), Some(unsent.bytes as f64), free_bytes])
 }

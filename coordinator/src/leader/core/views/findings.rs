@@ -6,7 +6,7 @@ use super::autoscaling::describe_autoscaler_advice;
 use super::losses::{WarningAudience, list_input_warnings};
 use crate::insight::bottleneck::JobLoad;
 use crate::insight::finding::{FindingSeverity, FindingSubject, needs_attention};
-use crate::insight::formatting::quoted;
+use crate::insight::formatting::quote_for_shell;
 use crate::insight::job::JobDiagnosisInput;
 use crate::insight::{self, cluster};
 use crate::leader::core::job::JobExecution;
@@ -43,11 +43,11 @@ impl ClusterView<'_> {
     ) -> Vec<Finding> {
         let execution = self.find_execution_if_active(job);
         let explanation = self.explain_job_state(job);
-        let checkpoint_to_resume = if job.state == JobState::Failed { job.newest() } else { None };
+        let checkpoint_to_resume = if job.state == JobState::Failed { job.latest_checkpoint() } else { None };
         let slow_clocks =
             execution.iter().flat_map(|execution| execution.metrics.list_sites_with_slow_clocks(&execution.plan));
 
-        insight::job::findings(JobDiagnosisInput {
+        insight::job::diagnose_job_problems(JobDiagnosisInput {
             job: FindingSubject { about: "job", id: &job.id.0, name: &job.name },
             state: job.state,
             reason: if explanation.reason.is_empty() { &job.cause } else { &explanation.reason },
@@ -108,7 +108,8 @@ impl ClusterView<'_> {
     pub(super) fn diagnose_workers_and_sites(&self, sites: &[Site], now: u64) -> Vec<Finding> {
         let mut findings = self.diagnose_lost_workers(now);
         findings.extend(self.diagnose_blocklisted_workers(now));
-        findings.extend(sites.iter().filter_map(|site| insight::sites::finding(site, &site.jobs, now)));
+        findings
+            .extend(sites.iter().filter_map(|site| insight::sites::diagnose_worst_site_problem(site, &site.jobs, now)));
         if let Some(upgrade) = find_latest_upgrade(self.meta) {
             findings.extend(insight::upgrades::list_findings(upgrade, sites));
         }
@@ -121,11 +122,19 @@ impl ClusterView<'_> {
             .iter()
             .filter(|site| site.is_connected())
             .map(|site| (FindingSubject::named("site", &site.name), site.version.as_str()));
-        findings.extend(cluster::versions(env!("CARGO_PKG_VERSION"), worker_versions.chain(site_versions)));
+        findings.extend(cluster::diagnose_version_mismatch(
+            env!("CARGO_PKG_VERSION"),
+            worker_versions.chain(site_versions),
+        ));
 
         for member in self.meta.access.members.values().filter(|member| !member.revoked) {
             let holder = FindingSubject::named(member.role.name(), &member.name);
-            findings.extend(cluster::certificate(holder, member.issued_at_ms, member.expires_at_ms, now));
+            findings.extend(cluster::diagnose_certificate_expiry(
+                holder,
+                member.issued_at_ms,
+                member.expires_at_ms,
+                now,
+            ));
         }
         findings
     }
@@ -135,12 +144,12 @@ impl ClusterView<'_> {
         let mut findings = Vec::new();
         for (id, worker) in self.workers.iter().filter(|(id, _)| !self.meta.cordoned.contains(*id)) {
             if worker.is_lost || (worker.session.is_none() && now >= worker.last_seen_ms + GRACE_MS) {
-                findings.push(cluster::lost_worker(&id.0, now.saturating_sub(worker.last_seen_ms)));
+                findings.push(cluster::diagnose_lost_worker(&id.0, now.saturating_sub(worker.last_seen_ms)));
             }
         }
 
         for id in self.list_missing_workers().iter().filter(|id| !self.meta.cordoned.contains(*id)) {
-            findings.push(cluster::lost_worker(&id.0, now.saturating_sub(self.leadership.elected_at_ms())));
+            findings.push(cluster::diagnose_lost_worker(&id.0, now.saturating_sub(self.leadership.elected_at_ms())));
         }
         findings
     }
@@ -160,7 +169,7 @@ impl ClusterView<'_> {
             for (worker, failures) in blocklist.list_blocked_workers(now) {
                 let accepts_tasks = self.workers.is_connected(worker) && !self.meta.cordoned.contains(worker);
                 let has_recovered =
-                    job.newest().is_some_and(|checkpoint| checkpoint.completed_at_ms > failures.last_ms);
+                    job.latest_checkpoint().is_some_and(|checkpoint| checkpoint.completed_at_ms > failures.last_ms);
                 if accepts_tasks && has_recovered {
                     findings.insert(worker, describe_failing_worker(worker, failures, job));
                 }
@@ -174,10 +183,10 @@ fn describe_failing_worker(worker: &WorkerId, failures: &WorkerFailures, job: &J
     let WorkerFailures { count, error, .. } = failures;
     let message = format!("Job `{}` has left worker `{worker}`, where it failed {count} times: {error}", job.name);
     let remedy = "Check the worker's disk, memory and network. Cordon it to keep other jobs off it.";
-    let commands = [format!("efctl cordon {}", quoted(&worker.0))];
+    let commands = [format!("efctl cordon {}", quote_for_shell(&worker.0))];
 
     let subject = FindingSubject::named("worker", &worker.0);
-    subject.finds(FindingSeverity::Warning, "worker_fails", message, remedy, &commands)
+    subject.build_finding(FindingSeverity::Warning, "worker_fails", message, remedy, &commands)
 }
 
 fn list_recently_restored_sites(execution: &JobExecution, now: u64) -> Vec<&str> {

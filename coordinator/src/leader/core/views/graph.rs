@@ -7,7 +7,7 @@ use super::jobs::checkpointed_state_bytes;
 use super::workers::find_worker_of_subtask;
 use crate::insight;
 use crate::insight::bottleneck::{JobLoad, TaskLoad};
-use crate::insight::subtask_rates::{RecentRates, rounded};
+use crate::insight::subtask_rates::{RecentRates, round_rate};
 use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::metrics::sum_counters;
 use crate::meta::{JobRecord, JobState};
@@ -66,7 +66,7 @@ impl ClusterView<'_> {
         for task in &tasks.tasks {
             let task_load = job_load.iter().flat_map(|load| &load.loads).find(|load| load.task.root == task.root);
             if let (Some(load), Some(rates)) = (task_load, rates) {
-                busy_shares.extend(load.shares(&plan, rates));
+                busy_shares.extend(load.split_busy_time_by_operator(&plan, rates));
             }
             graph.tasks.push(build_graph_task(task, task_load));
         }
@@ -87,18 +87,22 @@ impl ClusterView<'_> {
 
         for site in self.list_sites(now) {
             let Some(report) = site.jobs.iter().find(|report| report.job == split.job.0) else { continue };
-            sites.rows.push(insight::sites::row(&site, std::slice::from_ref(report), now));
-            sites.findings.extend(insight::sites::finding(&site, std::slice::from_ref(report), now));
+            sites.rows.push(insight::sites::build_site_row(&site, std::slice::from_ref(report), now));
+            sites.findings.extend(insight::sites::diagnose_worst_site_problem(
+                &site,
+                std::slice::from_ref(report),
+                now,
+            ));
         }
 
-        insight::finding::sort(&mut sites.findings);
+        insight::finding::sort_findings_by_severity(&mut sites.findings);
         sites.findings.truncate(SITE_FINDINGS_MAX);
         sites
     }
 
     /// The reasons by worker id. Empty unless the job is pending.
     fn explain_why_workers_cannot_run_job(&self, job: &JobRecord, tasks: &[PlanTask]) -> BTreeMap<String, String> {
-        if job.state != JobState::Pending || job.is_held() {
+        if job.state != JobState::Pending || job.is_paused_for_parent() {
             return BTreeMap::new();
         }
 
@@ -147,8 +151,8 @@ impl ClusterView<'_> {
                 worker: worker.map(|worker| worker.0.clone()).unwrap_or_default(),
                 rows_in: counts[Counter::RowsIn],
                 rows_out: counts[Counter::RowsOut],
-                rows_in_per_second: subtask_rates.map(|rates| rounded(rates.rows_in)),
-                rows_out_per_second: subtask_rates.map(|rates| rounded(rates.rows_out)),
+                rows_in_per_second: subtask_rates.map(|rates| round_rate(rates.rows_in)),
+                rows_out_per_second: subtask_rates.map(|rates| round_rate(rates.rows_out)),
                 time: rates.and_then(|rates| rates.get(task_root, index)).map(|rates| rates.time()),
                 watermark_ms: hide_sentinel_watermark(load.and_then(|load| load.watermark_ms)),
                 memory_bytes: counts[Counter::MemoryBytes],
@@ -165,7 +169,7 @@ fn build_graph_task(task: &PlanTask, load: Option<&TaskLoad<'_>>) -> GraphTask {
         parallelism: task.parallelism,
         time: load.map(|load| load.pace.time()),
         subtask: load.map_or(0, |load| load.index),
-        skew: load.and_then(TaskLoad::skew).map(rounded),
+        skew: load.and_then(TaskLoad::input_skew_ratio).map(round_rate),
     }
 }
 
@@ -185,8 +189,12 @@ fn build_graph_operator(
         kind: operator.kind.name().into(),
         description: plan::describe(plan, operator),
         table: operator.kind.sampled().map_or("", |(table, _)| table).into(),
-        rows_in_per_second: rates.and_then(|rates| rates.sum(operator.id, |subtask| subtask.rows_in)).map(rounded),
-        rows_out_per_second: rates.and_then(|rates| rates.sum(operator.id, |subtask| subtask.rows_out)).map(rounded),
+        rows_in_per_second: rates
+            .and_then(|rates| rates.sum_over_subtasks(operator.id, |subtask| subtask.rows_in))
+            .map(round_rate),
+        rows_out_per_second: rates
+            .and_then(|rates| rates.sum_over_subtasks(operator.id, |subtask| subtask.rows_out))
+            .map(round_rate),
         busy_ms: busy_share.map(|share| (share.min(1.0) * 1000.0).round() as u32),
         watermark_ms: hide_sentinel_watermark(loads.iter().filter_map(|load| load.watermark_ms).min()),
         counters: sum_counters(loads.iter().copied()).into(),

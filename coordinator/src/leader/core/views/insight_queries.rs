@@ -22,9 +22,9 @@ impl<'a> ClusterView<'a> {
             InsightQuery::Rows { job, operator } => {
                 InsightResponse::Rows(self.list_sampled_rows(self.find_job(job)?, operator)?)
             }
-            InsightQuery::Failures { job } => {
-                InsightResponse::Failures(Failures { failures: failures::failures(&self.find_job(job)?.events) })
-            }
+            InsightQuery::Failures { job } => InsightResponse::Failures(Failures {
+                failures: failures::list_failures_from_events(&self.find_job(job)?.events),
+            }),
             InsightQuery::Logs { job } => {
                 InsightResponse::Logs(LogLines { lines: self.list_log_lines(job, "", 0, LOG_LINES_MAX)? })
             }
@@ -35,7 +35,8 @@ impl<'a> ClusterView<'a> {
                 self.collect_traces(self.iter_visible_jobs(), |end_ms| period.contains(&end_ms)),
             ),
             InsightQuery::Fleet => {
-                let rows = self.list_sites(now).iter().map(|site| sites::row(site, &site.jobs, now)).collect();
+                let rows =
+                    self.list_sites(now).iter().map(|site| sites::build_site_row(site, &site.jobs, now)).collect();
                 InsightResponse::Fleet(Fleet { sites: rows })
             }
         })
@@ -50,7 +51,7 @@ impl<'a> ClusterView<'a> {
         let mut traces = Vec::new();
         for job in jobs {
             if let Some(execution) = self.executions.get(&job.id) {
-                traces.extend(execution.diagnostics.traces().show(
+                traces.extend(execution.diagnostics.traces().export_traces(
                     &job.id,
                     &job.name,
                     &execution.plan,

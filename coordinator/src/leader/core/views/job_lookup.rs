@@ -111,7 +111,7 @@ impl<'a> ClusterView<'a> {
 
         let is_redeploying = self.executions.get(&job.id).is_some_and(|execution| execution.change.is_redeploying());
         let may_roll_back = is_redeploying && job.before.is_some();
-        if PlanBasis::of(job) != *basis || may_roll_back {
+        if PlanBasis::from_job(job) != *basis || may_roll_back {
             let message = format!("job `{}` was changed while this change was being planned; try again", job.name);
             return Err(Error::new(ErrorCode::Conflict, message));
         }
@@ -121,7 +121,7 @@ impl<'a> ClusterView<'a> {
 
 /// At a site, rejects a change to a job that belongs to the parent coordinator.
 pub fn check_job_not_owned_by_parent(job: &JobRecord, action: &str) -> Result<(), Error> {
-    let Some(parent_job) = job.above() else { return Ok(()) };
+    let Some(parent_job) = job.job_id_at_parent() else { return Ok(()) };
     let message = format!(
         "cannot {action} job `{}` here: it is a part of job `{parent_job}` of this site's parent coordinator; \
          {action} it there",

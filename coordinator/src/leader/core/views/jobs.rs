@@ -10,7 +10,7 @@ use crate::leader::core::job::metrics::sum_counters;
 use crate::leader::core::job::plans::highest_parallelism;
 use crate::leader::core::tier_split::tier_split_to_wire;
 use crate::leader::mailbox::LeaderResponse;
-use crate::manifests::contents;
+use crate::manifests::summarize_operator_state;
 use crate::meta::{JobEventRecord, JobRecord, JobState, ReplacementStage, ReplacementStatus};
 use crate::stall::{self, StallKind, StallReason};
 use ef_proto::checkpoint::Manifest;
@@ -57,7 +57,7 @@ impl ClusterView<'_> {
             since_ms: job.since_ms,
             ended_at_ms: if job.state.has_ended() { job.since_ms } else { 0 },
             restarts: job.restarts,
-            last_checkpoint: job.newest().map_or(0, |checkpoint| checkpoint.epoch.0),
+            last_checkpoint: job.latest_checkpoint().map_or(0, |checkpoint| checkpoint.epoch.0),
             last_checkpoint_at_ms: self.last_checkpoint_time_ms(job),
             cause: job.cause.clone(),
             workers: workers.len() as u32,
@@ -81,7 +81,7 @@ impl ClusterView<'_> {
     /// When the job's newest checkpoint has completed, or was last found to be current.
     pub(super) fn last_checkpoint_time_ms(&self, job: &JobRecord) -> u64 {
         let skipped_ms = self.executions.get(&job.id).map_or(0, |execution| execution.checkpoints.last_skipped_ms());
-        job.newest().map_or(0, |checkpoint| checkpoint.completed_at_ms.max(skipped_ms))
+        job.latest_checkpoint().map_or(0, |checkpoint| checkpoint.completed_at_ms.max(skipped_ms))
     }
 
     pub(super) fn explain_job_state(&self, job: &JobRecord) -> StateExplanation {
@@ -94,10 +94,10 @@ impl ClusterView<'_> {
             _ => job.reason.clone(),
         };
         let stall_kind = match job.state {
-            _ if job.is_held() => None,
+            _ if job.is_paused_for_parent() => None,
             JobState::Pending => Some(StallKind::Workers),
             JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => {
-                Some(stall::failure(&job.cause, job.failure_kind()).kind)
+                Some(stall::stall_reason_for_failure(&job.cause, job.failure_kind()).kind)
             }
             // A new revision has cleared the cause, but the job is still down.
             JobState::Restarting => Some(StallKind::Failure),
@@ -109,11 +109,11 @@ impl ClusterView<'_> {
     /// No job can complete a checkpoint while the replicated log cannot be written.
     fn detect_stall_by_full_disk(&self, job: &JobRecord) -> Option<StallReason> {
         let since_ms = self.leadership.log_full_since_ms()?;
-        if job.is_held() || job.state.has_ended() {
+        if job.is_paused_for_parent() || job.state.has_ended() {
             return None;
         }
 
-        let message = format!("the disk of the data directory is full, since {}", stall::since(since_ms));
+        let message = format!("the disk of the data directory is full, since {}", stall::format_stall_time(since_ms));
         Some(StallReason::new(StallKind::Disk, "log", message))
     }
 
@@ -130,7 +130,7 @@ impl ClusterView<'_> {
         };
         let guarantees = match &job.part {
             _ if !CLUSTER => Vec::new(),
-            Some(split) if job.above().is_none() => split.guarantees.clone(),
+            Some(split) if job.job_id_at_parent().is_none() => split.guarantees.clone(),
             _ => ef_connectors::guarantee::list_paths(&plan, &|_| false),
         };
 
@@ -176,7 +176,7 @@ impl ClusterView<'_> {
 
 /// A job that the parent coordinator has paused is shown as stopped.
 pub(super) fn displayed_state_name(job: &JobRecord) -> &'static str {
-    if job.is_held() { "STOPPED" } else { job.state.name() }
+    if job.is_paused_for_parent() { "STOPPED" } else { job.state.name() }
 }
 
 fn add_metrics_to_summary(summary: &mut Job, job: &JobRecord, execution: &JobExecution) {
@@ -195,7 +195,7 @@ fn add_metrics_to_summary(summary: &mut Job, job: &JobRecord, execution: &JobExe
     }
 
     // From this, the parent coordinator reports what replacing the job's SQL would drop at this site.
-    if job.above().is_some()
+    if job.job_id_at_parent().is_some()
         && let Some(manifest) = execution.checkpoints.latest_manifest()
     {
         summary.holdings = Some(summarize_state_by_operator(manifest));
@@ -205,7 +205,7 @@ fn add_metrics_to_summary(summary: &mut Job, job: &JobRecord, execution: &JobExe
 fn summarize_state_by_operator(manifest: &Manifest) -> Holdings {
     let mut operators = Vec::new();
     for state in &manifest.operators {
-        if let Some(summary) = &contents(state) {
+        if let Some(summary) = &summarize_operator_state(state) {
             operators.push(Holding { operator: state.id.to_string(), holds: Some(summary.into()) });
         }
     }

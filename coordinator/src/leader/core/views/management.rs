@@ -34,13 +34,19 @@ impl ClusterView<'_> {
 
         let owned_job = self.meta.jobs.values().find(|job| job.name == name && is_owned_by(job, owner));
         let step = match (spec, owned_job) {
-            (Some(spec), _) => apply::next_step(&ApplyContext { meta: self.meta, owner, pruned, now }, spec),
-            (None, Some(job)) if pruned.contains(&job.name) => apply::removal(job, now),
+            (Some(spec), _) => {
+                apply::decide_next_apply_step(&ApplyContext { meta: self.meta, owner, pruned, now }, spec)
+            }
+            (None, Some(job)) if pruned.contains(&job.name) => apply::decide_removal_step(job, now),
             (None, _) => ApplyStep::Done(String::new()),
         };
 
         let job = self.meta.specified(name);
-        Ok(ApplyDecision { step, job: job.map(|job| self.summarize_job(job)), text: job.map(JobRecord::text) })
+        Ok(ApplyDecision {
+            step,
+            job: job.map(|job| self.summarize_job(job)),
+            text: job.map(JobRecord::current_sql_revision),
+        })
     }
 
     pub fn list_names_of_owned_jobs(&self, owner: &str) -> Vec<String> {

@@ -3,7 +3,7 @@
 use super::ClusterView;
 use super::jobs::displayed_state_name;
 use crate::insight::bottleneck::JobLoad;
-use crate::insight::subtask_rates::rounded;
+use crate::insight::subtask_rates::round_rate;
 use crate::meta::JobRecord;
 use ef_proto::wire::generated::control::{ClusterResponse, Finding, Findings, JobRow, Overview};
 
@@ -52,15 +52,15 @@ impl ClusterView<'_> {
         }
 
         overview.job_rows.sort_by(|a, b| (a.submitted_at_ms, &a.id).cmp(&(b.submitted_at_ms, &b.id)));
-        overview.rows_in_per_second = rounded(overview.rows_in_per_second);
-        overview.rows_out_per_second = rounded(overview.rows_out_per_second);
+        overview.rows_in_per_second = round_rate(overview.rows_in_per_second);
+        overview.rows_out_per_second = round_rate(overview.rows_out_per_second);
         overview.findings = Some(Findings { findings, more: 0 });
         overview
     }
 
     fn build_overview_row(&self, job: &JobRecord, load: Option<&JobLoad<'_>>, main_finding: &Finding) -> JobRow {
         let tasks = self.executions.get(&job.id).map(|execution| execution.tasks.tasks.as_slice()).unwrap_or_default();
-        let (input_rate, output_rate) = load.map(JobLoad::rows).unwrap_or_default();
+        let (input_rate, output_rate) = load.map(JobLoad::source_and_sink_row_rates).unwrap_or_default();
 
         JobRow {
             id: job.id.0.clone(),
@@ -74,9 +74,9 @@ impl ClusterView<'_> {
             since_ms: job.since_ms,
             restarts: job.restarts,
             last_checkpoint_at_ms: self.last_checkpoint_time_ms(job),
-            rows_in_per_second: input_rate.map(rounded),
-            rows_out_per_second: output_rate.map(rounded),
-            busy_ms: load.and_then(JobLoad::busiest).map(|busy| (busy * 100.0).round() as u32 * 10),
+            rows_in_per_second: input_rate.map(round_rate),
+            rows_out_per_second: output_rate.map(round_rate),
+            busy_ms: load.and_then(JobLoad::highest_busy_ratio).map(|busy| (busy * 100.0).round() as u32 * 10),
         }
     }
 }

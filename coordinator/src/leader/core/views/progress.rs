@@ -33,7 +33,7 @@ impl JobProgress {
             restarts: job.restarts,
             completed: job.completed,
             failed: history.failure_count(),
-            last: if job.completed > 0 { job.newest().cloned() } else { None },
+            last: if job.completed > 0 { job.latest_checkpoint().cloned() } else { None },
             suspended: execution.checkpoints.is_suspended(),
             failure: history.iter().rev().find_map(CheckpointView::failure_reason).cloned().unwrap_or_default(),
             waits: execution.stalls.reported_stall_message().unwrap_or_default().into(),

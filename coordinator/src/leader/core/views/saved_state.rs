@@ -60,7 +60,7 @@ impl<'a> ClusterView<'a> {
     pub fn find_predecessor_with_site_state(&self, savepoint_name: &str, path: &str) -> Option<&'a JobRecord> {
         let savepoint = self.find_savepoint(savepoint_name).ok();
         let predecessor = self.meta.jobs.values().find(|job| {
-            let Some(last) = job.newest() else { return false };
+            let Some(last) = job.latest_checkpoint() else { return false };
             savepoint.is_some_and(|savepoint| savepoint.job == job.id && savepoint.epoch == Some(last.epoch))
                 || strip_manifest_file_name(&job.checkpoint_path(last.epoch)) == strip_manifest_file_name(path)
         })?;

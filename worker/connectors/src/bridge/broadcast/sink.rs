@@ -273,7 +273,7 @@ impl Sink for BroadcastSink {
         Ok(vec![VERSION, self.is_complete.into()])
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         let blob = self.prepare(epoch)?;
         let sequence = self.upload.sequence + 1;
         let version = self.table.version();
@@ -297,13 +297,13 @@ impl Sink for BroadcastSink {
         Ok((blob, Some(staged)))
     }
 
-    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+    fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
         if sequence == self.upload.sequence {
             self.upload.file = files.into_iter().next();
         }
     }
 
-    fn confirm(&mut self, sequence: u64) {
+    fn confirm_snapshot(&mut self, sequence: u64) {
         self.upload.is_confirmed |= sequence == self.upload.sequence;
     }
 

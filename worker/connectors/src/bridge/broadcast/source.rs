@@ -169,7 +169,7 @@ impl Source for TableCopySource {
 
         let ReceivedCopy { copy, is_current, stall_reason, .. } = lock(&self.received).clone();
         match stall_reason {
-            Some(stall_reason) => self.stall_reporter.meets(SubtaskStallKind::Server, stall_reason),
+            Some(stall_reason) => self.stall_reporter.report_stall(SubtaskStallKind::Server, stall_reason),
             None => self.stall_reporter.clear(),
         }
         if is_current {
@@ -214,7 +214,7 @@ impl Source for TableCopySource {
         self.encoded.as_ref().is_some_and(|copy| copy.len() >= LARGE_COPY_BYTES)
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 
@@ -223,7 +223,7 @@ impl Source for TableCopySource {
         self.position()
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         if let Some(copy) = self.versions.record_completion(epoch) {
             self.in_use = Some(CopyStatus {
                 rows: copy.rows().len() as u64,
@@ -239,7 +239,7 @@ impl Source for TableCopySource {
         std::mem::take(&mut self.wants_checkpoint)
     }
 
-    fn count(&self, metrics: &OperatorMetrics) {
+    fn update_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set_copy(self.in_use);
     }
 }

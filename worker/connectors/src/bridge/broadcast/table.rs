@@ -27,8 +27,7 @@ pub struct PublishedTable {
     /// The rows by site. The partition `""` is for all sites.
     partitions: BTreeMap<Arc<str>, Partition>,
     /// The partition of each key that has a row.
-    #[deprecated(note = "RENAME sites site_by_key")]
-    sites: BTreeMap<Bytes, Arc<str>>,
+    site_by_key: BTreeMap<Bytes, Arc<str>>,
     bytes: usize,
 }
 
@@ -46,7 +45,13 @@ struct Partition {
 
 impl Default for PublishedTable {
     fn default() -> PublishedTable {
-        PublishedTable { version: 1, changed_ms: 0, partitions: BTreeMap::new(), sites: BTreeMap::new(), bytes: 0 }
+        PublishedTable {
+            version: 1,
+            changed_ms: 0,
+            partitions: BTreeMap::new(),
+            site_by_key: BTreeMap::new(),
+            bytes: 0,
+        }
     }
 }
 
@@ -67,7 +72,7 @@ impl PublishedTable {
         }
 
         // The key moves to another site, so its previous site must receive a deletion.
-        if self.sites.get(&key).is_some_and(|previous| **previous != *site) {
+        if self.site_by_key.get(&key).is_some_and(|previous| **previous != *site) {
             self.delete(key.clone(), now_ms);
         }
 
@@ -77,7 +82,7 @@ impl PublishedTable {
     }
 
     pub fn delete(&mut self, key: Bytes, now_ms: i64) {
-        let Some(site) = self.sites.remove(&key) else { return };
+        let Some(site) = self.site_by_key.remove(&key) else { return };
 
         self.version += 1;
         self.changed_ms = now_ms;
@@ -88,7 +93,7 @@ impl PublishedTable {
         // All keys of a partition share one allocation of its name.
         let site = self.partitions.get_key_value(site).map_or_else(|| site.into(), |(known, _)| known.clone());
         if row.is_some() {
-            self.sites.insert(key.clone(), site.clone());
+            self.site_by_key.insert(key.clone(), site.clone());
         }
         let partition = self.partitions.entry(site).or_default();
         self.bytes -= partition.row_bytes;

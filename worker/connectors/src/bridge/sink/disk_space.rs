@@ -198,7 +198,7 @@ impl BridgeSink {
             }
             ExhaustedSpace::Log => (SubtaskStallKind::Room, "the sink's log is full ('log.max-size')".into()),
         };
-        self.stall_reporter.meets(kind, reason.as_str());
+        self.stall_reporter.report_stall(kind, reason.as_str());
 
         let previous_ms = self.last_shortage_ms.replace(self.now_ms);
         if previous_ms.is_none_or(|previous_ms| self.now_ms.abs_diff(previous_ms) > SHORTAGE_LOG_PAUSE_MS) {

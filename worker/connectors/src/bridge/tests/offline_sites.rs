@@ -39,7 +39,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     wait(&mut above, HOLD_MS * 2 / 3);
     above.times.dedup();
     assert_eq!(above.times, [Some(100), Some(300), None], "it was waited for long enough");
-    assert!(above.source.absent().iter().any(|absence| absence.site == "a" && absence.let_go));
+    assert!(above.source.list_offline_sites().iter().any(|absence| absence.site == "a" && absence.let_go));
     let position = above.checkpoint();
     drop(above);
     // Site `a` reconnects, with a backlog of rows from two checkpoints.

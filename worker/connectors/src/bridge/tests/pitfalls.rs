@@ -101,7 +101,7 @@ fn partition_of_an_ended_site_stays_closed_after_a_restore() {
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     write(&mut sink, 1, 0..3);
-    sink.ended().expect("there is room");
+    sink.on_input_end().expect("there is room");
     complete(&mut sink, 2);
     above.read(|above| above.closed).expect("the end comes behind the rows");
     assert_eq!(above.rows, [0, 1, 2]);

@@ -153,21 +153,21 @@ fn sink_reports_a_full_disk_until_there_is_space() {
     let options = connector::BridgeSinkOptions { log_bytes: 1 << 30, ..options("a", &at.address) };
     let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
-    assert_eq!(place.stall_reasons.worst(), None, "a place above that is away is none");
+    assert_eq!(place.stall_reasons.most_severe(), None, "a place above that is away is none");
     others.store(16 * MB, Ordering::Relaxed);
     let writing = std::thread::spawn(move || {
         write(&mut sink, 2, 1..2);
         sink
     });
-    while place.stall_reasons.worst().is_none() {
+    while place.stall_reasons.most_severe().is_none() {
         assert!(!writing.is_finished(), "it has to wait");
         std::thread::park_timeout(Duration::from_millis(2));
     }
-    let told = place.stall_reasons.worst().expect("it is told");
+    let told = place.stall_reasons.most_severe().expect("it is told");
     assert_eq!((told.kind, told.what.as_str()), (SubtaskStallKind::Disk, "the disk is full"));
     others.store(0, Ordering::Relaxed);
     let _sink = writing.join().expect("it has written");
-    assert_eq!(place.stall_reasons.worst(), None);
+    assert_eq!(place.stall_reasons.most_severe(), None);
 }
 
 #[test]
@@ -212,8 +212,8 @@ fn sink_without_a_backlog_does_not_wait_for_space() {
     write(&mut sink, 1, 0..1);
     others.store(15 * MB, Ordering::Relaxed);
     assert!(sink.lacks_space().expect("no failure"), "its row will make some");
-    assert_eq!(place.stall_reasons.worst().expect("it is told").kind, SubtaskStallKind::Disk);
+    assert_eq!(place.stall_reasons.most_severe().expect("it is told").kind, SubtaskStallKind::Disk);
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|_| !sink.lacks_space().expect("no failure")).expect("it comes");
-    assert_eq!(place.stall_reasons.worst(), None);
+    assert_eq!(place.stall_reasons.most_severe(), None);
 }

@@ -164,7 +164,7 @@ fn each_row_is_stored_or_rejected_once_and_only_for_its_own_fault() {
 
         let MockService { bad, too_large, mut stored, largest, .. } = lock(&current).take().expect("it was set");
         let mut rejected: Vec<usize> =
-            taken(sink.rejected().expect("it rejects rows")).iter().flat_map(|(raw, _)| numbers(raw)).collect();
+            taken(sink.rejected_rows().expect("it rejects rows")).iter().flat_map(|(raw, _)| numbers(raw)).collect();
         if protocol == Protocol::Bulk {
             // A retried item arrives after the later items of its request.
             stored.sort_unstable();

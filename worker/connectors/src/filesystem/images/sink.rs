@@ -280,7 +280,7 @@ impl Sink for ImageFilesSink {
         self.bytes
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(&self.rejected)
     }
 }

@@ -82,11 +82,11 @@ impl ImageFilesSource {
 
     fn key(&self, file: &ListedFile) -> u64 {
         let path = hash_bytes(file.path.as_bytes());
-        if self.bounded() { path } else { combine(combine(path, file.size), file.modified_ms as u64) }
+        if self.is_bounded() { path } else { combine(combine(path, file.size), file.modified_ms as u64) }
     }
 
     fn list(&mut self) -> Result<()> {
-        let gone = if self.bounded() { MissingFilePolicy::Refused } else { MissingFilePolicy::Below };
+        let gone = if self.is_bounded() { MissingFilePolicy::Refused } else { MissingFilePolicy::Below };
         let mut files = listing::list(&self.options.path, FileCompression::None, gone)?;
         self.listed_ms = (self.clock)();
         let newest = NewestFile::new(files.iter().max_by_key(|file| file.modified_ms).map(|file| self.owns(file)));
@@ -100,7 +100,7 @@ impl ImageFilesSource {
             versions.chain(files.iter().flat_map(|file| self.done.range(locate_contents(file))).copied()).collect();
         files.retain(|file| !self.done.contains(&self.key(file)));
 
-        if !self.bounded()
+        if !self.is_bounded()
             && let Some(change) = self.handover.step(!files.is_empty(), newest)
         {
             self.is_open = matches!(change, PollResult::Active);
@@ -146,7 +146,8 @@ impl ImageFilesSource {
         let read = listing::open(&file.path)
             .and_then(|opened| opened.take(IMAGE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
         let is_unchanged = || ListedFile::look(&file.path, FileCompression::None).is_ok_and(|now| now == *file);
-        if !self.bounded() && (read.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) || !is_unchanged())
+        if !self.is_bounded()
+            && (read.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) || !is_unchanged())
         {
             return None;
         }
@@ -154,7 +155,7 @@ impl ImageFilesSource {
         match read.map_err(|error| format!("the file cannot be read: {error}")).and_then(|_| ImageHeader::read(&bytes))
         {
             Ok(_) => Some(Ok(bytes)),
-            Err(_) if !self.bounded() && (self.clock)().abs_diff(file.modified_ms) < WRITING_MS => None,
+            Err(_) if !self.is_bounded() && (self.clock)().abs_diff(file.modified_ms) < WRITING_MS => None,
             Err(cause) => Some(Err(cause)),
         }
     }
@@ -168,7 +169,7 @@ impl ImageFilesSource {
             let Some(read) = self.read(&file) else { continue };
             self.done.insert(self.key(&file));
             match read {
-                Ok(image) if !self.bounded() && !self.record_content(&file, &image) => {}
+                Ok(image) if !self.is_bounded() && !self.record_content(&file, &image) => {}
                 Ok(image) => {
                     bytes += image.len();
                     images.push((file, image));
@@ -242,7 +243,7 @@ impl Source for ImageFilesSource {
         Ok([VERSION].into_iter().chain(self.done.iter().flat_map(|key| key.to_le_bytes())).collect())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.options.monitor_interval_ms.is_none()
     }
 }

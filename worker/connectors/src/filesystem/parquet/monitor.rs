@@ -29,7 +29,7 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
             if !stall.is_met() {
                 tracing::warn!("{error}");
             }
-            stall.meets(SubtaskStallKind::Server, &error.message);
+            stall.report_stall(SubtaskStallKind::Server, &error.message);
         } else {
             stall.clear();
             let mut files = listed?;

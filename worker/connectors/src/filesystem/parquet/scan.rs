@@ -328,8 +328,10 @@ impl Scan {
             Ok(Some(opened)) => opened,
             Ok(None) => {
                 self.skip_until_changed(file);
-                return self
-                    .send(ScanEvent::Notice(SourceNotice { place: path, what: format!("not read yet: {NO_FOOTER}") }));
+                return self.send(ScanEvent::Notice(SourceNotice {
+                    location: path,
+                    message: format!("not read yet: {NO_FOOTER}"),
+                }));
             }
             Err(error) => return self.reject_file(file, error),
         };
@@ -376,7 +378,10 @@ impl Scan {
             origins.push(if is_needed { self.plan.origin(column, file, parquet)? } else { ColumnOrigin::Absent });
             if is_needed && matches!(origins[column], ColumnOrigin::Absent) {
                 let what = format!("column \"{}\" is not in the file, and is NULL", field.name);
-                self.send(ScanEvent::Notice(SourceNotice { place: self.plan.store.show(&file.name), what }))?;
+                self.send(ScanEvent::Notice(SourceNotice {
+                    location: self.plan.store.show(&file.name),
+                    message: what,
+                }))?;
             }
         }
         Ok(origins)

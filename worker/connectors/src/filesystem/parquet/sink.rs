@@ -309,7 +309,7 @@ impl Sink for ParquetSink {
         self.close_if(|file| u64::try_from(now_ms - file.opened_ms).is_ok_and(|age_ms| age_ms >= interval_ms))
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         self.area.store.interrupt()
     }
 
@@ -317,7 +317,7 @@ impl Sink for ParquetSink {
         self.bytes_written
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(&self.rejected)
     }
 }

@@ -241,7 +241,9 @@ impl Source for ParquetSource {
                 ScanEvent::RowGroupEnded(group) => self.advance(group, COMPLETE),
                 ScanEvent::Gone(name) => drop(self.position.files.remove(&name)),
                 ScanEvent::Notice(notice) => self.notes.push(notice),
-                ScanEvent::CaughtUp if self.bounded() => self.events.extend([PollResult::Closed(0), PollResult::End]),
+                ScanEvent::CaughtUp if self.is_bounded() => {
+                    self.events.extend([PollResult::Closed(0), PollResult::End])
+                }
                 ScanEvent::Idleness(change) => {
                     let is_open = matches!(change, PollResult::Active);
                     self.events.extend([if is_open { PollResult::Opened(0) } else { PollResult::Closed(0) }, change]);
@@ -258,31 +260,31 @@ impl Source for ParquetSource {
         serde_json::to_vec(&self.position).internal(|| "cannot encode the position of a Parquet source".into())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.plan.files.is_ok()
     }
 
     fn is_connected(&self) -> bool {
-        self.has_caught_up || self.bounded()
+        self.has_caught_up || self.is_bounded()
     }
 
     fn set_filters(&mut self, filters: Vec<Vec<ef_proto::expr::Expr>>) {
         // The rows that a filter drops still advance the watermark of a monitored table.
-        if (self.bounded() || self.time_columns.is_empty())
+        if (self.is_bounded() || self.time_columns.is_empty())
             && let Some(plan) = Arc::get_mut(&mut self.plan)
         {
             plan.filters = filters;
         }
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
     }
 }
 
 impl PartitionTimes for ParquetSource {
-    fn look_ahead(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
-        if !self.bounded() {
+    fn continue_prescan(&mut self, times: &mut dyn EventTimeExtractor) -> Result<bool> {
+        if !self.is_bounded() {
             return Ok(true);
         }
 
@@ -290,7 +292,7 @@ impl PartitionTimes for ParquetSource {
             Some(ScanEvent::File(name, _)) => self.file = name,
             Some(ScanEvent::Rows(_, batch)) => {
                 self.scanned += batch.num_rows() as u64;
-                if let Some(oldest) = times.of(&batch)?.into_iter().flatten().min() {
+                if let Some(oldest) = times.extract_event_times(&batch)?.into_iter().flatten().min() {
                     while self.oldest.pop_back_if(|(_, time)| *time >= oldest).is_some() {}
                     self.oldest.push_back((self.scanned, oldest));
                 }
@@ -302,17 +304,17 @@ impl PartitionTimes for ParquetSource {
         Ok(self.thread.is_none())
     }
 
-    fn sees_ahead(&self) -> bool {
-        self.bounded()
+    fn prescans_whole_input(&self) -> bool {
+        self.is_bounded()
     }
 
-    fn least_ahead(&self, _lane: usize) -> Option<i64> {
+    fn oldest_unread_time_ms(&self, _lane: usize) -> Option<i64> {
         self.oldest.front().map(|(_, time)| *time)
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
         // The partition of an idle subtask is closed, and opens again with its last watermark.
-        let is_idle = !self.bounded() && watermarks == [END_OF_TIME];
+        let is_idle = !self.is_bounded() && watermarks == [END_OF_TIME];
         if !is_idle {
             self.position.watermark = watermarks.first().copied().filter(|watermark| *watermark != i64::MIN);
         }

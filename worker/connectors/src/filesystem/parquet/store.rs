@@ -78,7 +78,7 @@ impl RemoteFiles {
             if !stall.is_met() {
                 tracing::warn!("{what}; the request is repeated");
             }
-            stall.meets(SubtaskStallKind::Server, &what);
+            stall.report_stall(SubtaskStallKind::Server, &what);
         }
     }
 

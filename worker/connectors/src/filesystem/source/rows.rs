@@ -55,8 +55,9 @@ impl FilesystemSource {
                     Err(error) => return self.bad_row(index, error.line + 1, DecodeError { fatal: true, ..*error }),
                 };
                 let found = input.form.iter().flat_map(|form| &form.notes);
-                self.notes
-                    .extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
+                self.notes.extend(
+                    found.map(|what| SourceNotice { location: input.file.path.clone(), message: what.clone() }),
+                );
                 is_continued = false;
             }
 
@@ -98,7 +99,7 @@ impl FilesystemSource {
                 (window, last) = reader.window();
                 let decoded = self.decoder.decode(window, last && !grows);
                 let notes = self.decoder.notes().into_iter();
-                self.notes.extend(notes.map(|what| SourceNotice { place: input.file.path.clone(), what }));
+                self.notes.extend(notes.map(|what| SourceNotice { location: input.file.path.clone(), message: what }));
                 reader.consume(decoded.consumed);
                 chunk.at = Some(reader.offset);
                 chunk.lines += decoded.lines;

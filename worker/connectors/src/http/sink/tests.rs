@@ -106,7 +106,7 @@ fn cancelling_the_task_ends_a_checkpoint_that_waits_for_the_service() {
     let (url, said) = service(|_, _| MockResponse::Responds(503, "", String::new()));
     let mut sink = open(options(&url));
     sink.write(&rows(0..2)).expect("queued");
-    let interrupt = sink.interrupt().expect("it waits for a server");
+    let interrupt = sink.interrupt_callback().expect("it waits for a server");
     let waiting = std::thread::spawn(move || sink.prepare(Epoch(1)));
     said.recv().expect("an attempt");
     interrupt();

@@ -104,7 +104,7 @@ impl UrlPoller {
         if !self.stalls.is_met() {
             tracing::warn!("{error}; the request is repeated");
         }
-        self.stalls.meets(SubtaskStallKind::Server, error.message);
+        self.stalls.report_stall(SubtaskStallKind::Server, error.message);
     }
 
     /// Stores the pages after the first `stored_pages`. Links may contain secrets, so they are not stored but followed again.

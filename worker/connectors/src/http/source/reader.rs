@@ -111,7 +111,7 @@ impl Source for IdleSubtask {
         Ok(Vec::new())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.is_bounded
     }
 }
@@ -160,7 +160,8 @@ pub fn open(
     let restored: Option<Position> = restored.iter().find(|blob| !blob.is_empty()).map(decode).transpose()?;
     let directory = place.durable.as_ref().unwrap_or(&place.scratch).join("messages");
     let mut notes = Vec::new();
-    let mut note = |what: &str| notes.push(SourceNotice { place: directory.display().to_string(), what: what.into() });
+    let mut note =
+        |what: &str| notes.push(SourceNotice { location: directory.display().to_string(), message: what.into() });
     if place.durable.is_none() && matches!(options.input, HttpInput::Webhook(_)) {
         note("the job has no state directory, so a crash loses requests that were acknowledged and not yet processed");
     }
@@ -359,7 +360,7 @@ impl Source for HttpSourceReader {
         serde_json::to_vec(&position).internal(|| "cannot encode the position of an HTTP source".into())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.is_bounded
     }
 
@@ -368,7 +369,7 @@ impl Source for HttpSourceReader {
         self.position()
     }
 
-    fn completed(&mut self, epoch: Epoch) -> Result<()> {
+    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
         let Some((_, next)) = std::iter::from_fn(|| self.snapshots.pop_front_if(|(of, _)| *of <= epoch)).last() else {
             return Ok(());
         };
@@ -388,7 +389,7 @@ impl Source for HttpSourceReader {
         }
     }
 
-    fn is_dry(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.next >= self.log.durable()
     }
 
@@ -398,12 +399,12 @@ impl Source for HttpSourceReader {
             && self.log.is_short.swap(false, Ordering::Relaxed)
     }
 
-    fn count(&self, to: &OperatorMetrics) {
+    fn update_metrics(&self, to: &OperatorMetrics) {
         to.set(Counter::WaitingRows, self.log.durable() - self.next);
         to.set(Counter::ConnectionErrors, self.failures.load(Ordering::Relaxed));
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notes)
     }
 

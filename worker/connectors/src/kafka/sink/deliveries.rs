@@ -82,8 +82,10 @@ impl KafkaSinkIdentity {
 
     /// Reports to the user why rows wait.
     pub fn report_stall(&self, why: &str) {
-        self.server
-            .meets(SubtaskStallKind::Server, format!("Kafka: {}", why.trim_start_matches(&format!("{}: ", self.name))));
+        self.server.report_stall(
+            SubtaskStallKind::Server,
+            format!("Kafka: {}", why.trim_start_matches(&format!("{}: ", self.name))),
+        );
     }
 
     /// The error of a call that timed out, with the client's last report.

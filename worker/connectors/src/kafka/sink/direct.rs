@@ -52,7 +52,7 @@ impl Sink for DirectKafkaSink {
         Ok(Vec::new())
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         self.before.as_ref().map_or(Ok(PublishProgress::All), |before| before.state().published())
     }
 
@@ -61,7 +61,7 @@ impl Sink for DirectKafkaSink {
         self.sender.check()
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let left = self.sender.left().clone();
         Some(Box::new(move || left.store(true, Ordering::Relaxed)))
     }
@@ -70,7 +70,7 @@ impl Sink for DirectKafkaSink {
         self.bytes
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(self.rows.rejected())
     }
 

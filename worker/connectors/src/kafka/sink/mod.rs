@@ -287,9 +287,9 @@ impl ExactlyOnceKafkaSink {
         }
 
         if disk_is_full() {
-            self.shortage.meets(SubtaskStallKind::Disk, self.room.describe_shortage())
+            self.shortage.report_stall(SubtaskStallKind::Disk, self.room.describe_shortage())
         } else {
-            self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
+            self.shortage.report_stall(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
         }
 
         let waited = self.committer.wait(&self.left, |state| !is_full() || !state.is_sending());
@@ -359,10 +359,10 @@ impl Sink for ExactlyOnceKafkaSink {
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
-        self.stage(epoch).map(|(blob, _)| blob)
+        self.stage_for_checkpoint(epoch).map(|(blob, _)| blob)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         self.synced.check()?;
         // Wait until the restored rows are in Kafka: if this checkpoint completed first, its newer rows could overtake them.
         self.committer.wait(&self.left, KafkaCommitterState::restored_is_settled)?;
@@ -444,11 +444,11 @@ impl Sink for ExactlyOnceKafkaSink {
         Ok((blob, Some(staged)))
     }
 
-    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+    fn record_uploaded_files(&mut self, sequence: u64, files: Vec<StateFile>) {
         self.staged.insert(sequence, Upload::Stored(files));
     }
 
-    fn confirm(&mut self, sequence: u64) {
+    fn confirm_snapshot(&mut self, sequence: u64) {
         let confirmed = match self.staged.remove(&sequence) {
             Some(Upload::Stored(files)) => files,
             Some(Upload::InProgress(_)) | None => Vec::new(),
@@ -466,7 +466,7 @@ impl Sink for ExactlyOnceKafkaSink {
         Ok(())
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         self.committer.state().published()
     }
 
@@ -475,7 +475,7 @@ impl Sink for ExactlyOnceKafkaSink {
         state.failed.clone().map_or(Ok(()), Err)
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let left = self.left.clone();
         Some(Box::new(move || left.store(true, Ordering::Relaxed)))
     }
@@ -484,7 +484,7 @@ impl Sink for ExactlyOnceKafkaSink {
         self.bytes
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(self.rows.rejected())
     }
 }

@@ -37,7 +37,7 @@ fn unreachable_brokers_are_reported_until_one_answers_without_new_records() {
     let table = world.table(&[("topic", "t")]);
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-    let stall_reason = || table.stall_reasons.worst();
+    let stall_reason = || table.stall_reasons.most_severe();
     assert_eq!(stall_reason(), None);
     world.cluster.broker_down(1).expect("the mock obeys");
     read(source.as_mut(), |_| stall_reason().is_some()).expect("it waits");
@@ -55,7 +55,7 @@ fn leaderless_partition_stalls_only_its_readers() {
         let table = world.table(&[topics]);
         let mut source = table.open(0, 1, &[]).expect("opens");
         read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-        let stall_reason = || table.stall_reasons.worst().map(|stall| stall.what);
+        let stall_reason = || table.stall_reasons.most_severe().map(|stall| stall.what);
         world.cluster.partition_leader("u", 0, None).expect("the mock obeys");
         world.cluster.broker_down(1).expect("the mock obeys");
         read(source.as_mut(), |_| stall_reason().is_some()).expect("it waits");

@@ -13,7 +13,7 @@ fn bounded_subtasks_read_each_partition_once_and_more_subtasks_than_partitions_e
         let mut all = Vec::new();
         for index in 0..parallelism {
             let mut source = table.open(index, parallelism, &[]).expect("opens");
-            assert!(source.bounded());
+            assert!(source.is_bounded());
             all.extend(numbers(&read(source.as_mut(), |_| false).expect("reads").0));
         }
         let expected: Vec<i64> = (0..5).flat_map(|p| p * 1000..p * 1000 + 700).collect();

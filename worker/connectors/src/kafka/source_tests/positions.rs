@@ -47,7 +47,7 @@ fn offsets_are_committed_to_the_group_when_the_checkpoint_completes() {
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |_| false).expect("reads");
     source.snapshot(Epoch(1)).expect("a position");
-    source.completed(Epoch(1)).expect("told");
+    source.on_checkpoint_complete(Epoch(1)).expect("told");
     drop(source);
     assert_eq!(world.committed("t", "g"), rdkafka::Offset::Offset(50));
     world.numbers("t", 0, 50..60);
@@ -78,7 +78,7 @@ fn offset_out_of_range_never_reaches_the_group() {
         assert!(Instant::now() < deadline, "the partition does not open");
     }
     source.snapshot(Epoch(1)).expect("a position");
-    source.completed(Epoch(1)).expect("taken");
+    source.on_checkpoint_complete(Epoch(1)).expect("taken");
     let error = read(source.as_mut(), |_| false).expect_err("nothing lies there").message;
     assert!(error.contains("offset 42 is out of range"), "{error}");
     drop(source);

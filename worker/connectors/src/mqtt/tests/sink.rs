@@ -125,6 +125,6 @@ fn message_for_which_the_broker_disconnects_is_found_among_those_in_flight() {
     assert_eq!(third.next(), publish(3));
     third.acknowledge(AckPacketType::Puback, 3, 0);
     sink.prepare(Epoch(1)).expect("the other rows are accepted");
-    let rejected = taken(sink.rejected().expect("it rejects rows"));
+    let rejected = taken(sink.rejected_rows().expect("it rejects rows"));
     assert!(matches!(&rejected[..], [(raw, why)] if raw == "{\"id\":2}" && why.contains("too large")), "{rejected:?}");
 }

@@ -166,10 +166,10 @@ impl Sink for PostgresSink {
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
-        self.stage(epoch).map(|(blob, _)| blob)
+        self.stage_for_checkpoint(epoch).map(|(blob, _)| blob)
     }
 
-    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+    fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         if self.held.is_none() {
             self.flush()?;
             self.outbox.settle()?;
@@ -215,7 +215,7 @@ impl Sink for PostgresSink {
         Ok(())
     }
 
-    fn published(&mut self) -> Result<PublishProgress> {
+    fn poll_publish_progress(&mut self) -> Result<PublishProgress> {
         let Some(held) = &mut self.held else { return Ok(PublishProgress::All) };
         self.outbox.has_capacity(0)?;
         held.written(self.written.load(Ordering::Acquire));
@@ -242,11 +242,11 @@ impl Sink for PostgresSink {
         Ok(self.held.as_ref().is_some_and(|held| held.bytes() > BYTES_MAX / 2))
     }
 
-    fn interrupt(&self) -> Option<Box<dyn FnOnce() + Send>> {
+    fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
         Some(self.outbox.interrupt())
     }
 
-    fn rejected(&self) -> Option<&RejectedRows> {
+    fn rejected_rows(&self) -> Option<&RejectedRows> {
         Some(&self.rejected)
     }
 

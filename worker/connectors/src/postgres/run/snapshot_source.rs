@@ -124,7 +124,7 @@ impl Source for SnapshotSource {
         Ok(self.position.clone())
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         false
     }
 }

@@ -170,7 +170,7 @@ impl Source for PostgresSource {
                     Some(ScanEvent::Failed(error)) => return Err(error),
                     Some(ScanEvent::Notice(what)) => {
                         tracing::warn!("table `{}`: {what}", self.table);
-                        self.notices.push(SourceNotice { place: "PostgreSQL".into(), what });
+                        self.notices.push(SourceNotice { location: "PostgreSQL".into(), message: what });
                         self.phase = Phase::Running(reading);
                         return Ok(PollResult::Wait(0));
                     }
@@ -209,11 +209,11 @@ impl Source for PostgresSource {
         }
     }
 
-    fn bounded(&self) -> bool {
+    fn is_bounded(&self) -> bool {
         self.bounded
     }
 
-    fn notes(&mut self) -> Vec<SourceNotice> {
+    fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notices)
     }
 }

@@ -8,7 +8,7 @@ mod tests;
 
 use super::{BoostedTrees, NODES_MAX, grow};
 use crate::error::Result;
-use crate::learn::labels;
+use crate::learn::class_labels;
 use crate::learn::random::SeededRandom;
 use crate::model::{OnnxGraphWriter, TreeNode};
 use ef_proto::plan::LearnerConfig;
@@ -106,5 +106,5 @@ fn write_classes(learner: &LearnerConfig, ensembles: &[BoostedTrees], row_counts
     }
 
     let intercepts: Vec<f64> = row_counts.iter().map(|count| if *count == 0 { ABSENT_SCORE } else { 0.0 }).collect();
-    writer.classes(&coefficients, &intercepts, &labels(learner), true)
+    writer.classes(&coefficients, &intercepts, &class_labels(learner), true)
 }

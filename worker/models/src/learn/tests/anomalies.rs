@@ -28,7 +28,7 @@ fn recomputed(rows: &[Vec<f64>], row: &[f64]) -> [f64; 2] {
         system[other].iter_mut().zip(by).for_each(|(value, by)| *value -= factor * by);
     }
     let terms: Vec<f64> = inputs.map(|at| (row[at] - means[at]) * system[at][row.len()] / system[at][at]).collect();
-    [(terms.iter().sum::<f64>() / row.len() as f64).sqrt(), winner(&terms) as f64]
+    [(terms.iter().sum::<f64>() / row.len() as f64).sqrt(), index_of_highest_score(&terms) as f64]
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn scores_equal_a_recomputation_also_when_a_frozen_baseline_learns_again() {
         let (mut random, mut rows, mut found) = (SeededRandom(inputs as u64), Vec::new(), [0.0; 2]);
         let [mut frozen, mut adapting] =
             [BaselineAdaptation::Never, BaselineAdaptation::Always].map(|adapt| baseline(adapt, inputs));
-        let mut parameters = vec![0.0; frozen.parameters()];
+        let mut parameters = vec![0.0; frozen.parameter_count()];
         assert_eq!(parameters.len(), 2 + inputs + inputs * (inputs + 1) / 2);
         for number in 0..60 {
             let shared = random.fraction();
@@ -52,7 +52,7 @@ fn scores_equal_a_recomputation_also_when_a_frozen_baseline_learns_again() {
                     "{inputs}, {number}: {found:?}, {expected:?}"
                 );
             }
-            if number < 20 || online.learns(&found) {
+            if number < 20 || online.should_learn_row(&found) {
                 online.learn(&mut parameters, &row, 0.0);
                 rows.push(row);
             }
@@ -64,11 +64,13 @@ fn scores_equal_a_recomputation_also_when_a_frozen_baseline_learns_again() {
 #[test]
 fn constant_and_duplicate_inputs_give_finite_scores() {
     let (mut online, mut found) = (baseline(BaselineAdaptation::Never, 4), [0.0; 2]);
-    let mut parameters = vec![0.0; online.parameters()];
+    let mut parameters = vec![0.0; online.parameter_count()];
     (0..20).map(f64::from).for_each(|x| online.learn(&mut parameters, &[x, x, 0.0, 3e30], 0.0));
-    let graph =
-        ModelRunner::of_learner(&online.write(&parameters, &["a", "b", "c", "d"].map(String::from)).unwrap(), 4)
-            .unwrap();
+    let graph = ModelRunner::from_learned_file(
+        &online.export_onnx(&parameters, &["a", "b", "c", "d"].map(String::from)).unwrap(),
+        4,
+    )
+    .unwrap();
     for (row, is_unusual) in [
         ([9.0, 9.0, 0.0, 3e30], false),
         ([9.0, 10.0, 0.0, 3e30], true),

@@ -15,8 +15,8 @@ const UNLIMITED: RecommenderSettings = RecommenderSettings {
 
 fn click(graph: &mut ItemGraph, history: &mut Vec<u64>, item: usize) -> Vec<usize> {
     let mut proposed = Vec::new();
-    graph.click(history, &item.to_be_bytes());
-    graph.propose(history, |key| proposed.push(usize::from_be_bytes(key.try_into().unwrap())));
+    graph.record_click(history, &item.to_be_bytes());
+    graph.propose_items(history, |key| proposed.push(usize::from_be_bytes(key.try_into().unwrap())));
     proposed
 }
 

@@ -1,7 +1,7 @@
 //! Federated models, compared with the model of all rows.
 
 use super::*;
-use crate::learn::federated::{SiteSums, merge};
+use crate::learn::federated::{SiteSums, merge_site_sums};
 use crate::learn::moments::MomentLayout;
 use LearningAlgorithm::*;
 
@@ -20,7 +20,7 @@ fn site_rows(site: usize, rows: usize) -> Vec<f32> {
 }
 
 fn sums(learner: &LearnerConfig, rows: &[f32], base: &[f64]) -> SiteSums {
-    let sums = SiteSums::of(learner, rows, 3, base).unwrap().unwrap();
+    let sums = SiteSums::from_training_rows(learner, rows, 3, base).unwrap().unwrap();
     assert_eq!(sums.check(learner, 3), Ok(()));
     sums
 }
@@ -46,9 +46,13 @@ fn merged_sums_are_the_model_that_learns_all_rows() {
         let (learner, mut sites) =
             (federated(algorithm, classes), Vec::from_iter((0..6).map(|site| site_rows(site, 3000))));
         sites.iter_mut().flat_map(|rows| rows.chunks_mut(4)).filter(|_| classes == 0).for_each(|row| row[3] = 0.0);
-        let merged =
-            merge(&learner, &Vec::from_iter(sites.iter().map(|rows| sums(&learner, rows, &[]))), &names(), &[])
-                .unwrap();
+        let merged = merge_site_sums(
+            &learner,
+            &Vec::from_iter(sites.iter().map(|rows| sums(&learner, rows, &[]))),
+            &names(),
+            &[],
+        )
+        .unwrap();
         let rows =
             sites.iter().flat_map(|rows| rows.chunks(4)).map(|row| ([0, 1, 2].map(|at| row[at].into()), row[3].into()));
         assert!(
@@ -61,7 +65,7 @@ fn merged_sums_are_the_model_that_learns_all_rows() {
 #[test]
 fn newton_steps_converge_with_absent_sites_and_from_a_wild_version() {
     let (learner, sites) = (federated(Logistic, 2), Vec::from_iter((0..6).map(|site| site_rows(site, 3000))));
-    let central = merge(&learner, &[sums(&learner, &sites.concat(), &[])], &names(), &[]).unwrap().parameters;
+    let central = merge_site_sums(&learner, &[sums(&learner, &sites.concat(), &[])], &names(), &[]).unwrap().parameters;
     // At the optimum, the gradient of the penalized loss is 0.
     let (mut online, mut scores, mut gradient) = (OnlineLearner::new(&learner, 3), [0.0; 2], central[7..].to_vec());
     for row in sites.concat().chunks(4) {
@@ -78,8 +82,9 @@ fn newton_steps_converge_with_absent_sites_and_from_a_wild_version() {
             newest.extend(
                 (0..6).filter(|site| (site + step) % 6 >= 2).map(|site| (site, sums(&learner, &sites[site], &version))),
             );
-            version =
-                merge(&learner, &Vec::from_iter(newest.values().cloned()), &names(), &version).unwrap().parameters;
+            version = merge_site_sums(&learner, &Vec::from_iter(newest.values().cloned()), &names(), &version)
+                .unwrap()
+                .parameters;
         }
         assert!(is_close(&version, &central, 1e-6), "{version:?}, {central:?}");
     }
@@ -98,7 +103,7 @@ fn sums_have_one_size_and_impossible_ones_are_refused() {
     }
     assert!(SiteSums { rows: 100_001, ..few.clone() }.check(&learner, 3).is_err() && few.check(&learner, 4).is_err());
     let healthy: Vec<f32> = site_rows(1, 300).chunks(4).filter(|row| row[3] == 0.0).flatten().copied().collect();
-    assert!(merge(&learner, &[sums(&learner, &healthy, &[])], &names(), &[]).is_none());
+    assert!(merge_site_sums(&learner, &[sums(&learner, &healthy, &[])], &names(), &[]).is_none());
 }
 
 #[cfg(feature = "boosting")]
@@ -107,7 +112,8 @@ fn merged_trees_give_the_weighted_mean_of_the_margins() {
     let learner = federated(BoostedTrees, 0);
     let sites = [(1, 900), (4, 3000)].map(|(site, rows)| sums(&learner, &site_rows(site, rows), &[]));
     let value = |sites: &[SiteSums]| {
-        let graph = ModelRunner::of_learner(&merge(&learner, sites, &names(), &[]).unwrap().file, 3).unwrap();
+        let graph =
+            ModelRunner::from_learned_file(&merge_site_sums(&learner, sites, &names(), &[]).unwrap().file, 3).unwrap();
         boost::predict(&graph, vec![300.5, 1400.0, 0.004], 3).unwrap()[0]
             * sites.iter().map(|site| site.rows as f64).sum::<f64>()
     };
@@ -132,7 +138,7 @@ fn ten_sites_with_milling_machines_reach_the_reference_model() {
     let names = ["air", "process", "rpm", "torque", "wear"].map(String::from);
     let auc = |file: &[u8]| {
         let inputs = judged.iter().flat_map(|(_, row)| &row[..5]).copied().collect();
-        let scores = boost::predict(&ModelRunner::of_learner(file, 5).unwrap(), inputs, 5).unwrap();
+        let scores = boost::predict(&ModelRunner::from_learned_file(file, 5).unwrap(), inputs, 5).unwrap();
         let [healthy, failed] = [0.0, 1.0].map(|label| {
             Vec::from_iter(judged.iter().zip(scores.chunks(2)).filter(|it| it.0.1[5] == label).map(|it| it.1[1]))
         });
@@ -140,17 +146,17 @@ fn ten_sites_with_milling_machines_reach_the_reference_model() {
         wins.sum::<i64>() as f64 / (2 * failed.len() * healthy.len()) as f64
     };
     let at_once = |learner: &LearnerConfig, sites: &[Vec<f32>]| {
-        let sums = sites.iter().filter_map(|rows| SiteSums::of(learner, rows, 5, &[]).unwrap());
-        merge(learner, &Vec::from_iter(sums), &names, &[]).unwrap()
+        let sums = sites.iter().filter_map(|rows| SiteSums::from_training_rows(learner, rows, 5, &[]).unwrap());
+        merge_site_sums(learner, &Vec::from_iter(sums), &names, &[]).unwrap()
     };
 
     let learner = federated(Logistic, 2);
     let (mut newest, mut version, mut file) = (std::collections::BTreeMap::new(), Vec::new(), Vec::new());
     for step in 0..15 {
         for site in (0..10).filter(|site| (site + step) % 10 >= 3) {
-            newest.insert(site, SiteSums::of(&learner, &by_wear[site], 5, &version).unwrap().unwrap());
+            newest.insert(site, SiteSums::from_training_rows(&learner, &by_wear[site], 5, &version).unwrap().unwrap());
         }
-        let merged = merge(&learner, &Vec::from_iter(newest.values().cloned()), &names, &version).unwrap();
+        let merged = merge_site_sums(&learner, &Vec::from_iter(newest.values().cloned()), &names, &version).unwrap();
         (version, file) = (merged.parameters, merged.file);
     }
     let central = at_once(&learner, &[by_wear.concat()]).parameters;

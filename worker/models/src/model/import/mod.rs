@@ -50,8 +50,7 @@ impl ImportedModel {
 
     /// Reads the model of a plan from this standalone binary, or else from its path. Fails if it is not the model that was
     /// checked at plan time.
-    #[deprecated(note = "RENAME of_plan from_plan")]
-    pub fn of_plan(model: &ModelSpec) -> Result<ImportedModel> {
+    pub fn from_plan(model: &ModelSpec) -> Result<ImportedModel> {
         let found = match embedded_models::bytes(&model.digest) {
             Some(onnx) => {
                 let onnx = onnx.invalid(|| format!("model `{}` inside this standalone binary", model.name))?;

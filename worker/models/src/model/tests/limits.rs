@@ -81,7 +81,7 @@ fn graph_that_is_too_wide_for_a_full_batch_gets_smaller_ones() {
     let inputs = schema(&[("x", DataType::Float32)]);
     let model =
         ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1024, null_is_missing, steps };
-    assert_eq!(ModelRunner::of_version(&model, &file).expect("loaded").batch_rows(), 256);
+    assert_eq!(ModelRunner::from_registry_version(&model, &file).expect("loaded").batch_rows(), 256);
 }
 
 #[test]

@@ -118,7 +118,7 @@ impl PatchMergeOperator {
         if state.has_news && (is_due || has_input_ended) {
             let values = state.sites.values().flat_map(|site| site.values.iter().copied()).collect();
             let memory = choose_vectors(values, self.backbone.length, self.backbone.settings.memory_vectors);
-            let file = self.backbone.version(&memory).map_err(Error::invalid)?;
+            let file = self.backbone.build_version_file(&memory).map_err(Error::invalid)?;
 
             let sites = state.sites.len();
             let rows = state.sites.values().map(|site| site.images).fold(0, u64::saturating_add);

@@ -48,7 +48,11 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     assert_eq!((begun.state, begun.revision, begun.checkpoints.len()), (JobState::Running, 3, 0));
     assert!(begun.incarnation > incarnation && begun.reserved >= reserved, "numbers are given out once");
     cluster.pass(1_000);
-    assert!(cluster.job(&job).newest().is_some_and(|newest| newest.epoch > Epoch(3)), "{:#?}", cluster.transcript);
+    assert!(
+        cluster.job(&job).latest_checkpoint().is_some_and(|newest| newest.epoch > Epoch(3)),
+        "{:#?}",
+        cluster.transcript
+    );
 }
 
 #[test]

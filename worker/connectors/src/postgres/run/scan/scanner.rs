@@ -94,7 +94,7 @@ impl TableScanner {
             let wait_ms = match self.step(&mut scan, &mut pending) {
                 Ok(ScanStep { page, notices, wait_ms }) => {
                     if pending.as_ref().is_some_and(PendingBound::is_overdue) {
-                        self.server.meets(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP))
+                        self.server.report_stall(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP))
                     } else {
                         self.server.clear()
                     }
@@ -124,7 +124,7 @@ impl TableScanner {
                     return;
                 }
                 Err(AttemptError::Later(why)) => {
-                    self.server.meets(SubtaskStallKind::Server, why.as_str());
+                    self.server.report_stall(SubtaskStallKind::Server, why.as_str());
                     let wait_ms = attempts.failed(None, self.jitter.random()).unwrap_or_default();
                     if attempts.should_log() {
                         tracing::warn!("{why}; {} attempts have failed", attempts.failures);

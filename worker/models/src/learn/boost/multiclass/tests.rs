@@ -23,7 +23,7 @@ fn generate_stripes() -> Vec<f32> {
 }
 
 fn predict_row(file: &[u8], input: f32) -> Vec<f64> {
-    predict(&ModelRunner::of_learner(file, 1).unwrap(), vec![input], 1).unwrap()
+    predict(&ModelRunner::from_learned_file(file, 1).unwrap(), vec![input], 1).unwrap()
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn only_better_trees_replace_the_old_ones() {
     let learner = configure_trees(3);
     let rows = generate_stripes();
     let file = fit(&learner, &rows[..rows.len() / 5 * 4], 1, None).unwrap().unwrap();
-    let old = ModelRunner::of_learner(&file, 1).unwrap();
+    let old = ModelRunner::from_learned_file(&file, 1).unwrap();
     assert!(fit(&learner, &rows, 1, Some(&old)).unwrap().is_none());
 
     let relabelled: Vec<f32> = rows.chunks(2).flat_map(|row| [row[0], 2.0 - row[1]]).collect();
