@@ -1,6 +1,6 @@
 //! Maps a savepoint's state to the operators of a plan, and checks that all of it is restored. No I/O.
 
-use super::{Result, describe_manifest};
+use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
