@@ -1,6 +1,9 @@
 //! The rules of authentication: which tokens are valid, and which workers and sites may be members of the cluster.
 //!
 //! Tokens and members are in the replicated state. This module sees only that part of it, and changes nothing.
+//!
+//! A member is a machine that has enrolled: it has presented a join token and received a certificate. A shared token is
+//! derived from a secret in `--access-secrets` rather than created through the API.
 
 use super::leadership::not_leader;
 use crate::access::{ApiCaller, CallerRole};
@@ -45,8 +48,8 @@ impl<'a> AccessControl<'a> {
                 grants: grants.clone(),
                 created_by: "--access-secrets".into(),
                 created_at_ms: now,
-                expires_at_ms: 0,
-                uses: 0,
+                expires_at_ms: 0, // never expires
+                uses: 0,          // unlimited
                 used: 0,
                 revoked: false,
             }));
@@ -98,6 +101,7 @@ impl<'a> AccessControl<'a> {
     /// Needed for each request in a stream, because the caller's token may have been revoked since the stream began.
     pub fn check_caller_not_revoked(&self, caller: &ApiCaller) -> Result<(), Error> {
         let CallerRole::Person(_) = caller.right else { return Ok(()) };
+        // A person's `proof` is the id of their token.
         match self.state.tokens.get(&caller.proof) {
             Some(token) if !token.revoked => Ok(()),
             _ => deny_access(format!("token `{}` has been revoked", caller.proof)),

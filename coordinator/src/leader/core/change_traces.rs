@@ -24,7 +24,9 @@ pub struct PendingChangeTraces {
 /// How a committed log entry updates the timing trace of a job change.
 pub enum TraceUpdate {
     /// The change itself is committed.
+    #[deprecated(note = "RENAME Recorded Committed")]
     Recorded,
+    #[deprecated(note = "RENAME Passed StepCompleted")]
     Passed(TraceStep),
     /// The change has ended early, with this error unless it is empty.
     Ended(String),

@@ -1,5 +1,8 @@
 //! Detects commands that were valid when they were proposed, but have no effect because an earlier entry of the
 //! replicated log conflicts with them. Their callers get an error instead of the prepared response.
+//!
+//! For example, two requests submit the same job at once. Both pass validation, but only the first one in the log
+//! creates the job. A standalone binary (`CLUSTER` is false) leaves out the checks that only a cluster needs.
 
 use crate::meta::access::AccessChange;
 use crate::meta::{ClusterMetadata, MetaCommand, SubmittedJob};
@@ -21,11 +24,13 @@ pub fn check_for_conflict(command: &MetaCommand, meta: &ClusterMetadata) -> Resu
 }
 
 fn check_for_concurrent_submission(submitted: &SubmittedJob, meta: &ClusterMetadata) -> Result<(), Error> {
+    // `owned` is set for a job that `efctl apply` or the Kubernetes operator manages by its name.
     if CLUSTER && submitted.owned.as_ref().is_some_and(|owned| meta.is_overtaken(&submitted.name, owned)) {
         let message = format!("another job named `{}` has been submitted meanwhile", submitted.name);
         return Err(Error::new(ErrorCode::Conflict, message));
     }
 
+    // The job wants to take over the state that edge sites hold for an ended job. Only one successor can have it.
     if let Some(split) = &submitted.part
         && split.is_inherited(&submitted.job)
         && meta.held(&split.job).is_none()

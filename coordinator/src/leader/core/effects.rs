@@ -28,42 +28,53 @@ pub struct ProposalId(pub u64);
 /// An I/O action that the coordinator's state machine asks its event loop to execute.
 #[derive(Clone, Debug)]
 pub enum LeaderEffect {
+    /// Proposes a command to the replicated log. Once committed, it arrives as an `Applied` event.
     Propose {
         id: ProposalId,
         command: MetaCommand,
     },
     /// Sends a command on a worker's stream. If the stream is closed or full, the command is dropped and a
     /// `Disconnected` event follows.
+    #[deprecated(note = "RENAME Send SendToWorker")]
     Send {
         worker: WorkerId,
         session: SessionId,
+        #[deprecated(note = "RENAME order message")]
         order: CoordinatorMessage,
     },
     /// Ends a worker's stream.
+    #[deprecated(note = "RENAME Close CloseSession")]
     Close {
         session: SessionId,
     },
     /// Sends an edge site the list of jobs that it should run, or an error that ends its control stream.
+    #[deprecated(note = "RENAME Tell SendToSite")]
     Tell {
+        #[deprecated(note = "RENAME link channel")]
         link: SiteChannel,
+        #[deprecated(note = "RENAME told update")]
         told: SiteJobListUpdate,
     },
     Reply {
         id: RequestId,
         result: Result<LeaderResponse, Error>,
     },
-    /// Writes a checkpoint's manifest to the store, never overwriting one. The result arrives as a `Stored` event.
+    /// Writes a checkpoint's manifest to the store, never overwriting one. The result arrives as a `ManifestWritten`
+    /// event.
+    #[deprecated(note = "RENAME Put WriteManifest")]
     Put {
         job: JobId,
         manifest: Arc<Manifest>,
     },
-    /// Reads a checkpoint's manifest from the store. The result arrives as a `Loaded` event.
+    /// Reads a checkpoint's manifest from the store. The result arrives as a `ManifestLoaded` event.
+    #[deprecated(note = "RENAME Load LoadManifest")]
     Load {
         job: JobId,
         epoch: Epoch,
     },
     /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not
-    /// choose one whose uncommitted output a restart has deleted. The result arrives as an `Abandoned` event.
+    /// choose one whose uncommitted output a restart has deleted. The result arrives as a `ManifestsAbandoned` event.
+    #[deprecated(note = "RENAME Abandon AbandonManifests")]
     Abandon {
         job: JobId,
         recorded: Epoch,
@@ -72,33 +83,40 @@ pub enum LeaderEffect {
     /// Deletes the files that no retained checkpoint needs. The result arrives as a `Swept` event.
     Sweep {
         job: JobId,
+        #[deprecated(note = "RENAME kept retained")]
         kept: Vec<Epoch>,
         /// The latest completed checkpoint. None if the job has ended.
         last_completed: Option<Epoch>,
     },
-    /// Copies a checkpoint to the path of a savepoint. The result arrives as a `Copied` event.
+    /// Copies a checkpoint to the path of a savepoint. The result arrives as a `SavepointCopied` event.
+    #[deprecated(note = "RENAME Copy CopySavepoint")]
     Copy {
         savepoint: String,
         job: JobId,
         epoch: Epoch,
         path: String,
     },
-    /// Deletes a savepoint's files. The result arrives as a `Disposed` event.
+    /// Deletes a savepoint's files. The result arrives as a `SavepointDeleted` event.
+    #[deprecated(note = "RENAME Dispose DeleteSavepoint")]
     Dispose {
         id: RequestId,
         savepoint: String,
         path: String,
     },
-    /// Plans and validates a submitted job, and copies the savepoint at path `from`, if any. Success arrives as a
-    /// `Planned` event; an error goes to the API caller. If the job is split across tiers, `cut` selects the operators
-    /// that run in this cluster, here and in the following variants.
+    /// Plans and validates a submitted job, and copies the savepoint at `savepoint_path`, if any. Success arrives as a
+    /// `Planned` event; an error goes to the API caller. If the job is split across tiers, `part_spec` selects the
+    /// operators that run in this cluster, here and in the following variants.
     Plan {
         id: RequestId,
         request: SubmitRequest,
         job: JobId,
+        #[deprecated(note = "RENAME from savepoint_path")]
         from: Option<String>,
+        #[deprecated(note = "RENAME state state_root")]
         state: String,
+        #[deprecated(note = "RENAME cut part_spec")]
         cut: Option<JobPartSpec>,
+        #[deprecated(note = "RENAME owned ownership")]
         owned: Option<Box<OwnedSubmission>>,
     },
     /// Plans a job with another parallelism. Success arrives as a `Replanned` event; an error goes to the API caller.
@@ -106,6 +124,7 @@ pub enum LeaderEffect {
         id: RequestId,
         job: JobId,
         request: RescaleJobRequest,
+        #[deprecated(note = "RENAME cut part_spec")]
         cut: Option<JobPartSpec>,
     },
     /// Plans new SQL for a job and compares it with the job's latest checkpoint (`manifest`, if already loaded).
@@ -115,17 +134,20 @@ pub enum LeaderEffect {
         job: JobId,
         request: SubmitRequest,
         manifest: Option<Arc<Manifest>>,
+        #[deprecated(note = "RENAME cut part_spec")]
         cut: Option<JobPartSpec>,
     },
     /// Plans SQL without running it and replies to the caller.
     Explain {
         id: RequestId,
         request: ExplainRequest,
+        #[deprecated(note = "RENAME cut part_spec")]
         cut: Option<JobPartSpec>,
     },
     /// Reads a savepoint or checkpoint, and replies to the caller with its content.
     Describe {
         id: RequestId,
+        #[deprecated(note = "RENAME place target")]
         place: DescribeTarget,
     },
 }

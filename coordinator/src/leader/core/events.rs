@@ -17,26 +17,32 @@ pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
     Tick,
     /// This process has become the leader. All entries committed by earlier leaders have been applied.
+    #[deprecated(note = "RENAME Leader BecameLeader")]
     Leader {
         term: u64,
     },
     /// This process is no longer the leader. Its pending proposals may still be committed.
+    #[deprecated(note = "RENAME Follower BecameFollower")]
     Follower,
     /// The job's checkpoints were moved to this directory or URL.
+    #[deprecated(note = "RENAME Moved StateRootMoved")]
     Moved {
         job: JobId,
+        #[deprecated(note = "RENAME state state_root")]
         state: String,
     },
     /// The snapshot restored at startup, which the following log entries build on.
     Restored(Box<ClusterMetadata>),
     /// The replicated log's disk has become full (true) or has space again (false). Nothing can be committed while it
     /// is full.
+    #[deprecated(note = "RENAME Full LogFull")]
     Full(bool),
     /// A command was committed to the replicated log. Commands arrive in log order.
     Applied {
         id: ProposalId,
         command: MetaCommand,
     },
+    /// A worker has opened a control stream, which `session` identifies.
     Connected {
         session: SessionId,
         hello: WorkerHello,
@@ -62,8 +68,8 @@ pub enum LeaderEvent {
         submitted: Box<SubmittedJob>,
         response: LeaderResponse,
     },
-    /// A job has been planned again: for a rescale (`LeaderEffect::Replan`), or with new SQL
-    /// (`LeaderEffect::Replace`) if `response` is set.
+    /// A job has been planned again: for a rescale (`LeaderEffect::Replan`), or with new SQL (`LeaderEffect::Replace`)
+    /// if `response` is set.
     Replanned {
         id: RequestId,
         job: JobId,
@@ -72,12 +78,14 @@ pub enum LeaderEvent {
         change: Box<PlanChange>,
         response: Option<Box<SubmitResponse>>,
     },
-    /// The result of writing a checkpoint manifest to the store (`LeaderEffect::Put`).
+    /// The result of writing a checkpoint manifest to the store (`LeaderEffect::WriteManifest`).
+    #[deprecated(note = "RENAME Stored ManifestWritten")]
     Stored {
         job: JobId,
         epoch: Epoch,
         result: Result<(), Error>,
     },
+    #[deprecated(note = "RENAME Loaded ManifestLoaded")]
     Loaded {
         job: JobId,
         epoch: Epoch,
@@ -88,15 +96,18 @@ pub enum LeaderEvent {
         job: JobId,
         result: Result<usize, Error>,
     },
+    #[deprecated(note = "RENAME Abandoned ManifestsAbandoned")]
     Abandoned {
         job: JobId,
         upto: Epoch,
         result: Result<(), Error>,
     },
+    #[deprecated(note = "RENAME Copied SavepointCopied")]
     Copied {
         savepoint: String,
         result: Result<u64, Error>,
     },
+    #[deprecated(note = "RENAME Disposed SavepointDeleted")]
     Disposed {
         id: RequestId,
         savepoint: String,

@@ -1,4 +1,7 @@
 //! Whether and since when this process is the leader, and which commands the other coordinators can apply.
+//!
+//! Coordinators of different releases share one log during an upgrade. So each command has a feature level, and is only
+//! proposed once all coordinators support that level.
 
 use super::effects::LeaderEffect;
 use crate::meta::{ClusterMetadata, MetaCommand};
@@ -14,6 +17,7 @@ pub struct Leadership {
     raft_term: Option<u64>,
     process_started_ms: u64,
     elected_ms: u64,
+    /// 0 before the first tick.
     last_tick_ms: u64,
     /// When the replicated log's disk became full. None if it is not full.
     log_full_since_ms: Option<u64>,
@@ -39,6 +43,7 @@ impl Leadership {
 
     /// The term by which workers recognize commands of a deposed leader. None if this process is not the leader.
     pub fn fencing_term(&self, meta: &ClusterMetadata) -> Option<u64> {
+        // `terms_above` is an offset that is raised after a restore from a backup, when workers remember a higher term.
         self.raft_term.map(|term| term + meta.terms_above)
     }
 

@@ -1,4 +1,7 @@
 //! Keeps the model service informed of the jobs that use ML models, through its long-poll request.
+//!
+//! The model service decides which model versions jobs should use. It judges a new version by guards, which are quality
+//! checks in a job's SQL. A tally holds the row counts of one guard.
 
 use super::effects::RequestId;
 use super::job::{JobExecution, JobExecutions};
@@ -98,6 +101,7 @@ fn collect_guard_tallies(execution: &JobExecution) -> Vec<Tally> {
     let mut tallies = Vec::new();
     if let Some(manifest) = execution.checkpoints.latest_manifest() {
         for state in manifest.operators.iter().flat_map(|operator| &operator.subtasks) {
+            // The prefix `TALLIES` identifies the subtask states that hold tallies.
             if let Some(encoded) = state.blob.strip_prefix(TALLIES)
                 && let Ok(decoded) = Tallies::decode(encoded)
             {

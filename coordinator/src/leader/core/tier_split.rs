@@ -1,5 +1,9 @@
 //! Decides across which tiers, such as gateway and cloud, a job is split. From the resulting [`JobPartSpec`], the
 //! planner derives the part of the job that runs in this cluster.
+//!
+//! Tiers are ordered from the edge up to the cloud. A site is a child cluster in a lower tier. With the tiers
+//! `[gateway, cloud]`, for example, each gateway site runs the first operators, and sends their output to the cloud.
+//! [`TierSplit`] is the stored form of a split (`job.part`), and [`Part`] is the form that is sent to sites.
 
 use super::config::LeaderConfig;
 use crate::meta::{ClusterMetadata, JobRecord, TierSplit};
@@ -58,6 +62,7 @@ fn build_part_spec(
     config: &LeaderConfig,
 ) -> JobPartSpec {
     JobPartSpec {
+        // Sites keep knowing a job by the id in its split, which may be that of a predecessor.
         job: current_split.map_or(job_id, |split| &split.job).0.clone(),
         tiers,
         here: config.tier,

@@ -1,4 +1,7 @@
 //! Tracks the releases that sites run, and advances an upgrade of the sites by the rules in `crate::upgrade_waves`.
+//!
+//! An upgrade admits sites in waves. Each site has a stage in it, such as pending, admitted or done, which is known
+//! both from the site's own reports and from the decision log.
 
 use super::outbox::Outbox;
 use crate::meta::fleet::{FleetChange, upgrade_state};
@@ -52,6 +55,7 @@ impl UpgradeTracker {
     /// A site's release, with its stage in the latest upgrade.
     pub fn describe_site_release(&self, site: &str, meta: &ClusterMetadata) -> Option<SiteRelease> {
         let last_report = self.releases.get(site);
+        // An empty report means that the release is unknown.
         let known_release = last_report.filter(|release| **release != SiteRelease::default());
         let Some(upgrade) = find_latest_upgrade(meta) else { return known_release.cloned() };
         let Some(stage) = upgrade.sites.get(site) else { return known_release.cloned() };
@@ -61,6 +65,7 @@ impl UpgradeTracker {
             return last_report.cloned();
         }
 
+        // The upgrade has stopped before this site has completed it.
         let was_skipped =
             upgrade.state != upgrade_state::RUNNING && [stage::PENDING, stage::ADMITTED].contains(&stage.as_str());
         if was_skipped || known_release.is_some_and(|release| release.upgrade == upgrade.id) {

@@ -242,6 +242,8 @@ impl WorkerRegistry {
                 }
             }
 
+            // A job that was cancelled without a savepoint never resumes. Unlike `Cancel`, `End` lets its connectors
+            // delete their data on external servers.
             let is_abandoned = job.is_some_and(|job| job.abandoned && deployment.incarnation <= job.incarnation);
             let command = if is_abandoned && !config.alone { AgentCommand::End } else { AgentCommand::Cancel };
             self.send_command(id, deployment.clone(), command, outbox);
@@ -276,6 +278,7 @@ impl WorkerRegistry {
             let (Some(shutdown), Some(_)) = (&mut registered.shutdown, registered.session) else { continue };
 
             let mut deployments = list_deployments_on_worker(worker, meta);
+            // Propose each move only once: `insert` returns false for a deployment that is already being moved.
             deployments.retain(|deployment| shutdown.moved.insert(deployment.clone()));
             for (job, regions) in group_regions_by_job(deployments) {
                 let reason = format!("worker `{worker}` is shutting down");

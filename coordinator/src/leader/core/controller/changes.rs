@@ -4,6 +4,9 @@
 //! With new SQL, the job keeps its id and its state, and gets the next revision. That revision is on trial until it
 //! completes a checkpoint: if its tasks report a failure, the job rolls back to the previous revision (`recovery.rs`),
 //! from the checkpoint at which it was replaced, which is still the latest.
+//!
+//! The steps are: prefetch state to the future workers, take a checkpoint, let sinks commit if necessary, redeploy.
+//! `job.pending` describes the change. Its `rescale` field holds the new plan, for new SQL as well.
 
 use super::JobController;
 use crate::checkpoint_machine::Event;
@@ -151,7 +154,8 @@ impl JobController<'_> {
         for region in self.execution.regions.region_numbers().filter(|region| !job.regions.contains_key(region)) {
             subtasks.extend(self.execution.list_subtasks_in_region(region));
             if self.execution.regions.is_deployed(region) {
-                let deployments = self.execution.regions.undeploy_region(region, 0);
+                let not_before_ms = 0; // a planned change has no restart delay
+                let deployments = self.execution.regions.undeploy_region(region, not_before_ms);
                 self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
             }
         }
@@ -179,7 +183,8 @@ impl JobController<'_> {
     pub fn request_checkpoint_after_trial(&mut self) {
         let JobContext { job, now, .. } = self.context;
         let has_new_sql = self.context.can_roll_back_revision();
-        let is_due = (has_new_sql || job.parts == SitePartsMode::Claimed)
+        let is_taking_over_sites = job.parts == SitePartsMode::Claimed;
+        let is_due = (has_new_sql || is_taking_over_sites)
             && matches!(job.state, JobState::Running | JobState::Stopping)
             && self.execution.change.has_trial_period_elapsed(job, now)
             && self.execution.checkpoints.machine().in_flight().is_none();
@@ -188,6 +193,7 @@ impl JobController<'_> {
         }
 
         self.execution.change.restart_trial_period(now);
+        // Checkpoints were paused during the trial.
         if has_new_sql && self.execution.regions.are_all_running() {
             self.step_checkpoint_machine(Event::Running);
         }

@@ -1,5 +1,8 @@
 //! Steps a job's checkpoint state machine, executes its actions in order, and handles what a checkpoint's outcome means
 //! for the job's savepoints, pending change and model switch.
+//!
+//! An epoch is a checkpoint's id. A pending change (a rescale, a move or new SQL) redeploys the job from a checkpoint.
+//! A model switch puts new ML model versions into use at a checkpoint's barrier.
 
 use super::JobController;
 use super::recovery::FailureOrigin;
@@ -122,6 +125,7 @@ impl JobController<'_> {
 
     pub fn handle_manifest_write_failure(&mut self, epoch: Epoch, error: Error) {
         let reason = error.message;
+        // Manifests are never overwritten, so a conflict means that another writer has used this job's directory.
         if error.code == ErrorCode::Conflict {
             let message = format!("cannot write the manifest of checkpoint {epoch}: {reason}");
             return self.fail_job(JobFailure::new(ErrorKind::StateStore, message));
@@ -150,6 +154,7 @@ impl JobController<'_> {
             self.step_checkpoint_machine(Event::Restarting { subtasks: Vec::new(), reason });
         }
 
+        // Read this first: the next step may itself propose the redeployment, which must not happen twice.
         let redeploys_now = starts_change && self.execution.change.is_redeploying();
         self.step_checkpoint_machine(Event::ManifestPut { epoch });
         if redeploys_now {

@@ -150,6 +150,7 @@ impl JobController<'_> {
     fn encode_plan_for_workers(&self) -> Vec<u8> {
         let job = self.context.job;
         let is_on_trial = self.context.can_roll_back_revision();
+        // Only a job that is split across tiers (`part`) has sites.
         if !is_on_trial && job.part.is_none() {
             return job.plan.clone();
         }
@@ -159,6 +160,7 @@ impl JobController<'_> {
             plan.config.insert(ON_TRIAL.into(), "true".into());
         }
         for operator in &mut plan.operators {
+            // Find the sources that receive rows from this cluster's sites.
             if let OperatorKind::Source(source) = &mut operator.kind
                 && let SourceConnector::Bridge(bridge) = &mut source.connector
                 && bridge.listen.is_empty()

@@ -137,12 +137,14 @@ impl JobController<'_> {
         }
 
         let plan = &self.execution.plan;
+        // A source in this cluster keeps the job running, unless it only fills tables that are broadcast to sites.
         if plan.operators.iter().any(|operator| is_local_source(operator) && !plan.feeds_only_broadcasts(operator.id)) {
             return;
         }
 
         self.execution.end = JobEndPhase::SitesAreDone;
         self.context.propose_job_event(event_kind::SITE, "the inputs of all sites have ended".to_string());
+        // An orderly stop, which waits for connected sites (not `alone`) and for offline ones (`waits`).
         let stopping = StopParameters { drain: true, savepoint: None, waits: true, alone: false };
         self.context.propose(MetaCommand::Stop { job: job.id.clone(), at_ms: now, stopping, path: None });
     }
@@ -155,6 +157,7 @@ impl JobController<'_> {
 
         let has_enough_rows = self.execution.plan.operators.iter().filter(|operator| is_sink(operator)).all(|sink| {
             let sample = self.execution.diagnostics.sampled_rows(sink.id);
+            // If rows were skipped, the sink has received more than its sample shows.
             sample.is_some_and(|sample| sample.skipped > 0 || sample.rows.len() >= RowSample::ROWS as usize)
         });
 

@@ -1,4 +1,7 @@
 //! Connects a job's switch of ML model versions (`job/models.rs`) to its deployments, checkpoints and restarts.
+//!
+//! `job.scoring` holds the versions in use (`current`) and those being switched to (`next`), each set numbered by a
+//! generation. `config.alone` is set under `efctl run`, which fails rather than waits for a missing model.
 
 use super::JobController;
 use super::recovery::RestartReason;
@@ -130,6 +133,7 @@ impl JobController<'_> {
         {
             configured.clone()
         } else if is_from_parent {
+            // A job from the parent coordinator uses this site's mirror of the parent's registry.
             format!("{}/{PARENT_MIRROR}", config.state.trim_end_matches('/'))
         } else {
             config.state.clone()

@@ -87,6 +87,7 @@ impl JobController<'_> {
         }
 
         let recipients = self.list_deployments_able_to_sample(operator.id);
+        // If no worker can be asked yet, reset the time to 0, so that the next query tries again.
         self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms = if recipients.is_empty() { 0 } else { now };
 
         let rows = RowSample::ROWS.div_ceil(operator.parallelism.max(1));
@@ -94,6 +95,7 @@ impl JobController<'_> {
     }
 
     fn list_deployments_able_to_sample(&self, operator: OperatorId) -> Vec<WorkerDeployment> {
+        // A task is a chain of operators, and its placement is recorded under the first one.
         let task_root = self.execution.tasks.of(operator).map_or(operator, |task| task.root);
 
         let mut deployments = BTreeSet::new();

@@ -1,6 +1,8 @@
 //! Restarts a job's failover regions when a task or a worker is lost: cancels their remaining tasks, aborts the
 //! checkpoint in flight, and lets them wait for the restart delay. The scheduler then deploys them from the latest
 //! completed checkpoint.
+//!
+//! If new SQL fails before its first checkpoint, all regions restart at once with the previous SQL (a rollback).
 
 use super::JobController;
 use crate::checkpoint_machine::Event;
@@ -76,6 +78,7 @@ impl JobController<'_> {
 
         self.execution.change.record_region_restart(is_rollback);
         let delay_ms = if is_rollback { Some(0) } else { self.next_restart_delay_ms(reason, jitter) };
+        // There is no delay if the attempts are used up. The regions then never restart, and the job fails below.
         let restart_at_ms = delay_ms.map_or(u64::MAX, |delay_ms| self.context.now + delay_ms);
         let subtasks = self.cancel_tasks_of_regions(&regions, restart_at_ms);
         self.step_checkpoint_machine(Event::Restarting { subtasks, reason: failure.message.clone() });
@@ -126,6 +129,7 @@ impl JobController<'_> {
             }
 
             let deployments = self.execution.regions.undeploy_region(region, restart_at_ms);
+            // `skip_fence` is a deliberate bug that only the simulation tests enable.
             if !self.context.config.skip_fence {
                 self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
             }

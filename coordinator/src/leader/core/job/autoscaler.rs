@@ -1,5 +1,8 @@
 //! Decides a job's parallelism: from its load while it runs (see [`Autoscaler`]), and from the free slots while it
 //! waits for workers.
+//!
+//! Unless `options.acts` is set, the autoscaler only reports its advice. The slots that a job needs are assumed to be
+//! proportional to its parallelism.
 
 use super::sharing::SharingState;
 use crate::autoscale::{Autoscaler, LoadSample, ScalingAdvice};
@@ -36,12 +39,12 @@ impl JobAutoscaler {
         sharing: &mut SharingState,
         now: u64,
     ) -> Option<ScalingAdvice> {
-        let for_free_slots = self.advise_shrinking_to_free_slots(&input, now);
-        if for_free_slots.is_some() {
+        let shrink_advice = self.advise_shrinking_to_free_slots(&input, now);
+        if shrink_advice.is_some() {
             self.last_shrink_ms = now;
         }
 
-        let for_load = self.load_scaler.step(&input.options, input.load, now);
+        let load_advice = self.load_scaler.step(&input.options, input.load, now);
         if let Some(advice) = self.current_advice()
             && input.options.acts
             && advice.parallelism > input.parallelism
@@ -49,7 +52,7 @@ impl JobAutoscaler {
             sharing.record_slot_demand((input.required_slots * advice.parallelism).div_ceil(input.parallelism), now);
         }
 
-        for_free_slots.or(for_load)
+        shrink_advice.or(load_advice)
     }
 
     /// The parallelism that the job's load calls for, whether or not the autoscaler may act on it.

@@ -38,6 +38,7 @@ impl WorkerBlocklist {
         let declined_by = self.declined_by.take();
         let suspect = if failure.worker.is_empty() { declined_by } else { Some(WorkerId(failure.worker.clone())) };
         let Some(worker) = suspect else { return };
+        // A broken channel may be the fault of the worker at its other end. A job with a local log must not move.
         if failure.kind == ErrorKind::BrokenChannel || plan.operators.iter().any(has_log_on_local_disk) {
             return;
         }

@@ -2,6 +2,8 @@
 //!
 //! The change itself is in the job's record. It waits for a checkpoint, then possibly for sinks to commit that
 //! checkpoint, and then the affected failover regions are redeployed from it.
+//!
+//! New SQL (a new revision) is then on trial: it can be rolled back until its first checkpoint completes.
 
 use super::context::JobContext;
 use crate::leader::core::outbox::event_kind;
@@ -125,7 +127,8 @@ impl ChangeProgress {
             return;
         }
 
-        let (sinks, consequence) = if context.job.parts == SitePartsMode::Held || is_move {
+        let is_pause = context.job.parts == SitePartsMode::Held;
+        let (sinks, consequence) = if is_pause || is_move {
             ("sinks", "they publish the rest when the job resumes")
         } else {
             ("sinks that the new revision does not have", "the unpublished rows are lost")
@@ -152,5 +155,6 @@ impl ChangeProgress {
 
 /// Whether the job is running, has no pending change, and its SQL can no longer be rolled back.
 pub fn is_running_unchanged(job: &JobRecord) -> bool {
-    job.state == JobState::Running && job.pending.is_none() && job.before.is_none()
+    let can_roll_back = job.before.is_some();
+    job.state == JobState::Running && job.pending.is_none() && !can_roll_back
 }

@@ -4,6 +4,9 @@
 //! A checkpoint must follow this order: acks (files are durable) → manifest (create-only) → recorded in the log →
 //! Complete sent to the workers (sinks commit) → old checkpoints are removed from the log → their objects are garbage
 //! collected.
+//!
+//! An epoch is a checkpoint's id. A manifest lists a checkpoint's state files. To retire a checkpoint is to remove it
+//! from the decision log, which is the coordinators' replicated log.
 
 use super::checkpoint_history::{CheckpointHistory, CheckpointView, checkpoint_cause_name};
 use super::context::JobContext;
@@ -145,6 +148,7 @@ impl JobCheckpoints {
     /// Starts tracking a checkpoint that the state machine has triggered. It serves all queued savepoints.
     pub fn begin_checkpoint(&mut self, epoch: Epoch, cause: CheckpointCause, context: &mut JobContext<'_>) {
         if self.suspension != SuspendPhase::None {
+            // The process exits after this checkpoint, so no other may follow.
             self.machine.pause();
         }
 
@@ -225,6 +229,7 @@ impl JobCheckpoints {
 
         // At a gateway, the entry that retires the oldest checkpoint shares the write to the log. A newer one remains.
         if context.config.tier <= Tier::Gateway && self.config.retained > 1 {
+            // Add 1 for the checkpoint that is completing, which the state machine does not count yet.
             let excess_count = (self.machine.retained().count() + 1).saturating_sub(self.config.retained);
             let oldest = self.machine.retained().take(excess_count).collect();
             self.retire_checkpoints(oldest, context);
@@ -283,6 +288,7 @@ impl JobCheckpoints {
             commands.push(AgentCommand::Complete { epoch });
         }
 
+        // One Abort covers all epochs up to its own, so it must stop short of the checkpoint in flight.
         let aborted_upto = match self.machine.in_flight() {
             Some(epoch) => Epoch(epoch.0 - 1),
             None => self.machine.last(),

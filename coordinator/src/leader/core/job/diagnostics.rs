@@ -38,6 +38,7 @@ impl JobDiagnostics {
             self.traces.record_change_step(TraceStep::FirstRow, now);
         }
 
+        // Note which counters of lost rows have grown since the previous heartbeat.
         for (counter, total) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
             if previous.is_none_or(|previous| previous.counts[counter] < total) {
                 self.record_loss_time(counter, now);

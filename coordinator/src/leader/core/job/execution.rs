@@ -1,4 +1,6 @@
 //! Assembles the in-memory state of a job: after its submission, for a new revision, or under a new leader.
+//!
+//! A revision is one version of the job's SQL. A subtask's load is the set of metrics in its worker's heartbeat.
 
 use super::autoscaler::JobAutoscaler;
 use super::blocklist::WorkerBlocklist;
@@ -28,6 +30,9 @@ use std::sync::Arc;
 /// How much longer than the heartbeat timeout a new leader waits for workers, which must first notice that the old
 /// leader is silent.
 const FAILOVER_MS: u64 = 5_000;
+
+/// The feature level from which a cluster can have several coordinators.
+const FAILOVER_FEATURE_LEVEL: u32 = 1;
 
 /// The in-memory state of every active job, and of those that ended under this leader.
 pub type JobExecutions = BTreeMap<JobId, JobExecution>;
@@ -105,7 +110,7 @@ impl JobExecution {
         let tasks = plan.tasks();
 
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
-        let supports_failover = is_feature_level_supported(meta, 1);
+        let supports_failover = is_feature_level_supported(meta, FAILOVER_FEATURE_LEVEL);
         let connect_by_ms = now + config.heartbeat_timeout_ms + if supports_failover { FAILOVER_MS } else { 0 };
         let totals = match job.totals.as_deref() {
             Some(totals) if supports_failover => totals.clone(),
@@ -151,6 +156,7 @@ impl JobExecution {
         if let Some(previous) = previous {
             execution.inherit_from_previous_revision(previous);
         } else if last_completed > Epoch(0) {
+            // An earlier leader may have failed before it deleted the files of old checkpoints.
             execution.sweep.request_sweep();
         }
         execution
@@ -205,6 +211,7 @@ impl JobExecution {
         }
 
         let previous = self.metrics.subtask_load(&load.subtask);
+        // The region is not deployed. Only an ended job accepts metrics then, so that its final counts are shown.
         let is_latest = previous.is_none_or(|previous| previous.deployment.incarnation <= load.deployment.incarnation);
         self.is_over() && self.regions.contains_region(region) && is_latest
     }

@@ -22,13 +22,13 @@ pub struct IdleCheckpoints {
     /// The interval between the checkpoints of an idle job. If it is 0, no checkpoint is skipped.
     interval_ms: u64,
     /// Whether a subtask has reported activity since the last decision.
-    is_active: bool,
-    active_ms: u64,
-    /// The number of completed checkpoints that were triggered after `active_ms`.
+    has_new_activity: bool,
+    last_active_ms: u64,
+    /// The number of completed checkpoints that were triggered after `last_active_ms`.
     quiet_checkpoints: usize,
-    completed_ms: u64,
+    last_completed_ms: u64,
     /// When a checkpoint was last skipped because the newest one was still current.
-    skipped_ms: u64,
+    last_skipped_ms: u64,
 }
 
 impl IdleCheckpoints {
@@ -38,30 +38,30 @@ impl IdleCheckpoints {
     }
 
     pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &SubtaskLoad) {
-        self.is_active |= previous.is_none_or(|previous| has_activity_between(previous, load));
+        self.has_new_activity |= previous.is_none_or(|previous| has_activity_between(previous, load));
     }
 
     pub fn last_skipped_ms(&self) -> u64 {
-        self.skipped_ms
+        self.last_skipped_ms
     }
 
     pub fn record_completion(&mut self, triggered_ms: u64, now: u64) {
-        self.quiet_checkpoints += usize::from(triggered_ms >= self.active_ms);
-        self.completed_ms = now;
+        self.quiet_checkpoints += usize::from(triggered_ms >= self.last_active_ms);
+        self.last_completed_ms = now;
     }
 
-    /// Returns whether to skip a checkpoint that `is_due`. Logs are trimmed only when all `retained` checkpoints, and
-    /// at least two, have passed their rows.
+    /// Returns whether to skip a checkpoint that `is_due`. Skipping begins only when all `retained` checkpoints, and
+    /// at least two, are newer than the last activity, because on-disk logs of rows are not trimmed before that.
     pub fn decide_whether_to_skip(&mut self, is_due: bool, retained: usize, now: u64) -> bool {
-        if std::mem::take(&mut self.is_active) {
-            self.active_ms = now;
+        if std::mem::take(&mut self.has_new_activity) {
+            self.last_active_ms = now;
             self.quiet_checkpoints = 0;
         }
 
-        let is_idle = self.quiet_checkpoints >= retained.max(2) && now >= self.active_ms + QUIET_MS;
-        let should_skip = is_due && is_idle && now < self.completed_ms.saturating_add(self.interval_ms);
+        let is_idle = self.quiet_checkpoints >= retained.max(2) && now >= self.last_active_ms + QUIET_MS;
+        let should_skip = is_due && is_idle && now < self.last_completed_ms.saturating_add(self.interval_ms);
         if should_skip {
-            self.skipped_ms = now;
+            self.last_skipped_ms = now;
         }
         should_skip
     }
@@ -78,6 +78,7 @@ fn has_activity_between(previous: &SubtaskLoad, current: &SubtaskLoad) -> bool {
         || previous.watermark_ms != current.watermark_ms
         || previous.idle != current.idle
         || previous.backlog.map(|backlog| backlog.rows) != current.backlog.map(|backlog| backlog.rows)
+        // A site's copy of a broadcast table has started or stopped receiving changes.
         || previous.copy.map(|copy| copy.current_until_ms.is_some())
             != current.copy.map(|copy| copy.current_until_ms.is_some())
 }
@@ -91,7 +92,7 @@ mod tests {
         let mut idle = IdleCheckpoints { interval_ms: 100_000, ..IdleCheckpoints::default() };
         let mut taken = Vec::new();
         for second in (0..200).step_by(10) {
-            idle.is_active = second == 150;
+            idle.has_new_activity = second == 150;
             if !idle.decide_whether_to_skip(true, 3, second * 1_000) {
                 idle.record_completion(second * 1_000, second * 1_000);
                 taken.push(second);

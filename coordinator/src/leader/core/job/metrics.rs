@@ -1,6 +1,9 @@
 //! The latest metrics of a job's subtasks, and their sums by operator and for the job.
 //!
 //! A subtask's counters reset whenever it is deployed. Its counts of lost rows must not, so they are carried over.
+//!
+//! A subtask's load is the set of metrics in its worker's heartbeat. "Lost rows" stands for all counters whose growth
+//! is reported to users, such as late, duplicate or rejected rows.
 
 use super::plans::{is_sink, is_source, list_all_subtasks};
 use crate::stall::waits_for_time;
@@ -72,6 +75,7 @@ impl ExecutionMetrics {
         }
 
         let rows = self.count_rows(plan);
+        // The first measurement has no earlier one to compare with.
         if self.measured_ms > 0 {
             self.rows_per_second = JobRowCounts {
                 input: rows.input.saturating_sub(self.measured_rows.input) * 1000 / elapsed_ms,
@@ -191,6 +195,7 @@ pub fn sum_counters<'a>(loads: impl Iterator<Item = &'a SubtaskLoad>) -> Counter
 }
 
 fn merge_backlogs(left: SinkBacklog, right: SinkBacklog) -> SinkBacklog {
+    // A `since_ms` of 0 means that there is no time to report.
     let oldest_ms = [left.since_ms, right.since_ms].into_iter().filter(|since_ms| *since_ms > 0).min();
     SinkBacklog {
         rows: left.rows + right.rows,

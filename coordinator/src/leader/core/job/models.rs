@@ -6,6 +6,9 @@
 //! models restart from the last one.
 //!
 //! A model's production version is its champion, and a version on trial is its candidate.
+//!
+//! A reference is a model as the SQL names it. An assignment gives each reference its versions (a `ServedModel`). The
+//! job's record holds the current and the next assignment in `job.scoring`.
 
 use super::context::JobContext;
 use super::regions::FailoverRegions;
@@ -123,6 +126,8 @@ impl ModelSwitch {
             return InitialModels::Assigned;
         }
 
+        // Generation 0 means no models. A new job that keeps its savepoint's versions keeps their generation too. Any
+        // other assignment gets a number that neither the job nor its checkpoint has used.
         let generation = if models.is_empty() {
             0
         } else if assigned.generation == 0 && models == restored.models {
@@ -186,6 +191,7 @@ impl ModelSwitch {
                 self.find_unrejected_desired_version(&served.reference, context.now).unwrap_or(served).clone()
             })
             .collect();
+        // Nothing is left to switch to, so a switch that has begun is obsolete.
         if models == current.models {
             if next.is_some() {
                 self.abandon_switch(context);
@@ -193,6 +199,7 @@ impl ModelSwitch {
             return false;
         }
 
+        // The log must hold the new versions before workers load them.
         let Some(next) = next.as_ref().filter(|next| next.models == models) else {
             let assignment = ModelAssignment { generation: generation + 1, models };
             self.propose_assignment(ModelAssignmentChange::Next(assignment), context);
@@ -256,6 +263,7 @@ impl ModelSwitch {
         error: &Error,
         context: &JobContext<'_>,
     ) {
+        // An invalid or corrupt model will never load, so it is not retried.
         let is_final = matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt);
         let retry_at_ms = if is_final { u64::MAX } else { context.now + RETRY_DELAY_MS };
         let (failed_model, version) = match error.subject.as_deref() {

@@ -1,5 +1,8 @@
 //! Writes what users should know about a job to the decision log: lost rows, dropped state, offline sites, and why the
 //! job waits. Each notice is written only once, even across leader changes.
+//!
+//! A site is absent if its rows are missing from the job's event time, usually because it is offline. To avoid
+//! duplicates, a notice is compared both with the job's committed events and with what this leader has proposed.
 
 use super::context::JobContext;
 use super::metrics::ExecutionMetrics;
@@ -110,6 +113,7 @@ impl NoticeReporter {
 fn collect_absent_sites(metrics: &ExecutionMetrics) -> BTreeMap<AbsentSite<'_>, AbsenceExtent> {
     let mut sites = BTreeMap::new();
     for absence in metrics.iter_loads().flat_map(|load| &load.absent) {
+        // Slow clocks, and sites that have lost state (`rewind`), are reported separately.
         if absence.slow_clock || absence.rewind.is_some() {
             continue;
         }
@@ -131,6 +135,7 @@ fn collect_absent_sites(metrics: &ExecutionMetrics) -> BTreeMap<AbsentSite<'_>, 
 fn describe_absence(absent: &AbsentSite<'_>, extent: &AbsenceExtent) -> String {
     let site = absent.name;
     let late_rows = extent.late_rows;
+    // Round down to a second.
     let since = ef_proto::clock::format_timestamp(extent.since_ms - extent.since_ms.rem_euclid(1000));
 
     if absent.has_late_rows {

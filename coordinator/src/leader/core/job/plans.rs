@@ -41,6 +41,7 @@ pub fn is_sink(operator: &PlanOperator) -> bool {
 /// Whether an operator is a source whose rows come neither from sites nor from the parent.
 pub fn is_local_source(operator: &PlanOperator) -> bool {
     let OperatorKind::Source(source) = &operator.kind else { return false };
+    // A bridge carries rows between tiers. Without a listen address of its own, it serves this cluster's sites.
     let reads_from_sites = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
     !reads_from_sites && operator.kind.copied_table().is_none()
 }

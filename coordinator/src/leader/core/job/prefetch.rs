@@ -3,6 +3,9 @@
 //!
 //! A prefetch is an optimization, and is not in the decision log. If it fails, takes too long or is lost with the
 //! leader, the change proceeds, and the tasks download what they lack.
+//!
+//! In one round, the workers download the files of one checkpoint. If the job completes another meanwhile, a further
+//! round may follow, within a budget of rounds and time.
 
 use super::context::JobContext;
 use super::regions::{FailoverRegions, SubtaskPlacement};
@@ -154,6 +157,7 @@ impl StatePrefetch {
         context: &JobContext<'_>,
     ) -> Option<PrefetchOutcome> {
         let round = self.round.as_mut()?;
+        // Do not wait for a worker whose stream has closed: the request or its response may be lost.
         round.downloading.retain(|worker, session| context.workers.current_session(worker) == Some(*session));
 
         let evacuation_ms = regions.earliest_evacuation_deadline_ms(context.workers).unwrap_or(u64::MAX);
@@ -197,6 +201,7 @@ fn group_files_by_worker(target: &PrefetchTarget) -> BTreeMap<WorkerId, BTreeSet
 
     let mut files: BTreeMap<WorkerId, BTreeSet<&StateFile>> = BTreeMap::new();
     for state in &manifest.operators {
+        // Find the task of the new plan that takes over this operator's state.
         let Some(task) = transfer.list_heirs(state.id).find_map(|successor| tasks.of(successor)) else { continue };
         for subtask in task.subtasks() {
             let Some(worker) = placement.get(&subtask) else { continue };

@@ -75,6 +75,7 @@ impl RestorePoint {
     pub fn record_manifests_abandoned(&mut self, upto: Epoch) {
         self.is_request_in_flight = false;
         if self.last_unrecorded_epoch <= upto {
+            // No unrecorded manifest is left. Epoch 0 precedes every checkpoint.
             self.last_unrecorded_epoch = Epoch(0);
         }
     }

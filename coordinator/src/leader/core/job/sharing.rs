@@ -1,4 +1,8 @@
 //! What the leader remembers about a job's competition with other jobs for workers. Not in the decision log.
+//!
+//! - Preemption: a job of higher priority suspends this one to get its slots.
+//! - Crashes: a job that keeps losing workers is suspected of crashing them.
+//! - Demand: the slots that the job would need for a rescale.
 
 use ef_proto::ids::JobId;
 

@@ -125,6 +125,7 @@ impl StallDetector {
         self.watermarks.update_from_metrics(plan, &loads, now);
 
         // A job continues without a camera, so that must not hide anything that stalls it.
+        // So an unavailable camera source is set aside here, and ranks last.
         let mut blocked_task = stall::find_worst_subtask_stall(plan, &loads, now);
         let missing_camera = blocked_task.take_if(|reason| reason.kind == StallKind::Camera);
         if blocked_task.is_some() {
