@@ -1,5 +1,9 @@
 //! Applies the commands that the replicated log has committed. Every coordinator updates its replicated state; only the
 //! leader then answers the waiting caller and performs the command's side effects.
+//!
+//! A job's record (in `meta`) is replicated; its execution is the leader's in-memory state of it. A sweep deletes the
+//! checkpoint files that a job no longer needs. `CLUSTER` is false in builds for a single device; testing it leaves the
+//! cluster's code out of them.
 
 use crate::leader::core::change_traces::TraceUpdate;
 use crate::leader::core::conflicts::check_for_conflict;
@@ -15,6 +19,7 @@ use ef_tls::MemberRole;
 
 impl LeaderCore {
     pub(super) fn apply_committed_command(&mut self, proposal: ProposalId, command: MetaCommand, now: u64) {
+        // Another command may have been committed since this one was proposed, and made it invalid.
         let outcome = check_for_conflict(&command, &self.meta);
         self.meta.apply(command.clone());
         if !self.leadership.is_leader() {
@@ -88,6 +93,7 @@ impl LeaderCore {
             MetaCommand::Rescale { job, .. } | MetaCommand::Move { job, .. } | MetaCommand::Hold { job, .. } => {
                 self.begin_pending_change(&job, now);
             }
+            // The change is ready to take effect, or (`back`) new SQL has failed and is rolled back.
             MetaCommand::Proceed { job, .. } | MetaCommand::Restart { job, back: true, .. } => {
                 self.redeploy_changed_job(&job, now)
             }

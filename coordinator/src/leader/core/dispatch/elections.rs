@@ -1,5 +1,7 @@
 //! Becoming the leader and stepping down. A new leader rebuilds its in-memory state from the replicated state, and
 //! resumes what its predecessor has left unfinished.
+//!
+//! `CLUSTER` is false in builds for a single device; testing it leaves the cluster's code out of them.
 
 use crate::leader::core::LeaderCore;
 use crate::leader::core::savepoints::{SavepointCopier, start_savepoint_copy};

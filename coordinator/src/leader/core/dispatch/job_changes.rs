@@ -1,6 +1,10 @@
 //! Sequences a job change (a rescale, new SQL, a move or a pause): it is proposed, the future workers prefetch the
 //! job's state, the job takes a checkpoint, and its regions are redeployed. The steps here depend on the slots of other
 //! jobs; the others are in `controller/changes.rs`.
+//!
+//! A revision is a numbered version of a job's SQL. A job's record (in `meta`) is replicated; its execution is the
+//! leader's in-memory state of it. `CLUSTER` is false in builds for a single device; testing it leaves the cluster's
+//! code out of them.
 
 use crate::leader::core::job::prefetch::{PrefetchBudget, PrefetchOutcome};
 use crate::leader::core::requests::PlannedRescale;

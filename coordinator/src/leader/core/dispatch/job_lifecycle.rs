@@ -1,5 +1,8 @@
 //! The steps in a job's life that reach beyond the job itself: its start, its completed checkpoints and savepoints, new
 //! model versions, and its end.
+//!
+//! A job's record (in `meta`) is replicated; its execution is the leader's in-memory state of it. A sweep deletes the
+//! checkpoint files that a job no longer needs.
 
 use crate::failure::JobFailure;
 use crate::leader::core::job::{JobEndPhase, JobExecution, ParsedJob};
@@ -89,6 +92,7 @@ impl LeaderCore {
         response: LeaderResponse,
         now: u64,
     ) {
+        // The empty savepoint id marks the job as resumable, although no savepoint is written.
         let stopping = StopParameters { drain: false, savepoint: Some(String::new()), waits: false, alone: false };
         let stop = MetaCommand::Stop { job: job_id.clone(), at_ms: now, stopping, path: None };
         self.outbox.propose_then_reply(stop, request_id, response);
@@ -103,9 +107,10 @@ impl LeaderCore {
         // A job cancelled without a savepoint cannot be resumed, so workers delete the data that they store for it. A
         // failed job's state is retained for the user who submitted it.
         let job = self.meta.jobs.get(job_id);
+        let is_efctl_run = self.config.alone; // its next start always resumes the job
         let has_failed = job.is_none_or(|job| job.state == JobState::Failed);
-        let may_resume = self.meta.is_saved(job_id) || has_failed || self.config.alone;
-        let is_abandoned = job.is_some_and(|job| job.abandoned) && !self.config.alone;
+        let may_resume = self.meta.is_saved(job_id) || has_failed || is_efctl_run;
+        let is_abandoned = job.is_some_and(|job| job.abandoned) && !is_efctl_run;
         if let Some(mut controller) = self.job_controller(job_id, now) {
             controller.broadcast_to_workers(&if may_resume { AgentCommand::Cancel } else { AgentCommand::End });
         }

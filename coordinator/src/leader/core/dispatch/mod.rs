@@ -1,4 +1,7 @@
 //! Routes each event to the components that it concerns, and sequences the work that involves several of them.
+//!
+//! A sweep deletes the checkpoint files that a job no longer needs. `CLUSTER` is false in builds for a single device;
+//! testing it leaves the cluster's code out of them.
 
 mod commits;
 mod elections;

@@ -2,6 +2,8 @@
 //! that change in-memory state to its owner.
 //!
 //! A function that returns `Ok(())` has replied, or has arranged for a later reply. An error is sent to the caller.
+//!
+//! `CLUSTER` is false in builds for a single device; testing it leaves the cluster's code out of them.
 
 use crate::leader::core::requests::is_forced_stop_of_undeployed_job;
 use crate::leader::core::sites::find_sql_for_site;

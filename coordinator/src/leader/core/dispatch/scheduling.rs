@@ -1,4 +1,6 @@
 //! The scheduling loop: offers the free slots to the jobs with waiting failover regions, one job after the other.
+//!
+//! `CLUSTER` is false in builds for a single device; testing it leaves the cluster's code out of them.
 
 use crate::leader::core::LeaderCore;
 use crate::meta::MetaCommand;

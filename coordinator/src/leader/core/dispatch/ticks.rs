@@ -1,5 +1,8 @@
 //! The leader's periodic work: timeouts, checkpoints, garbage collection and monitoring. Also decides when the next
 //! tick is needed, so that a process whose jobs just run can sleep.
+//!
+//! A sweep deletes the checkpoint files that a job no longer needs. `CLUSTER` is false in builds for a single device;
+//! testing it leaves the cluster's code out of them.
 
 use crate::autoscale::ScalingAdvice;
 use crate::checkpoint_machine::Event;
@@ -13,6 +16,9 @@ use crate::meta::fleet::upgrade_state;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::RescaleJobRequest;
+
+/// The feature level (version of the log's commands) from which a job's totals are stored for the next leader.
+const FAILOVER_FEATURE_LEVEL: u32 = 1;
 
 /// The usual tick interval, which bounds how late a trigger, a timeout or a restart can be.
 pub const TICK_MS: u64 = 20;
@@ -101,7 +107,7 @@ impl LeaderCore {
             self.autoscale_job(job_id, now);
         }
 
-        let supports_failover = self.supports_feature_level(1);
+        let supports_failover = self.supports_feature_level(FAILOVER_FEATURE_LEVEL);
         let Some(mut controller) = self.job_controller(job_id, now) else { return };
         if supports_failover {
             controller.persist_restart_and_loss_totals();

@@ -1,4 +1,7 @@
 //! Handles a worker that connects, reports or times out, and passes on what that means for each job.
+//!
+//! A deployment is one attempt to run a failover region. A session is one connection of a worker. `CLUSTER` is false in
+//! builds for a single device; testing it leaves the cluster's code out of them.
 
 use crate::leader::SessionId;
 use crate::leader::core::LeaderCore;
@@ -49,6 +52,7 @@ impl LeaderCore {
 
     /// The Welcome message has the facts about the cluster that a worker needs. It is sent again when they change.
     fn send_welcome_to_worker(&mut self, worker: &WorkerId) {
+        // Workers delete the data of jobs that were cancelled without a savepoint, except under `efctl run` (`alone`).
         let abandoned_jobs = self.meta.jobs.values().filter(|job| job.abandoned && !self.config.alone);
         let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
@@ -121,6 +125,7 @@ impl LeaderCore {
         // Cancel the tasks of a superseded execution attempt, unless they have stopped already. A worker keeps failed
         // tasks until they are cancelled, and may have missed that command.
         let have_tasks_ended = matches!(report, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
+        // `skip_fence` is a deliberate bug, which only the simulation tests enable.
         if !is_current && (have_tasks_ended || !self.config.skip_fence) {
             if !matches!(report, DeploymentReport::Stopped) {
                 let WorkerDeployment { worker, deployment } = reporter;

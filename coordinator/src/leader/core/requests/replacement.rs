@@ -1,5 +1,9 @@
 //! Replaces a job's SQL in two steps. First the new SQL is planned and compared with the latest checkpoint, in the
 //! background while the job keeps running. Then it is proposed as the job's next revision.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it. A revision is a numbered
+//! version of a job's SQL.
 
 use super::RequestHandler;
 use crate::leader::core::effects::LeaderEffect;
@@ -22,6 +26,7 @@ const REPLACEABLE: [JobState; 4] = [JobState::Running, JobState::Deploying, JobS
 impl<'a> RequestHandler<'a> {
     pub(super) fn start_planning_sql_replacement(&mut self, request: SubmitRequest) -> Result<(), Error> {
         let job = self.find_job_with_replaceable_sql(&request.replace)?;
+        // Only a request from the parent coordinator carries a split.
         if request.part.is_none() {
             check_job_not_owned_by_parent(job, "replace the SQL of")?;
         }
@@ -76,6 +81,7 @@ impl<'a> RequestHandler<'a> {
             return Err(Error::new(ErrorCode::Conflict, message));
         }
 
+        // After a restore from a backup, sites may know higher numbers, and would ignore one that is reused.
         let revision = job.next_revision().max(self.view.sites.highest_revision_at_sites(job) + 1);
         response.revision = revision;
         self.add_site_warnings(&mut response, change.text.as_ref().and_then(|sql| sql.part.as_ref()));

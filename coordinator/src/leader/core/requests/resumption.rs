@@ -1,4 +1,7 @@
 //! Resumes an ended job from its saved state, and checks that a new job leaves no such state behind by mistake.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use crate::apply::describe_choices;
 use crate::leader::core::views::{ClusterView, check_job_not_owned_by_parent};
@@ -38,6 +41,7 @@ pub(super) fn fill_in_resume_request(request: &mut SubmitRequest, view: &Cluster
 }
 
 fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMetadata) -> Option<String> {
+    // `Held` means that the sites retain the job's state for a successor. `completed` counts checkpoints.
     let has_lost_sites = job.part.is_some() && job.parts != SitePartsMode::Held && job.completed > 0;
 
     if !job.state.has_ended() {
@@ -85,6 +89,7 @@ pub(super) fn check_for_unused_saved_state(
     let endpoints = JobEndpoints::from_plan(&submitted.plan);
     let Some(owned) = &submitted.owned else { return Ok(describe_unused_saved_state(submitted, &endpoints, view)) };
 
+    // `efctl apply` has listed the jobs whose state must not be left behind. Endpoints are inputs and outputs.
     let mut protected_jobs = owned.protected.iter().filter_map(|job_id| view.meta.jobs.get(job_id));
     let Some(job) = protected_jobs.find(|job| view.caller.sees(&job.name) && endpoints.overlaps(job)) else {
         return Ok(None);
@@ -115,7 +120,8 @@ fn describe_unused_saved_state(
         .into_iter()
         .filter(|job| job.state.has_ended() && job.has_state() && view.caller.sees(&job.name))
         .find(|job| job.name == submitted.name || endpoints.overlaps(job))?;
-    if explain_why_not_resumable(job, true, view.meta).is_some() {
+    let keeps_sql = true;
+    if explain_why_not_resumable(job, keeps_sql, view.meta).is_some() {
         return None;
     }
 

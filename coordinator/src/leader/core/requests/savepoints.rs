@@ -13,6 +13,9 @@ use ef_proto::wire::generated::control::{
     CheckpointRequest, CreateSavepointRequest, DisposeSavepointRequest, Savepoint, SavepointRequest,
 };
 
+/// The feature level (version of the log's commands) from which a disposal is recorded before files are deleted.
+const RECORDED_DISPOSAL_FEATURE_LEVEL: u32 = 2;
+
 impl RequestHandler<'_> {
     pub fn create_savepoint(&mut self, request: CreateSavepointRequest) -> Result<(), Error> {
         let job = self.view.find_job_in_state(&request.job, &[JobState::Running], "take a savepoint of")?;
@@ -50,11 +53,12 @@ impl RequestHandler<'_> {
             return Ok(());
         }
 
+        // The id is empty for a savepoint that is known only by its path.
         let savepoint_id = record.map(|record| record.id.clone()).unwrap_or_default();
         let path = record.map_or(request.savepoint, |record| record.path.clone());
         let deletion = LeaderEffect::Dispose { id: self.request_id, savepoint: savepoint_id.clone(), path };
 
-        if is_feature_level_supported(self.view.meta, 2) && !savepoint_id.is_empty() {
+        if is_feature_level_supported(self.view.meta, RECORDED_DISPOSAL_FEATURE_LEVEL) && !savepoint_id.is_empty() {
             // Record first: this process may be deposed at any moment, and its successor must not offer the savepoint.
             self.outbox.propose_then_emit(MetaCommand::SavepointDisposing { id: savepoint_id }, deletion);
         } else {

@@ -1,4 +1,6 @@
 //! Requests that stop, cancel or pause a job. If edge sites lose unsent rows by it, the job's events record that.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use super::RequestHandler;
 use crate::access::PARENT;

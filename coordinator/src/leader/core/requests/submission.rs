@@ -1,5 +1,9 @@
 //! Submits a job in two steps. First the job gets an id, and its SQL goes to the planner in the background. When the
 //! plan arrives, the job is checked against the other jobs, and proposed to the replicated log.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it. `CLUSTER` is false in builds
+//! for a single device; testing it leaves the cluster's code out of them.
 
 use super::RequestHandler;
 use super::resumption::{build_request_from_recovery_path, check_for_unused_saved_state, fill_in_resume_request};
@@ -163,6 +167,7 @@ impl RequestHandler<'_> {
         mut response: LeaderResponse,
         dry_run: bool,
     ) -> Result<(), Error> {
+        // Only planning reveals that the SQL names a savepoint. The job is then planned again, with that state.
         if CLUSTER && let Some(request) = build_request_from_recovery_path(&submitted, dry_run) {
             return self.start_planning_job(request, submitted.job, submitted.owned);
         }

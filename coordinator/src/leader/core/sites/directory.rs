@@ -1,4 +1,7 @@
 //! Answers questions about sites, from their reports to this leader or else from their records in the decision log.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::states::SiteJobState;
 use super::{RegisteredSite, SiteRegistry};
@@ -120,6 +123,8 @@ impl<'a> SiteDirectory<'a> {
 
             let (Some(registered), Some(split)) = (self.find_registered_site(child.site), &job.part) else { continue };
             let is_current = registered.is_responsive(self.leadership.last_tick_ms());
+            // The child relays the reports of its own sites. A `wanted` revision of 0 means that one should not run the
+            // job.
             for descendant in registered.descendants.values() {
                 if let Some(report) =
                     descendant.jobs.iter().find(|report| report.job == split.job.0 && report.wanted > 0)

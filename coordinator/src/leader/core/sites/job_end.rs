@@ -1,6 +1,8 @@
 //! Ending a job that runs partly at sites: which sites to wait for, and which rows are lost without them.
 //!
 //! A site buffers rows on its disk until this cluster has checkpointed them, and deletes that buffer when the job ends.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use super::directory::{JobAtSite, SiteDirectory};
 use super::states::SiteJobState;

@@ -1,4 +1,8 @@
 //! The jobs that sites should run: the job lists sent to sites, and the SQL that they fetch.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it. A revision is a numbered
+//! version of a job's SQL.
 
 use super::states::SiteJobState;
 use super::{RegisteredSite, SiteRegistry};

@@ -31,6 +31,7 @@ impl SiteRegistry {
     ) -> Result<(), Error> {
         let name = hello.site.clone();
         let previous = self.sites.get(&name).map(|site| &site.record).or_else(|| meta.sites.get(&name));
+        // `boot` identifies the current start of the site's process, and `before` the previous one.
         let is_same_machine =
             previous.is_none_or(|previous| previous.boot == hello.boot || previous.boot == hello.before);
         let record = build_record_from_hello(hello, tier, previous, now);
@@ -167,6 +168,7 @@ impl RegisteredSite {
     fn update_descendants_from_report(&mut self, name: &str, report: &mut SiteState) {
         let record = &mut self.record;
         let tiers: BTreeSet<Tier> = report.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
+        // A report may omit the list of descendants. The known ones then remain, unless no tier has any.
         if let Some(descendants) = report.below.take() {
             record.sites = parse_descendant_sites(name, record.tier, descendants);
         } else if tiers.is_empty() {

@@ -1,5 +1,8 @@
 //! The list of sites for the API: this coordinator's children, each followed by its descendants, such as the gateways
 //! of a region. The status of a descendant is relayed by the child, and kept in memory only.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::RegisteredSite;
 use super::directory::SiteDirectory;
@@ -78,6 +81,7 @@ impl<'a> SiteDirectory<'a> {
         let mut descendants = Vec::new();
         for (name, DescendantSite { tier, labels }) in &record.sites {
             let mut status = registered.and_then(|child| child.descendants.get(name)).cloned().unwrap_or_default();
+            // A relayed status is only as recent as the last contact with the child that relays it.
             let is_unreported = status.state.is_empty();
             if is_unreported || status.is_connected() {
                 status.seen_at_ms = child.seen_at_ms;

@@ -5,6 +5,8 @@
 //!
 //! In a [`SiteJob`], `counted` has the site's counters that reset, `kept` those that survive restarts, and `losses`
 //! the totals that this module computes.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use crate::insight::job::is_diagnosed;
 use crate::leader::core::outbox::{Outbox, event_kind};
@@ -60,6 +62,7 @@ pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJo
 pub(super) fn must_persist_loss_totals(persisted: &[SiteJob], current: &[SiteJob]) -> bool {
     current.iter().any(|job| {
         let old = find_report_on_same_job(persisted, job).cloned().unwrap_or_default();
+        // The number of leading zeros changes whenever a total passes a power of two.
         has_any_counter_changed(&old.losses, &job.losses, |old, new| old.leading_zeros() != new.leading_zeros())
             || loss_messages(&old) != loss_messages(job)
             || has_any_counter_changed(&old.counted, &job.counted, |old, new| new < old)

@@ -1,4 +1,7 @@
 //! Explains how sites stall a job: they are offline or frozen, or their part of the job makes no progress.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::directory::{JobAtSite, SiteDirectory};
 use super::states::SiteJobState;
@@ -18,6 +21,7 @@ impl SiteDirectory<'_> {
         let JobContext { job, now, .. } = *context;
         let parts = self.list_sites_of_job(job);
 
+        // Sites that hold back a source's watermark, because their row stream is closed.
         let mut holding_event_time = BTreeMap::new();
         for awaited in execution.metrics.iter_loads().filter_map(|load| load.waits_for.as_ref()) {
             if awaited.away_since_ms.is_some()
@@ -27,6 +31,7 @@ impl SiteDirectory<'_> {
             }
         }
 
+        // Connected sites that make no progress. They hold back the watermark too.
         let mut stalled = BTreeMap::new();
         for part in parts.iter().filter(|part| !part.is_offline) {
             if let Some(reason) = self.explain_stall_at_connected_site(part, context) {

@@ -1,5 +1,8 @@
 //! Validates what a site reports about itself and its descendants: it must be consistent, and small enough for the
 //! decision log.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. Its descendants are
+//! its own children, and theirs.
 
 use crate::leader::core::config::LeaderConfig;
 use crate::meta::DescendantSite;

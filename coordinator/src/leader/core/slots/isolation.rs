@@ -1,5 +1,7 @@
 //! Keeps a job off the workers that it must not or should not use: those of isolated jobs, those of jobs that may crash
 //! workers, and those on which it keeps failing. Such workers are shown to the scheduler as cordoned.
+//!
+//! An isolated job is configured to share no worker with other jobs. A cordoned worker gets no new tasks.
 
 use super::{SlotPlanner, SlotRequest};
 use crate::leader::core::job::JobExecution;
@@ -23,6 +25,7 @@ impl SlotPlanner<'_> {
         let request = SlotRequest { job_id, tasks: &execution.tasks, regions: &execution.regions.list_waiting() };
         let mut restricted = self.restrict_workers_by_isolation(request, workers, now);
 
+        // Avoid one more blocked worker at a time, as long as the job still fits.
         let mut avoided = Vec::new();
         for (blocked, _) in execution.blocklist.list_blocked_workers(now) {
             let mut others = workers.to_vec();
@@ -39,7 +42,8 @@ impl SlotPlanner<'_> {
         restricted
     }
 
-    /// Returns None if no job is isolated. Jobs that may have crashed workers are too, if there are enough workers.
+    /// Returns None if no job must run alone. A job suspected of crashing workers runs alone only if the request still
+    /// fits then.
     fn restrict_workers_by_isolation(
         &self,
         request: SlotRequest<'_>,
@@ -76,7 +80,7 @@ impl SlotPlanner<'_> {
         }
     }
 
-    /// Cordons the workers that a job cannot share with the jobs on them, because either `runs_alone`.
+    /// Cordons the workers that a job cannot share with the jobs on them, because it or one of them runs alone.
     pub(super) fn cordon_unshareable_workers(
         &self,
         job_id: &JobId,

@@ -1,5 +1,8 @@
 //! Decides on which workers the failover regions of jobs are placed. `crate::scheduler` places one region; this module
 //! works out which slots it may use, given all other jobs. It changes nothing.
+//!
+//! A job's record (in `meta`) is replicated; its execution is the leader's in-memory state of it. `CLUSTER` is false in
+//! builds for a single device; testing it leaves the cluster's code out of them.
 
 mod isolation;
 mod pools;
@@ -125,6 +128,7 @@ impl<'a> SlotPlanner<'a> {
                 continue;
             }
 
+            // A subtask prefers the worker that has prefetched its state, and otherwise the one on which it last ran.
             let prefetched = execution.prefetch.prefetched_placement();
             let preferred = last_placement.clone().into_iter().chain(prefetched.clone()).compact_collect();
             let placed = place_region(&execution.tasks, region, &mut remaining, &preferred)

@@ -77,6 +77,7 @@ fn compute_demand_by_pool<'w>(
     // The missing slots are wanted where the job already runs, or else from the first pool that matches.
     let mut constraints = count_slots_by_constraint(&execution.tasks).into_iter().peekable();
     while let Some((constraint, required_slots)) = constraints.next() {
+        // The last constraint also takes the demand beyond the current plan, such as that of a refused rescale.
         let is_last = constraints.peek().is_none();
         let slots = if is_last { missing_slots } else { required_slots.min(missing_slots) };
         missing_slots -= slots;

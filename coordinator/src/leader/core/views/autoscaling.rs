@@ -1,4 +1,6 @@
 //! Collects the facts from which a job's autoscaler decides, and explains its advice to users.
+//!
+//! A subtask's load is the metrics that its worker last reported.
 
 use super::ClusterView;
 use crate::autoscale::{LoadSample, ScalingAdvice};

@@ -1,5 +1,7 @@
 //! Diagnoses the problems (findings) of jobs and machines for `efctl why` and the web UI. This module gathers the
 //! facts; most of the wording and the advice is in `crate::insight`.
+//!
+//! A subtask's load is the metrics that its worker last reported.
 
 use super::ClusterView;
 use super::autoscaling::describe_autoscaler_advice;
@@ -190,6 +192,7 @@ fn describe_failing_worker(worker: &WorkerId, failures: &WorkerFailures, job: &J
 }
 
 fn list_recently_restored_sites(execution: &JobExecution, now: u64) -> Vec<&str> {
+    // Sources report notices about sites in `absent`. One with `rewind` means that the site has lost state.
     let sites: BTreeSet<&str> = execution
         .metrics
         .iter_loads()

@@ -1,4 +1,7 @@
 //! One job as the web UI shows it: its graph with the load of each task, and the subtasks of an operator.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::ClusterView;
 use super::findings::SITE_FINDINGS_MAX;
@@ -34,6 +37,7 @@ impl ClusterView<'_> {
     /// The current rates of a running job's subtasks, for those whose workers have reported recently.
     fn recent_subtask_rates<'e>(&self, job: &JobRecord, execution: &'e JobExecution, now: u64) -> RecentRates<'e> {
         let is_running = matches!(job.state, JobState::Running | JobState::Stopping);
+        // No report is as recent as `u64::MAX`, so a job that is not running has no rates.
         let since_ms = if is_running { now.saturating_sub(self.config.heartbeat_timeout_ms) } else { u64::MAX };
         execution.diagnostics.rates_reported_since(since_ms)
     }

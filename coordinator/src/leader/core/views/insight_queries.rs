@@ -26,7 +26,11 @@ impl<'a> ClusterView<'a> {
                 failures: failures::list_failures_from_events(&self.find_job(job)?.events),
             }),
             InsightQuery::Logs { job } => {
-                InsightResponse::Logs(LogLines { lines: self.list_log_lines(job, "", 0, LOG_LINES_MAX)? })
+                let any_worker = "";
+                let after_sequence = 0;
+                InsightResponse::Logs(LogLines {
+                    lines: self.list_log_lines(job, any_worker, after_sequence, LOG_LINES_MAX)?,
+                })
             }
             InsightQuery::Traces { job } => {
                 InsightResponse::Traces(self.collect_traces([self.find_job(job)?], |_| true))

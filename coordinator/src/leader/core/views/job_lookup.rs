@@ -1,5 +1,7 @@
 //! Finds the job that a request names, and checks that the request is allowed in the job's state. An `action` is the
 //! verb for error messages, as in "cannot rescale job `a`".
+//!
+//! A job's record (in `meta`) is replicated; its execution is the leader's in-memory state of it.
 
 use super::ClusterView;
 use crate::leader::core::job::JobExecution;

@@ -1,5 +1,8 @@
 //! Converts jobs, their operators and their events to their API representation. A job that ended under an earlier
 //! leader has a record but no execution, and so no metrics.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
+//! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::ClusterView;
 use super::sites::{list_broadcast_table_copies, unsent_backlog};
@@ -128,6 +131,7 @@ impl ClusterView<'_> {
             failed: execution.map_or(0, |execution| execution.checkpoints.history().failure_count()),
             in_flight: execution.is_some_and(|execution| execution.checkpoints.machine().in_flight().is_some()).into(),
         };
+        // The plan here covers only this tier, so a split job's end-to-end guarantees are stored with its split.
         let guarantees = match &job.part {
             _ if !CLUSTER => Vec::new(),
             Some(split) if job.job_id_at_parent().is_none() => split.guarantees.clone(),

@@ -1,5 +1,8 @@
 //! Adds up the rows that a job has dropped without a result, here and at its sites, and collects the warnings about
 //! its inputs and ML models.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A subtask's load is
+//! the metrics that its worker last reported.
 
 use super::ClusterView;
 use crate::leader::core::job::JobExecution;

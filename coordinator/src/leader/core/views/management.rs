@@ -1,4 +1,7 @@
 //! The queries of `efctl apply`, whose rules are in `crate::apply`, and of the management of sites.
+//!
+//! `efctl apply` makes the jobs match a set of specifications, step by step. A job's owner identifies the set that
+//! manages it. Residency rules keep data from leaving its tier.
 
 use super::ClusterView;
 use crate::apply::{self, ApplyContext, ApplyStep};
@@ -8,9 +11,13 @@ use crate::meta::JobRecord;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::JobSpec;
 
+/// The feature level (version of the log's commands) that introduced `efctl apply` and the management of sites.
+const MANAGEMENT_FEATURE_LEVEL: u32 = 3;
+
 impl ClusterView<'_> {
     pub fn check_management_commands_supported(&self) -> Result<(), Error> {
-        if self.meta.group.members.is_empty() || is_feature_level_supported(self.meta, 3) {
+        let is_only_coordinator = self.meta.group.members.is_empty();
+        if is_only_coordinator || is_feature_level_supported(self.meta, MANAGEMENT_FEATURE_LEVEL) {
             return Ok(());
         }
         Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))

@@ -56,6 +56,7 @@ impl<'a> ClusterView<'a> {
     }
 
     fn may_caller_see_all_jobs(&self) -> bool {
+        // An empty list means that the caller's token is not restricted to certain jobs.
         self.caller.jobs.is_empty()
     }
 }

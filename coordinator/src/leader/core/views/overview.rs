@@ -41,6 +41,7 @@ impl ClusterView<'_> {
             let load = self.executions.get(&job.id).map(|execution| self.compute_job_load(job, execution, now));
             let mut job_findings = self.diagnose_job(job, load.as_ref(), Vec::new(), now);
 
+            // A diagnosis has at least one finding, and the worst comes first.
             let row = self.build_overview_row(job, load.as_ref(), &job_findings[0]);
             *overview.jobs.entry(row.state.clone()).or_default() += 1;
             overview.rows_in_per_second += row.rows_in_per_second.unwrap_or_default();
@@ -76,6 +77,7 @@ impl ClusterView<'_> {
             last_checkpoint_at_ms: self.last_checkpoint_time_ms(job),
             rows_in_per_second: input_rate.map(round_rate),
             rows_out_per_second: output_rate.map(round_rate),
+            // Milliseconds per second, rounded to tens.
             busy_ms: load.and_then(JobLoad::highest_busy_ratio).map(|busy| (busy * 100.0).round() as u32 * 10),
         }
     }

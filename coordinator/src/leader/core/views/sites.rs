@@ -1,4 +1,6 @@
 //! Describes sites, and the streams of rows between a site and its parent.
+//!
+//! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use super::ClusterView;
 use super::workers::find_worker_of_subtask;
@@ -90,6 +92,7 @@ pub(super) fn list_broadcast_table_copies(execution: &JobExecution) -> Vec<Table
             copy.rows = status.rows;
             copy.checksum = format!("{:016x}", status.checksum);
             copy.changed_ms = status.changed_ms.max(0) as u64;
+            // In the API, 0 means that the copy is still current, so a real time is at least 1.
             copy.current_until_ms = status.current_until_ms.map_or(0, |ms| ms.max(1) as u64);
         }
         copies.push(copy);
