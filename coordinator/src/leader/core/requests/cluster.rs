@@ -3,13 +3,11 @@
 use super::RequestHandler;
 use crate::leader::core::conflicts::check_for_conflict;
 use crate::leader::core::sites::SiteLinkState;
-use crate::leader::core::slots::SlotRequest;
 use crate::leader::core::workers::{group_regions_by_job, list_deployments_on_worker};
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::MetaCommand;
 use crate::meta::access::{AccessChange, member_id};
 use crate::meta::group::GroupChange;
-use crate::scheduler::PlacementError;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{
     CordonWorkerRequest, DeleteSiteRequest, DeleteWorkerRequest, DrainWorkerRequest, DrainWorkerResponse, Worker,
@@ -32,13 +30,8 @@ impl RequestHandler<'_> {
         let worker = self.view.find_worker_id(&request.worker)?;
         let moves = group_regions_by_job(list_deployments_on_worker(&worker, self.view.meta));
 
-        for (job_id, regions) in &moves {
-            let Some(execution) = self.view.executions.get(job_id) else { continue };
-            let slots = SlotRequest { job_id, tasks: &execution.tasks, regions };
-            if let Err(PlacementError(reason)) = self.view.slot_planner().check_fits_without_worker(slots, &worker) {
-                let message = format!("job `{job_id}` would not fit on the other workers: {reason}");
-                return Err(Error::new(ErrorCode::Conflict, message));
-            }
+        if let Err(message) = self.view.slot_planner().check_fits_without_worker(&moves, &worker, self.now) {
+            return Err(Error::new(ErrorCode::Conflict, message));
         }
 
         let response = LeaderResponse::DrainWorker(DrainWorkerResponse {

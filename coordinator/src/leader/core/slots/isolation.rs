@@ -23,6 +23,17 @@ impl SlotPlanner<'_> {
     ) -> Option<Vec<WorkerView>> {
         let execution = self.executions.get(job_id)?;
         let request = SlotRequest { job_id, tasks: &execution.tasks, regions: &execution.regions.list_waiting() };
+        self.restrict_workers_for_request(request, workers, now)
+    }
+
+    /// Like [`Self::restrict_workers_for_job`], for any regions of the job.
+    pub(super) fn restrict_workers_for_request(
+        &self,
+        request: SlotRequest<'_>,
+        workers: &[WorkerView],
+        now: u64,
+    ) -> Option<Vec<WorkerView>> {
+        let execution = self.executions.get(request.job_id)?;
         let mut restricted = self.restrict_workers_by_isolation(request, workers, now);
 
         // Avoid one more blocked worker at a time, as long as the job still fits.

@@ -4,6 +4,7 @@
 //! A job's record (in `meta`) is replicated; its execution is the leader's in-memory state of it. `CLUSTER` is false in
 //! builds for a single device; testing it leaves the cluster's code out of them.
 
+mod drain;
 mod isolation;
 mod pools;
 mod preemption;
@@ -128,9 +129,7 @@ impl<'a> SlotPlanner<'a> {
                 continue;
             }
 
-            // A subtask prefers the worker that has prefetched its state, and otherwise the one on which it last ran.
-            let prefetched = execution.prefetch.prefetched_placement();
-            let preferred = last_placement.clone().into_iter().chain(prefetched.clone()).compact_collect();
+            let preferred = preferred_placement(execution, last_placement);
             let placed = place_region(&execution.tasks, region, &mut remaining, &preferred)
                 .map_err(|error| error.with_reserved_slots(slots.values().sum()))?;
 
@@ -184,23 +183,6 @@ impl<'a> SlotPlanner<'a> {
             Err(_) if CLUSTER && self.can_fit_by_preempting(request) => Ok(()),
             result => result,
         }
-    }
-
-    /// Checks that each of these regions, taken by itself, fits on the other workers.
-    pub fn check_fits_without_worker(
-        &self,
-        request: SlotRequest<'_>,
-        drained: &WorkerId,
-    ) -> Result<(), PlacementError> {
-        let mut workers = self.list_workers_with_slot_usage(Some(request));
-        workers.retain(|worker| worker.id != *drained);
-        self.cordon_unshareable_workers(request.job_id, &mut workers, &JobExecution::is_isolated);
-
-        for region in request.regions {
-            let tasks: Vec<&PlanTask> = request.tasks.in_region(*region).collect();
-            scheduler::assign_tasks_to_workers(&tasks, &workers, &BTreeMap::new())?;
-        }
-        Ok(())
     }
 
     /// Whether a job that is preempted, or leaves a worker which is shutting down, will have to wait for slots.
@@ -258,4 +240,10 @@ fn place_region(
         worker.taken += placed.slots.get(&worker.id).copied().unwrap_or(0);
     }
     Ok(placed)
+}
+
+/// A subtask prefers the worker that has prefetched its state, and otherwise the one on which it last ran.
+fn preferred_placement(execution: &JobExecution, last_placement: &SubtaskPlacement) -> SubtaskPlacement {
+    let prefetched = execution.prefetch.prefetched_placement();
+    last_placement.clone().into_iter().chain(prefetched.clone()).compact_collect()
 }
