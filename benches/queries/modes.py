@@ -1,4 +1,4 @@
-"""The measurements: beside DuckDB and Flink, on ten times the rows, and on two cores."""
+"""The measurements: beside DuckDB, Flink or another build, on ten times the rows, and on two cores."""
 
 import os
 import statistics
@@ -111,6 +111,35 @@ def compare(bench: Bench, jobs: list[Job], flink: Flink | None) -> None:
         markdown.summary(f"EdgeFlow / DuckDB, {kind}", ratios)
     markdown.summary("Flink / EdgeFlow", from_flink, higher_is_better=True)
     markdown.summary("Flink / EdgeFlow, with mini-batches where they are faster", from_best_flink, higher_is_better=True)
+
+
+def compare_with_baseline(bench: Bench, jobs: list[Job], baseline: Efctl) -> None:
+    ratios: dict[str, float] = {}
+
+    def run_pair(job: Job, sources: list[Input]) -> tuple[Usage, Usage]:
+        new_command = bench.efctl.prepare(job, sources)
+        old_process = baseline.start(baseline.prepare(job, sources), bench.core)
+        try:
+            new = bench.efctl.finish(bench.efctl.start(new_command, bench.core))
+        finally:
+            old = baseline.finish(old_process)
+        return new, old
+
+    def measure(job: Job) -> None:
+        sources = bench.sources(job, bench.rows or job.rows)
+        pairs = [run_pair(job, sources) for _ in range(bench.repeat)]
+        new, old = sorted(pairs, key=lambda pair: pair[0].cpu_seconds / pair[1].cpu_seconds)[len(pairs) // 2]
+
+        # The length of a changelog depends on timing.
+        if not job.is_updating and new.rows != old.rows:
+            raise JobFailed(f"the result has {new.rows} rows, and {old.rows} in the baseline")
+
+        ratios[job.name] = new.cpu_seconds / old.cpu_seconds
+        markdown.row(job.name, f"{new.cpu_seconds:.3f}", f"{old.cpu_seconds:.3f}", f"{ratios[job.name]:.3f}")
+
+    markdown.header("job", "CPU s", "baseline, CPU s", "ratio")
+    bench.each(jobs, measure)
+    markdown.summary("CPU time / baseline", ratios)
 
 
 def growth(bench: Bench, jobs: list[Job]) -> None:

@@ -1,7 +1,7 @@
 """Measures everyday queries in EdgeFlow beside DuckDB and Flink, and prints a Markdown table.
 
     pip install duckdb==2.0.1
-    python3 benches/queries/run.py [--efctl FILE] [--flink | --growth | --scaling] [JOB ...]
+    python3 benches/queries/run.py [--efctl FILE] [--flink | --growth | --scaling | --baseline FILE] [JOB ...]
 
 JOB is a name from `jobs/*.toml`, a glob, a group (formats, functions, operators, growth), `append-only` or `updating`.
 Needs Linux and Python 3.11. Inputs are generated on first use and cached in --dir. The exit code is 1 if a job fails.
@@ -19,6 +19,8 @@ of the job's size, and the jobs are the group `growth`.
 
 --scaling measures the wall time of `-p 1`, of `-p 2`, and of two `-p 1` processes that each read half of the input. The two
 processes show what the machine's second core can give. It needs two idle cores. The default job is `tumble`.
+
+--baseline compares the CPU time with that of another efctl, which runs at the same time on the same core.
 """
 
 import argparse
@@ -53,6 +55,7 @@ def arguments() -> argparse.ArgumentParser:
     mode = parser.add_mutually_exclusive_group()
     for flag in ("--flink", "--growth", "--scaling"):
         mode.add_argument(flag, action="store_true", help="see above")
+    mode.add_argument("--baseline", type=Path, metavar="FILE", help="see above")
     mode.add_argument("--list", action="store_true", help="list the jobs")
     return parser
 
@@ -77,7 +80,9 @@ def main() -> int:
         return 0
     if not args.efctl.is_file():
         parser.error(f"{args.efctl} does not exist; build it, or set --efctl")
-    if not (args.growth or args.scaling or importlib.util.find_spec("duckdb")):
+    if args.baseline and not args.baseline.is_file():
+        parser.error(f"the baseline {args.baseline} does not exist")
+    if not (args.growth or args.scaling or args.baseline or importlib.util.find_spec("duckdb")):
         parser.error("DuckDB is missing: pip install duckdb==2.0.1")
 
     directory = args.dir.resolve()
@@ -88,6 +93,8 @@ def main() -> int:
         modes.growth(bench, jobs)
     elif args.scaling:
         modes.scaling(bench, jobs)
+    elif args.baseline:
+        modes.compare_with_baseline(bench, jobs, Efctl(args.baseline.resolve(), directory / "baseline"))
     elif args.flink:
         with contextlib.closing(Flink(directory / "flink")) as flink:
             warm_up = next(job for job in known if job.name == "tumble")
