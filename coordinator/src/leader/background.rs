@@ -9,6 +9,7 @@ mod plan_input;
 mod preview;
 mod replace;
 mod rescale;
+mod site_labels;
 mod site_state;
 mod site_streams;
 mod state_loss;

@@ -6,10 +6,12 @@
 //! devices, which removes the code that coordinates with peers.
 
 mod answers;
+mod auditing;
 mod checkpoint_dirs;
 mod effects;
 mod log;
 mod replication;
+mod request_tasks;
 
 pub use replication::ReplicaView;
 
@@ -201,6 +203,11 @@ impl LeaderLoop {
             }
         }
 
+        self.clean_up_before_exit().await;
+        Ok(())
+    }
+
+    async fn clean_up_before_exit(&mut self) {
         if self.core.supports_feature_level(REPLICATION_FEATURE_LEVEL) {
             // Leave only a snapshot behind: after a downgrade, the older version may not know the commands in the log.
             self.compact_log(self.applied_index);
@@ -211,7 +218,6 @@ impl LeaderLoop {
         {
             tracing::warn!("old checkpoints are not cleaned up yet: the state store takes too long");
         }
-        Ok(())
     }
 
     /// Passes an event to the state machine. In a cluster, a request first waits until leadership is confirmed. An

@@ -5,13 +5,16 @@
 //! coordinators can be restored from the store, which starts a new generation of it. The restore writes a marker, the
 //! fence, after which a surviving leader of an older generation must neither complete nor delete checkpoints.
 
+mod location;
+
+pub use location::CheckpointLocation;
+
 use crate::manifests::ManifestStore;
 use crate::manifests::savepoint::{self, SavepointMetadata};
-use ef_proto::checkpoint::{Manifest, path};
+use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
-use ef_proto::plan::Plan;
 use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,72 +23,6 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// Maximum number of jobs whose checkpoint directories in the store are kept open.
 const OPEN_MAX: usize = 4096;
-
-/// The location of a job's checkpoints, with the options to open it.
-#[derive(Clone, Debug)]
-pub struct CheckpointLocation {
-    root: StoreLocation,
-    options: StoreOptions,
-}
-
-impl CheckpointLocation {
-    /// Returns a job's checkpoint location under `state_root`. `plan` is the job's encoded plan, whose `SET` options
-    /// configure access to the store.
-    pub fn from_state_root(state_root: &str, plan: &[u8]) -> Result<CheckpointLocation> {
-        let plan = Plan::decode(plan)?;
-        Ok(CheckpointLocation { root: StoreLocation::parse(state_root)?, options: StoreOptions::parse(&plan.config)? })
-    }
-
-    /// Returns false if this is a local directory that lacks the job's checkpoints. Object stores are not checked,
-    /// because only a local directory can vanish without causing an error.
-    pub fn may_hold_job(&self, job: &JobId) -> bool {
-        match &self.root {
-            StoreLocation::Directory(state_root) => state_root.join("jobs").join(&job.0).is_dir(),
-            StoreLocation::Memory | StoreLocation::Remote(_) => true,
-        }
-    }
-
-    /// Whether this location is a directory that contains the job's checkpoint `epoch`.
-    fn has_checkpoint(&self, job: &JobId, epoch: Epoch) -> bool {
-        match &self.root {
-            StoreLocation::Directory(state_root) => {
-                state_root.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file()
-            }
-            StoreLocation::Memory | StoreLocation::Remote(_) => false,
-        }
-    }
-
-    /// Whether a job should switch from this checkpoint location to `configured`, the one that the coordinator was
-    /// started with. It should if only `configured` has the job's directory, or if `configured` has its latest
-    /// checkpoint: a coordinator started on a copy of a data directory then leaves the original untouched.
-    pub fn should_move_to(&self, configured: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
-        configured.has_checkpoint(job, newest) || !self.may_hold_job(job) && configured.may_hold_job(job)
-    }
-
-    /// Fails if the job's checkpoint directory is missing. Opening it would create it.
-    fn check_job_directory_exists(&self, job: &JobId) -> Result<()> {
-        if self.may_hold_job(job) {
-            return Ok(());
-        }
-
-        let location = &self.root;
-        Err(Error::new(
-            ErrorCode::NotFound,
-            format!(
-                "`{location}` has no checkpoints of job `{job}`; if they have been moved, start the coordinator \
-                 with --state DIR, such that the checkpoints are in DIR/jobs/{job}"
-            ),
-        ))
-    }
-
-    pub fn options(&self) -> &StoreOptions {
-        &self.options
-    }
-
-    pub fn open_store_root(&self) -> Result<StoreRoot> {
-        StoreRoot::open(&self.root, &self.options, RetryBudget::Full)
-    }
-}
 
 /// The leader's cache of open checkpoint stores, one per job.
 pub struct CheckpointStores {
@@ -164,13 +101,10 @@ impl CheckpointStores {
         }
 
         let manifests = self.open_job_store(job, location).await?;
-        for epoch in manifests
-            .list_manifest_epochs()
-            .await?
-            .into_iter()
-            .filter(|epoch| last_completed < *epoch && *epoch <= last_abandoned)
-        {
-            manifests.mark_abandoned(epoch).await?;
+        for epoch in manifests.list_manifest_epochs().await? {
+            if last_completed < epoch && epoch <= last_abandoned {
+                manifests.mark_abandoned(epoch).await?;
+            }
         }
         self.check_not_fenced(&manifests).await
     }
@@ -259,13 +193,7 @@ impl CheckpointStores {
         retained_epochs: &[Epoch],
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
-        // Under `efctl run`, delete nothing before this run's first checkpoint or after the job has ended, because the
-        // next start resumes from these files.
-        if self
-            .single_job
-            .as_ref()
-            .is_some_and(|single_job| last_completed.is_none_or(|last| last <= single_job.last_earlier_epoch))
-        {
+        if self.must_keep_files_for_next_run(last_completed) {
             return Ok(0);
         }
         if !retained_epochs.is_empty() {
@@ -283,6 +211,16 @@ impl CheckpointStores {
         self.check_not_fenced(&manifests).await?;
         let deleted = manifests.delete_unretained_files(&retained, last_completed).await?;
         Ok(deleted.manifests.len() + deleted.files.len())
+    }
+
+    /// Under `efctl run`, the next start resumes from the existing files until this run has completed a checkpoint, and
+    /// after the job has ended.
+    fn must_keep_files_for_next_run(&self, last_completed: Option<Epoch>) -> bool {
+        let Some(single_job) = &self.single_job else { return false };
+        let Some(last_completed) = last_completed else {
+            return true; // the job has ended
+        };
+        last_completed <= single_job.last_earlier_epoch
     }
 
     /// Copies checkpoint `epoch` to `path` as a savepoint, and returns its size in bytes.
@@ -312,27 +250,4 @@ impl CheckpointStores {
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn checkpoint(state_root: &std::path::Path, job: &JobId, epoch: Epoch) -> CheckpointLocation {
-        let manifest = state_root.join("jobs").join(&job.0).join(path::manifest(epoch));
-        std::fs::create_dir_all(manifest.parent().expect("a folder of its own")).expect("writable");
-        std::fs::write(manifest, "").expect("writable");
-        CheckpointLocation { root: StoreLocation::Directory(state_root.into()), options: StoreOptions::default() }
-    }
-
-    #[test]
-    fn copied_data_directory_uses_its_own_checkpoints() {
-        let (work, job) = (tempfile::tempdir().expect("a temporary directory"), JobId("j".into()));
-        let at = |name: &str, epoch| checkpoint(&work.path().join(name), &job, Epoch(epoch));
-        let (original, copy, old) = (at("original", 7), at("copy", 7), at("old", 5));
-        assert!(original.should_move_to(&copy, &job, Epoch(7)), "the copy of a backup, started beside the original");
-        assert!(!original.should_move_to(&old, &job, Epoch(7)), "a directory that has older checkpoints only");
-        std::fs::remove_dir_all(work.path().join("original")).expect("writable");
-        assert!(original.should_move_to(&old, &job, Epoch(7)), "the rest of what was moved");
-    }
 }

@@ -5,7 +5,8 @@
 
 use super::Result;
 use super::plan_input::PlanInput;
-use super::tier_split::{self, TierSplitContext, abbreviate_names, plan_for_location, select_planner};
+use super::site_labels::abbreviate_names;
+use super::tier_split::{self, TierSplitContext, plan_for_location, select_planner};
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::{SiteRecord, TierSplit};
 use crate::planner::{JobPartSpec, PlanOptions, PlannerEdition};
@@ -50,24 +51,16 @@ pub async fn render_job_plans(
     };
 
     let job_locations = &split.places;
-
-    // Group the sites by their tier and by the locations that they match.
-    let mut groups: BTreeMap<(Tier, Vec<&PlacementConstraint>), Vec<(&String, &SiteRecord)>> = BTreeMap::new();
-    for (name, site) in sites {
-        let locations =
-            job_locations.iter().filter(|location| location.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
-        if !locations.is_empty() {
-            groups.entry((site.tier, locations)).or_default().push((name, site));
-        }
-    }
+    let groups = group_sites_by_locations(sites, job_locations);
 
     let mut plans = Vec::new();
     // Also show a plan for each table location that no directly connected site matches. It belongs to sites that
     // connect through another site, or have not connected yet.
-    for location in
-        job_locations.iter().filter(|location| !groups.keys().any(|(_, matched)| matched.contains(location)))
-    {
-        plans.push((location.to_string(), plan_for_location(input, location, cut).await?.plan));
+    for location in job_locations {
+        let has_direct_site = groups.keys().any(|(_, matched)| matched.contains(&location));
+        if !has_direct_site {
+            plans.push((location.to_string(), plan_for_location(input, location, cut).await?.plan));
+        }
     }
 
     for ((tier, _), group) in groups {
@@ -88,6 +81,24 @@ pub async fn render_job_plans(
     let local_tier = cut.here;
     plans.push((format!("{local_tier}: here"), local_plan.clone()));
     render_plans_with_headings(&plans, format)
+}
+
+/// Sites with their names, grouped by their tier and by the locations that they match.
+type SiteGroups<'a> = BTreeMap<(Tier, Vec<&'a PlacementConstraint>), Vec<(&'a String, &'a SiteRecord)>>;
+
+fn group_sites_by_locations<'a>(
+    sites: &'a BTreeMap<String, SiteRecord>,
+    job_locations: &'a [PlacementConstraint],
+) -> SiteGroups<'a> {
+    let mut groups = SiteGroups::new();
+    for (name, site) in sites {
+        let locations =
+            job_locations.iter().filter(|location| location.matches(site.tier, name, &site.labels)).collect::<Vec<_>>();
+        if !locations.is_empty() {
+            groups.entry((site.tier, locations)).or_default().push((name, site));
+        }
+    }
+    groups
 }
 
 fn render_plans_with_headings(plans: &[(String, Plan)], format: &str) -> Result<String> {

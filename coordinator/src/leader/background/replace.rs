@@ -14,7 +14,7 @@ use crate::leader::limits::check_size;
 use crate::leader::planning::PlannerBackend;
 use crate::leader::stores::{CheckpointLocation, CheckpointStores};
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{JobRecord, JobRevision, PlanBasis, PlanChange};
+use crate::meta::{JobRecord, JobRevision, PlanBasis, PlanChange, TierSplit};
 use crate::planner::{PlanOptions, PlannedBridges, PlannedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
@@ -45,25 +45,9 @@ pub async fn plan_replacement(
     let old_input = PlanInput::from_job_with_matching_edition(&job, old_cut, planner.clone()).await?;
     let input = PlanInput { sql, vars, models, edition: old_input.edition, planner };
 
-    // The new SQL continues the streams from sites, whose buffers may still hold rows of the old SQL.
-    let old_bridges = match &mut split_context {
-        // The job was submitted to this coordinator, which receives the streams.
-        Some(TierSplitContext { cut, .. }) if cut.is_top_tier() && job.part.is_some() => {
-            site_streams::continue_old_streams(&old_input, &input, cut).await?
-        }
-        // This is a device, which sends the streams and lets its parent plan.
-        Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
-            site_streams::keep_streams_expected_by_parent(
-                &old_input,
-                &input,
-                job.part.as_ref(),
-                request.part.as_mut(),
-                cut,
-            )
-            .await?
-        }
-        _ => PlannedBridges::new(),
-    };
+    let old_bridges =
+        continue_site_streams(&old_input, &input, job.part.as_ref(), request.part.as_mut(), split_context.as_mut())
+            .await?;
     let split_context = split_context.as_ref();
 
     let cut = split_context.map(|context| context.cut.clone());
@@ -81,12 +65,7 @@ pub async fn plan_replacement(
     let PlannedJob { mut plan, mut notices, bridges, .. } = planned;
 
     if request.parallelism.is_none() {
-        // Keep the per-operator parallelism of operators that still exist.
-        for (&operator, &operator_parallelism) in &job.overrides {
-            if plan.operator(operator).is_some() {
-                options.overrides.insert(operator, operator_parallelism);
-            }
-        }
+        keep_overrides_of_remaining_operators(&job, &plan, &mut options);
         if !options.overrides.is_empty() {
             plan = input.plan(options.clone()).await?.plan;
         }
@@ -148,6 +127,39 @@ pub async fn plan_replacement(
     let change =
         Box::new(PlanChange { plan: encoded_plan, parallelism, overrides: options.overrides, text: Some(revision) });
     Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run, change, response: Some(Box::new(response)) })
+}
+
+/// Makes the new SQL continue the streams from sites, whose buffers may still hold rows of the old SQL. Returns the old
+/// streams that are continued.
+async fn continue_site_streams(
+    old: &PlanInput,
+    new: &PlanInput,
+    running_split: Option<&TierSplit>,
+    parent_split: Option<&mut Part>,
+    split_context: Option<&mut TierSplitContext>,
+) -> Result<PlannedBridges> {
+    let Some(TierSplitContext { cut: local_part, planner, .. }) = split_context else {
+        return Ok(PlannedBridges::new());
+    };
+
+    // The job was submitted to this coordinator, which receives the streams.
+    if local_part.is_top_tier() && running_split.is_some() {
+        return site_streams::continue_old_streams(old, new, local_part).await;
+    }
+    // This is a device, which sends the streams and lets its parent plan.
+    if matches!(planner, PlannerBackend::Above(_)) {
+        return site_streams::keep_streams_expected_by_parent(old, new, running_split, parent_split, local_part).await;
+    }
+    Ok(PlannedBridges::new())
+}
+
+/// An override sets the parallelism of one operator.
+fn keep_overrides_of_remaining_operators(job: &JobRecord, new_plan: &Plan, options: &mut PlanOptions) {
+    for (&operator, &operator_parallelism) in &job.overrides {
+        if new_plan.operator(operator).is_some() {
+            options.overrides.insert(operator, operator_parallelism);
+        }
+    }
 }
 
 fn check_checkpoint_dir_unchanged(old_plan: &Plan, new_plan: &Plan, state_root: &str) -> Result<()> {

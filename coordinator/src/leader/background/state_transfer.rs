@@ -20,24 +20,33 @@ pub async fn find_state_successors(
     let Some(running_plan) = running_plan else { return transfers };
 
     // Until the running plan completes a checkpoint, its state is still the one that it took over from even older SQL.
-    // Extend each of those earlier transfers to the new plan: A → B stays if B still exists, and otherwise combines
-    // with B → C to A → C.
     let earlier_transfers = &running_plan.heirs;
     let mut from_older_sql = Vec::new();
     for earlier in earlier_transfers {
-        let extended = if new.plan.operator(earlier.new).is_some() {
-            Some(earlier.clone())
-        } else {
-            transfers.iter().find_map(|next| earlier.then(next))
-        };
-        // If the new plan has operator A again, A keeps its own state.
-        if let Some(transfer) = extended
-            && new.plan.operator(transfer.old).is_none()
-        {
+        if let Some(transfer) = extend_transfer_to_new_plan(earlier, &transfers, &new.plan) {
             from_older_sql.push(transfer);
         }
     }
 
     transfers.extend(from_older_sql);
     transfers
+}
+
+/// The transfer A → B stays if B still exists, and otherwise combines with B → C to A → C.
+fn extend_transfer_to_new_plan(
+    earlier: &StateInheritance,
+    next_transfers: &[StateInheritance],
+    new_plan: &Plan,
+) -> Option<StateInheritance> {
+    let extended = if new_plan.operator(earlier.new).is_some() {
+        earlier.clone()
+    } else {
+        next_transfers.iter().find_map(|next| earlier.then(next))?
+    };
+
+    // If the new plan has operator A again, A keeps its own state.
+    if new_plan.operator(extended.old).is_some() {
+        return None;
+    }
+    Some(extended)
 }

@@ -17,15 +17,17 @@ use crate::access::ApiCaller;
 use crate::leader::core::{LeaderEvent, RequestId};
 use crate::leader::limits::check_size;
 use crate::leader::mailbox::LeaderResponse;
+use crate::leader::planning::PlannerBackend;
 use crate::leader::stores::{CheckpointLocation, CheckpointStores};
 use crate::manifests::savepoint;
 use crate::meta::{CheckpointRecord, JobRecord, SubmittedJob};
-use crate::planner::{PlanOptions, PlannedBridges, PlannedJob, PlannerEdition};
+use crate::planner::{JobPartSpec, PlanOptions, PlannedBridges, PlannedJob, PlannerEdition};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::job_config::JobConfig;
+use ef_proto::plan::Plan;
 use ef_proto::state_transfer::plan_state_transfer;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
@@ -56,25 +58,14 @@ pub async fn plan_submission(
     let cut = split_context.as_ref().map(|context| context.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
 
-    // Choose the edition. A job with a predecessor continues its edition and its streams. Otherwise, if this
-    // coordinator is itself a site, it needs the edition that produces the streams that its parent expects.
     let mut predecessor_input = None;
     let mut old_bridges = PlannedBridges::new();
     if let Some(TierSplitContext { cut, predecessor: Some(predecessor), .. }) = &mut split_context {
-        let old_input =
-            PlanInput::from_job_with_matching_edition(predecessor, options.cut.clone(), planner.clone()).await?;
-        input.edition = old_input.edition;
-        if cut.is_top_tier() {
-            old_bridges = site_streams::continue_old_streams(&old_input, &input, cut).await?;
-            options.cut = Some(cut.clone());
-        }
+        let old_input = PlanInput::from_job_with_matching_edition(predecessor, options.cut.clone(), planner).await?;
+        old_bridges = continue_edition_and_streams(&old_input, &mut input, &mut options, cut).await?;
         predecessor_input = Some(old_input);
-    } else if let Some(parent_split) = &request.part
-        && parent_split.bridges != UNKNOWN_FINGERPRINT
-    {
-        input
-            .select_newest_edition(&options, |planned| matches_stream_fingerprint(planned, parent_split.bridges))
-            .await?;
+    } else if let Some(parent_split) = &request.part {
+        select_edition_expected_by_parent(&mut input, &options, parent_split.bridges).await?;
     }
     let split_context = split_context.as_ref();
     let predecessor = split_context.and_then(|context| context.predecessor.as_ref());
@@ -109,19 +100,15 @@ pub async fn plan_submission(
         return Err(preview::tables_at_sites_error());
     }
 
-    // Changed operators take over the savepoint's state, if the SQL that wrote it is still known.
     if savepoint_manifest.is_some() {
-        let savepoint_input = match (&predecessor_input, &savepoint_job) {
-            (None, Some(record)) => {
-                PlanInput::from_job_with_matching_edition(record, options.cut.clone(), planner).await.ok()
-            }
-            _ => None,
-        };
-        if let Some(old_input) = predecessor_input.as_ref().or(savepoint_input.as_ref()) {
-            let running_plan = None;
-            planned.plan.heirs =
-                state_transfer::find_state_successors(old_input, running_plan, &options, &planned).await;
-        }
+        record_state_successors(
+            &mut planned,
+            predecessor_input.as_ref(),
+            savepoint_job.as_ref(),
+            &input.planner,
+            &options,
+        )
+        .await;
     }
 
     let PlannedJob { plan, mut notices, bridges, .. } = planned;
@@ -135,9 +122,7 @@ pub async fn plan_submission(
         losses.record_losses_at_sites(old_input, &input, old_split, context).await?;
     }
     if let Some(manifest) = savepoint_manifest {
-        losses.mapping = savepoint::list_state_mappings(manifest, &plan);
-        savepoint::check_state_fits_plan(manifest, &plan, allow_non_restored_state)
-            .map_err(|error| losses.with_loss_details(error))?;
+        check_savepoint_fits_plan(manifest, &plan, allow_non_restored_state, &mut losses)?;
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
     if old_split.is_some() && !allow_non_restored_state {
@@ -164,9 +149,7 @@ pub async fn plan_submission(
     // The savepoint becomes the job's first checkpoint.
     let mut restore = None;
     if let Some((savepoint_root, savepoint_manifest)) = &loaded_savepoint {
-        // The savepoint may have been the last (terminal) checkpoint of its job, but this job continues after it.
-        let mut manifest = Manifest { terminal: false, ..savepoint_manifest.clone() };
-        plan_state_transfer(&manifest, &plan).drop_unused(&mut manifest);
+        let manifest = build_first_manifest(savepoint_manifest, &plan);
         if !dry_run {
             let manifests = stores.open_job_store(&job, location).await?;
             manifests.import_savepoint_files(savepoint_root, savepoint_manifest).await?;
@@ -190,6 +173,77 @@ pub async fn plan_submission(
         owned: None,
     };
     Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
+}
+
+/// Makes a job use the edition and the streams of its predecessor. Returns the predecessor's streams.
+async fn continue_edition_and_streams(
+    predecessor_input: &PlanInput,
+    input: &mut PlanInput,
+    options: &mut PlanOptions,
+    local_part: &mut JobPartSpec,
+) -> Result<PlannedBridges> {
+    input.edition = predecessor_input.edition;
+    // Only the coordinator that the job was submitted to maps the streams. Sites follow it.
+    if !local_part.is_top_tier() {
+        return Ok(PlannedBridges::new());
+    }
+
+    let old_bridges = site_streams::continue_old_streams(predecessor_input, input, local_part).await?;
+    options.cut = Some(local_part.clone());
+    Ok(old_bridges)
+}
+
+/// A coordinator that is itself a site needs the edition that produces the streams that its parent expects.
+async fn select_edition_expected_by_parent(
+    input: &mut PlanInput,
+    options: &PlanOptions,
+    stream_fingerprint: u64,
+) -> Result<()> {
+    if stream_fingerprint != UNKNOWN_FINGERPRINT {
+        input.select_newest_edition(options, |planned| matches_stream_fingerprint(planned, stream_fingerprint)).await?;
+    }
+    Ok(())
+}
+
+/// Lets changed operators take over a savepoint's state, if the SQL that wrote it is still known.
+async fn record_state_successors(
+    planned: &mut PlannedJob,
+    predecessor_input: Option<&PlanInput>,
+    savepoint_job: Option<&JobRecord>,
+    planner: &PlannerBackend,
+    options: &PlanOptions,
+) {
+    let savepoint_input = match (predecessor_input, savepoint_job) {
+        (None, Some(record)) => {
+            PlanInput::from_job_with_matching_edition(record, options.cut.clone(), planner.clone()).await.ok()
+        }
+        _ => None,
+    };
+    let Some(old_input) = predecessor_input.or(savepoint_input.as_ref()) else { return };
+
+    let running_plan = None;
+    planned.plan.heirs = state_transfer::find_state_successors(old_input, running_plan, options, planned).await;
+}
+
+/// Also records in `losses` what becomes of each operator's state.
+fn check_savepoint_fits_plan(
+    manifest: &Manifest,
+    plan: &Plan,
+    allow_non_restored_state: bool,
+    losses: &mut StateLossReport,
+) -> Result<()> {
+    losses.mapping = savepoint::list_state_mappings(manifest, plan);
+    savepoint::check_state_fits_plan(manifest, plan, allow_non_restored_state)
+        .map_err(|error| losses.with_loss_details(error))?;
+    Ok(())
+}
+
+/// The manifest of a new job's first checkpoint: the part of the savepoint that `plan` restores.
+fn build_first_manifest(savepoint_manifest: &Manifest, plan: &Plan) -> Manifest {
+    // The savepoint may have been the last (terminal) checkpoint of its job, but this job continues after it.
+    let mut manifest = Manifest { terminal: false, ..savepoint_manifest.clone() };
+    plan_state_transfer(&manifest, plan).drop_unused(&mut manifest);
+    manifest
 }
 
 fn check_caller_may_submit(caller: &ApiCaller, job_name: &str) -> Result<()> {

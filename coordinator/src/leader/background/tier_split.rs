@@ -6,20 +6,17 @@
 
 use super::Result;
 use super::plan_input::{PlanInput, matches_stream_fingerprint};
+use super::site_labels::{group_locations_by_label, list_required_labels};
 use crate::leader::planning::PlannerBackend;
-use crate::meta::{JobRecord, SiteRecord, TierSplit, list_sites_and_descendants};
+use crate::meta::{JobRecord, SiteRecord, TierSplit};
 use crate::planner::bridges::{self, PlannedBridges};
 use crate::planner::{JobPartSpec, PlanOptions, PlannedJob, VERSION};
-use ef_proto::connector::SITE;
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum number of edge sites named in a heading of EXPLAIN output; the rest are only counted.
-const NAMED_MAX: usize = 3;
 
 /// The inputs that the planner needs to split a job between this coordinator and its sites.
 #[derive(Clone, Debug)]
@@ -47,18 +44,7 @@ pub async fn build_tier_split(
 ) -> Result<Option<TierSplit>> {
     let Some(TierSplitContext { cut: local_part, sites, .. }) = split_context else { return Ok(None) };
 
-    // The coordinator that the job was submitted to (the top tier) decides which tiers take part. Sites follow it.
-    let tiers = if local_part.is_top_tier() {
-        let mut tiers = std::mem::take(&mut planned.tiers);
-        tiers.retain(|tier| *tier < local_part.here);
-        if tiers.is_empty() {
-            return Ok(None);
-        }
-        tiers.push(local_part.here);
-        tiers
-    } else {
-        local_part.tiers.clone()
-    };
+    let Some(tiers) = take_participating_tiers(planned, local_part) else { return Ok(None) };
 
     let mut guarantees = Vec::new();
     let mut required_labels = Vec::new();
@@ -80,11 +66,6 @@ pub async fn build_tier_split(
         None => (bridges::fingerprint(&planned.bridges), VERSION.into()),
     };
 
-    let mut labels: BTreeMap<String, BTreeSet<PlacementConstraint>> = BTreeMap::new();
-    for RequiredLabel { location, label, .. } in &required_labels {
-        labels.entry(label.clone()).or_default().insert(location.clone());
-    }
-
     let split = TierSplit {
         job: JobId(local_part.job.clone()),
         tiers,
@@ -99,13 +80,29 @@ pub async fn build_tier_split(
         // The location that sends each bridge, and the tier that reads it unless that is the top tier.
         origins: planned.bridges.iter().map(|(id, bridge)| (*id, bridge.place.clone())).collect(),
         targets: planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect(),
-        labels,
+        labels: group_locations_by_label(&required_labels),
         guarantees,
     };
 
     add_placement_notices(&split, sites, local_part.here, &mut planned.notices);
     planned.notices.extend(required_labels.iter().filter_map(|required| required.describe_sites_without_label(sites)));
     Ok(Some(split))
+}
+
+/// The tiers that run parts of the job. None if all of it runs here.
+fn take_participating_tiers(planned: &mut PlannedJob, local_part: &JobPartSpec) -> Option<Vec<Tier>> {
+    // The coordinator that the job was submitted to (the top tier) decides which tiers take part. Sites follow it.
+    if !local_part.is_top_tier() {
+        return Some(local_part.tiers.clone());
+    }
+
+    let mut tiers = std::mem::take(&mut planned.tiers);
+    tiers.retain(|tier| *tier < local_part.here);
+    if tiers.is_empty() {
+        return None;
+    }
+    tiers.push(local_part.here);
+    Some(tiers)
 }
 
 fn check_streams_match_parent(planned: &PlannedJob, parent_split: &control::Part) -> Result<()> {
@@ -143,66 +140,6 @@ fn add_placement_notices(
             ));
         }
     }
-}
-
-/// A label that a site must have because a table option refers to it.
-struct RequiredLabel {
-    location: PlacementConstraint,
-    table: String,
-    option: String,
-    label: String,
-}
-
-impl RequiredLabel {
-    /// Returns a warning that lists the sites that run the table but lack this label. None if all have it.
-    fn describe_sites_without_label(&self, sites: &BTreeMap<String, SiteRecord>) -> Option<String> {
-        let RequiredLabel { location, table, option, label } = self;
-        let names: Vec<&str> = list_sites_and_descendants(sites)
-            .filter(|(name, tier, labels)| location.matches(*tier, name, labels) && !labels.contains_key(label))
-            .map(|(name, ..)| name.as_str())
-            .collect();
-        if names.is_empty() {
-            return None;
-        }
-
-        Some(format!(
-            "{}: no label `{label}`, which option '{option}' of table `{table}` requires; the job's part \
-             at such a site waits until the site has the label",
-            abbreviate_names(&names)
-        ))
-    }
-}
-
-/// Lists the first few names and counts the rest.
-pub fn abbreviate_names(names: &[&str]) -> String {
-    let more = names.len().saturating_sub(NAMED_MAX);
-    let named = names[..names.len() - more].join(", ");
-    if more > 0 { format!("{named} and {more} more") } else { named }
-}
-
-/// Lists the site labels that the options of tables in lower tiers refer to.
-fn list_required_labels(unsplit_plan: &Plan, local_tier: Tier) -> Vec<RequiredLabel> {
-    let mut required = Vec::new();
-    let raw_table_options = &unsplit_plan.given;
-    for table_options in raw_table_options {
-        let Some(operator) = unsplit_plan.operator(table_options.operator) else { continue };
-        if operator.constraint.tier.is_none_or(|tier| tier >= local_tier) {
-            continue;
-        }
-
-        for (label, option) in table_options.labels() {
-            // Every site has the label that holds its name.
-            if label != SITE {
-                required.push(RequiredLabel {
-                    location: operator.constraint.clone(),
-                    table: table_options.table.clone(),
-                    option: option.to_owned(),
-                    label: label.to_owned(),
-                });
-            }
-        }
-    }
-    required
 }
 
 /// Returns the locations in lower tiers than this coordinator's where parts of the job run.

@@ -6,16 +6,14 @@
 //! The build constant `CLUSTER` is false for devices, which have neither peers nor an audit file. Testing it removes
 //! that code from their binary.
 
+use super::auditing::identify_audit_author;
 use super::{EffectCause, LeaderLoop, REPLICATION_FEATURE_LEVEL, answers, replication};
-use crate::audit::{self, AuditAuthor, AuditLog};
 use crate::leader::core::{LeaderEvent, ProposalId};
 use crate::leader::decisions::{DecisionEntry, DecisionLogOutput, undecodable_entry_error};
 use crate::log::LogOutput;
 use crate::meta::MetaCommand;
-use crate::meta::fleet::FleetChange;
 use ef_proto::error::Error;
 use ef_proto::features::{CLUSTER, Feature};
-use std::sync::{MutexGuard, PoisonError};
 
 /// Minimum number of entries between two snapshots of the replicated log.
 const COMPACT_ENTRIES: u64 = 4096;
@@ -32,11 +30,7 @@ impl LeaderLoop {
         let mut entry = DecisionEntry { id: id.0, by: this_process, author: None, command, answer: None };
 
         if let Some(&EffectCause { caller, at_ms }) = cause {
-            if is_audited(&entry.command) {
-                let request_id = &caller.call;
-                let author = AuditAuthor { name: caller.name.clone(), call: request_id.clone(), at_ms };
-                entry.author = Some(audit_author_for_command(&author, &entry.command));
-            }
+            entry.author = identify_audit_author(caller, at_ms, &entry.command);
 
             // Store the response with the command, so that a retry of the request gets it too. All coordinators must
             // be new enough to read such an entry.
@@ -66,15 +60,7 @@ impl LeaderLoop {
     /// Handles one notification from the log, and then publishes the new state to the rest of this process.
     pub(super) fn handle_log_output(&mut self, output: DecisionLogOutput) -> Result<(), Error> {
         match output {
-            LogOutput::Leader { term } => {
-                tracing::info!(term, "this coordinator leads");
-                self.term = Some(term);
-                self.detect_moved_checkpoints();
-                self.step(LeaderEvent::Leader { term });
-                for (job, state) in self.moved_state_roots.clone() {
-                    self.step(LeaderEvent::Moved { job, state });
-                }
-            }
+            LogOutput::Leader { term } => self.become_leader(term),
             LogOutput::Follower { .. } | LogOutput::Confirmed { .. } | LogOutput::SnapshotWanted { .. } if !CLUSTER => {
             }
             LogOutput::Follower { .. } => self.step_down(),
@@ -115,6 +101,16 @@ impl LeaderLoop {
         Ok(())
     }
 
+    fn become_leader(&mut self, term: u64) {
+        tracing::info!(term, "this coordinator leads");
+        self.term = Some(term);
+        self.detect_moved_checkpoints();
+        self.step(LeaderEvent::Leader { term });
+        for (job, state) in self.moved_state_roots.clone() {
+            self.step(LeaderEvent::Moved { job, state });
+        }
+    }
+
     fn apply_committed_entry(&mut self, index: u64, entry: DecisionEntry) -> Result<(), Error> {
         let required_level = entry.command.feature_level();
         if CLUSTER && required_level > self.options.config.feature_level {
@@ -140,32 +136,8 @@ impl LeaderLoop {
         Ok(())
     }
 
-    fn is_proposed_by_this_process(&self, entry: &DecisionEntry) -> bool {
+    pub(super) fn is_proposed_by_this_process(&self, entry: &DecisionEntry) -> bool {
         entry.by == self.options.nonce
-    }
-
-    /// Does nothing for an entry without an author.
-    fn write_audit_line(&mut self, index: u64, entry: &DecisionEntry) {
-        let Some(author) = &entry.author else { return };
-        let line = self.core.append_to_audit_log(index, author, &entry.command);
-
-        // The process that served the request also logs it, with the request id but without a `/replace` suffix.
-        let request_id = &author.call;
-        if CLUSTER && self.is_proposed_by_this_process(entry) && !request_id.is_empty() {
-            let (action, target) = audit::parse_action_and_target(&line);
-            let request = request_id.split('/').next();
-            tracing::info!(
-                request,
-                who = author.name,
-                what = action,
-                on = target,
-                "a change is recorded in the audit log"
-            );
-        }
-
-        if let Some(Err(error)) = self.lock_audit_log().map(|mut audit| audit.append_audit_line(index, &line)) {
-            tracing::warn!(%error, "cannot write the audit log yet");
-        }
     }
 
     /// Replaces the log's entries with a snapshot. Does nothing if the audit log cannot be synced to disk first,
@@ -174,56 +146,6 @@ impl LeaderLoop {
         if self.lock_audit_log().is_none_or(|mut audit| audit.sync().is_ok()) {
             self.log.compact(index, self.core.meta());
             self.compacted_index = index;
-        }
-    }
-
-    fn lock_audit_log(&self) -> Option<MutexGuard<'_, AuditLog>> {
-        if !CLUSTER {
-            return None;
-        }
-        Some(self.audit.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-/// Returns the author to record in the audit log. Replacing a job's SQL and rescaling it share one command, so a
-/// replacement is marked by appending `/replace` to the author's request id. Older versions copy that id unchanged, so
-/// they regenerate the same audit lines.
-fn audit_author_for_command(author: &AuditAuthor, command: &MetaCommand) -> AuditAuthor {
-    let mut author = author.clone();
-    if let MetaCommand::Rescale { text: Some(_new_sql), .. } = command {
-        author.call.push_str("/replace");
-    }
-    author
-}
-
-/// A site or worker connecting or disconnecting is not a change by a user, so it is not audited.
-fn is_audited(command: &MetaCommand) -> bool {
-    match command {
-        MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_) => false,
-        MetaCommand::Group(change) => !change.is_routine(),
-        MetaCommand::Fleet(change) => !matches!(**change, FleetChange::AdvanceUpgrade(_)),
-        _ => true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::audit::AuditChainHead;
-    use crate::meta::JobRevision;
-    use ef_proto::ids::JobId;
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn audit_log_distinguishes_replace_from_rescale() {
-        let author = AuditAuthor { name: "anna".into(), call: "3f".into(), at_ms: 1 };
-        for (text, call) in [(None, "3f"), (Some(Box::<JobRevision>::default()), "3f/replace")] {
-            let (job, regions, overrides) = (JobId("hot".into()), vec![], BTreeMap::new());
-            let (plan, message) = (vec![], String::new());
-            let command =
-                MetaCommand::Rescale { job, at_ms: 1, plan, parallelism: None, overrides, text, regions, message };
-            let line = AuditChainHead::default().extend(1, &audit_author_for_command(&author, &command), &command);
-            assert!(line.contains(&format!("\"call\":\"{call}\",\"what\":\"rescale\"")), "{line}");
         }
     }
 }

@@ -6,7 +6,7 @@
 //! itself.
 
 use super::{LeaderLoop, MAILBOX_CAPACITY, RESULTS_CAPACITY, answers};
-use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId, not_leader};
+use crate::leader::core::{LeaderEvent, RequestId, not_leader};
 use crate::leader::stores::CheckpointStores;
 use crate::log::LogMembers;
 use crate::meta::MetaCommand;
@@ -44,6 +44,12 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
+    fn start_round(&mut self, now: u64) {
+        self.round += 1;
+        self.round_started_ms = now;
+        self.current_round_requests = Some(std::mem::take(&mut self.next_round_requests));
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.next_round_requests.len() >= MAILBOX_CAPACITY
     }
@@ -75,14 +81,19 @@ impl LeaderLoop {
             }
         });
 
-        if has_term_or_group_changed
-            && let Some(term) = self.term
-            && let Some(log) = self.log.as_replicated_log()
-        {
-            let voters = meta.group.list_node_ids_with_role(CoordinatorRole::Voter);
-            let learners = meta.group.list_node_ids_with_role(CoordinatorRole::Learner);
-            log.reconfigure_members(term, LogMembers { voters, learners });
+        if has_term_or_group_changed {
+            self.reconfigure_raft_members_if_leader();
         }
+    }
+
+    fn reconfigure_raft_members_if_leader(&mut self) {
+        let Some(term) = self.term else { return };
+        let Some(log) = self.log.as_replicated_log() else { return };
+
+        let group = &self.core.meta().group;
+        let voters = group.list_node_ids_with_role(CoordinatorRole::Voter);
+        let learners = group.list_node_ids_with_role(CoordinatorRole::Learner);
+        log.reconfigure_members(term, LogMembers { voters, learners });
     }
 
     /// Handles a request once leadership is confirmed.
@@ -93,27 +104,37 @@ impl LeaderLoop {
 
     /// Starts a confirmation if one is needed, or steps down if the last one is overdue.
     pub(super) fn advance_leadership_confirmation(&mut self, now: u64) {
-        let confirmations = &mut self.confirmations;
-        let is_round_open = confirmations.current_round_requests.is_some();
-        let confirming_log = self.log.as_replicated_log().filter(|log| !log.is_sole_voter() || is_round_open);
-        let (Some(term), Some(log)) = (self.term, confirming_log) else {
-            // A follower has nothing to confirm, and a sole voter is its own majority.
-            for request in std::mem::take(&mut confirmations.next_round_requests) {
-                self.serve_request_once(request);
+        let (Some(term), Some(log)) = (self.term, self.log.as_replicated_log()) else {
+            // Only the leader of a replicated log has anything to confirm.
+            return self.serve_requests_without_confirmation();
+        };
+        let waited_ms = now.saturating_sub(self.confirmations.round_started_ms);
+
+        let is_round_open = self.confirmations.current_round_requests.is_some();
+        if is_round_open {
+            if waited_ms > CONFIRM_TIMEOUT_MS {
+                tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
+                log.resign_leadership(term);
+                self.step_down();
             }
             return;
-        };
+        }
 
-        let waited_ms = now.saturating_sub(confirmations.round_started_ms);
-        if is_round_open && waited_ms > CONFIRM_TIMEOUT_MS {
-            tracing::warn!("the replicated log has not confirmed this coordinator's leadership for {waited_ms} ms");
-            log.resign_leadership(term);
-            self.step_down();
-        } else if !is_round_open && (!confirmations.next_round_requests.is_empty() || waited_ms >= CONFIRM_EVERY_MS) {
-            confirmations.round += 1;
-            confirmations.round_started_ms = now;
-            confirmations.current_round_requests = Some(std::mem::take(&mut confirmations.next_round_requests));
-            log.request_leadership_confirmation(term, confirmations.round);
+        // A sole voter is its own majority.
+        if log.is_sole_voter() {
+            return self.serve_requests_without_confirmation();
+        }
+
+        let has_waiting_requests = !self.confirmations.next_round_requests.is_empty();
+        if has_waiting_requests || waited_ms >= CONFIRM_EVERY_MS {
+            self.confirmations.start_round(now);
+            log.request_leadership_confirmation(term, self.confirmations.round);
+        }
+    }
+
+    fn serve_requests_without_confirmation(&mut self) {
+        for request in std::mem::take(&mut self.confirmations.next_round_requests) {
+            self.serve_request_once(request);
         }
     }
 
@@ -149,7 +170,7 @@ impl LeaderLoop {
             )),
             None => return self.step(event),
         };
-        self.execute_effect(LeaderEffect::Reply { id, result }, None);
+        self.reply_to_caller(id, result);
     }
 
     fn has_earlier_attempt_pending(&self, id: RequestId, idempotency_key: &str) -> bool {
