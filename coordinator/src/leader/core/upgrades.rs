@@ -73,18 +73,22 @@ impl UpgradeTracker {
         }
 
         // The site has not reported on this upgrade, so show what the decision log has.
-        let version = if stage == stage::DONE {
-            upgrade.version.clone()
-        } else {
-            known_release.map(|release| release.version.clone()).unwrap_or_default()
-        };
-        Some(SiteRelease {
-            version,
-            upgrade: upgrade.id.clone(),
-            target: upgrade.version.clone(),
-            stage: stage.clone(),
-            reason: String::new(),
-        })
+        Some(derive_release_from_upgrade(upgrade, stage, known_release))
+    }
+}
+
+fn derive_release_from_upgrade(upgrade: &SiteUpgrade, stage: &str, known_release: Option<&SiteRelease>) -> SiteRelease {
+    let version = if stage == stage::DONE {
+        upgrade.version.clone()
+    } else {
+        known_release.map(|release| release.version.clone()).unwrap_or_default()
+    };
+    SiteRelease {
+        version,
+        upgrade: upgrade.id.clone(),
+        target: upgrade.version.clone(),
+        stage: stage.to_owned(),
+        reason: String::new(),
     }
 }
 

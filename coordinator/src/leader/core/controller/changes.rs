@@ -17,7 +17,7 @@ use crate::leader::core::job::{JobContext, JobExecution};
 use crate::manifests::{replacement, savepoint};
 use crate::meta::{JobState, MetaCommand, PendingJobChange, PlanChange, SitePartsMode};
 use ef_proto::error::Error;
-use ef_proto::ids::Epoch;
+use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::Plan;
 use ef_proto::rpc::AgentCommand;
 use std::sync::Arc;
@@ -96,8 +96,13 @@ impl JobController<'_> {
             return true;
         };
 
+        self.continue_sql_replacement(epoch, encoded_plan, revision.lets_state_go)
+    }
+
+    /// Returns false if the replacement is abandoned.
+    fn continue_sql_replacement(&mut self, epoch: Epoch, encoded_plan: &[u8], may_drop_state: bool) -> bool {
         // Check new SQL again, because the job may meanwhile have gained state that it cannot restore.
-        let new_plan = match self.decode_plan_and_check_state(encoded_plan, revision.lets_state_go) {
+        let new_plan = match self.decode_plan_and_check_state(encoded_plan, may_drop_state) {
             Ok(plan) => plan,
             Err(error) => {
                 self.abandon_change(error.message);
@@ -108,7 +113,7 @@ impl JobController<'_> {
         // Sinks that the new SQL removes must commit the rows of this checkpoint before their tasks end.
         let removes_sink =
             self.execution.plan.operators.iter().any(|old| is_sink(old) && new_plan.operator(old.id).is_none());
-        self.execution.change.mark_checkpoint_complete(epoch, removes_sink, now);
+        self.execution.change.mark_checkpoint_complete(epoch, removes_sink, self.context.now);
 
         // If the new SQL runs entirely at edge sites, no checkpoint here will ever confirm it, so it is final at once.
         if new_plan.operators.is_empty() {
@@ -145,20 +150,12 @@ impl JobController<'_> {
         }
     }
 
-    /// Carries out a change that keeps the job's SQL. The changed regions are those that its record no longer places.
+    /// Carries out a change that keeps the job's SQL.
     pub fn cancel_changed_regions_and_switch_plan(&mut self, new_plan: Plan) {
         let job = self.context.job;
         self.execution.change.reset_phase();
 
-        let mut subtasks = Vec::new();
-        for region in self.execution.regions.region_numbers().filter(|region| !job.regions.contains_key(region)) {
-            subtasks.extend(self.execution.list_subtasks_in_region(region));
-            if self.execution.regions.is_deployed(region) {
-                let not_before_ms = 0; // a planned change has no restart delay
-                let deployments = self.execution.regions.undeploy_region(region, not_before_ms);
-                self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
-            }
-        }
+        let subtasks = self.cancel_changed_regions();
 
         // If the parent coordinator has paused the job, its metrics still show how many rows wait at this site.
         if !job.is_paused_for_parent() {
@@ -178,18 +175,39 @@ impl JobController<'_> {
         }
     }
 
+    /// Cancels the regions that the job's record no longer places, and returns their subtasks.
+    fn cancel_changed_regions(&mut self) -> Vec<SubtaskId> {
+        let job = self.context.job;
+        let mut subtasks = Vec::new();
+        for region in self.execution.regions.region_numbers().filter(|region| !job.regions.contains_key(region)) {
+            subtasks.extend(self.execution.list_subtasks_in_region(region));
+            if self.execution.regions.is_deployed(region) {
+                let not_before_ms = 0; // a planned change has no restart delay
+                let deployments = self.execution.regions.undeploy_region(region, not_before_ms);
+                self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
+            }
+        }
+        subtasks
+    }
+
     /// Requests the job's first checkpoint, which makes new SQL final, or makes the job the owner of an earlier job's
     /// operators at edge sites.
     pub fn request_checkpoint_after_trial(&mut self) {
         let JobContext { job, now, .. } = self.context;
         let has_new_sql = self.context.can_roll_back_revision();
         let is_taking_over_sites = job.parts == SitePartsMode::Claimed;
-        let is_due = (has_new_sql || is_taking_over_sites)
-            && matches!(job.state, JobState::Running | JobState::Stopping)
-            && self.execution.change.has_trial_period_elapsed(job, now)
-            && self.execution.checkpoints.machine().in_flight().is_none();
-        if !is_due {
+        let is_on_trial = has_new_sql || is_taking_over_sites;
+        if !is_on_trial {
             return;
+        }
+        if !matches!(job.state, JobState::Running | JobState::Stopping) {
+            return; // only running tasks can take a checkpoint
+        }
+        if !self.execution.change.has_trial_period_elapsed(job, now) {
+            return;
+        }
+        if self.execution.checkpoints.machine().in_flight().is_some() {
+            return; // that checkpoint may end the trial
         }
 
         self.execution.change.restart_trial_period(now);

@@ -183,19 +183,28 @@ impl JobController<'_> {
 
         if regions.are_all_running() {
             let reason = format!("checkpoint {epoch} has failed: {reason}");
-            for id in aborted.savepoints {
-                self.context.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason: reason.clone() });
-            }
+            self.fail_savepoints(aborted.savepoints, &reason);
             if was_for_change {
                 self.abandon_change(reason);
             }
         } else if was_for_change || !aborted.savepoints.is_empty() {
             // Failover regions are restarting, so the savepoints and the change wait for the next checkpoint.
-            for id in aborted.savepoints {
-                checkpoints.queue_savepoint(id);
-            }
-            self.request_checkpoint();
+            self.requeue_savepoints_and_request_checkpoint(aborted.savepoints);
         }
+    }
+
+    fn fail_savepoints(&mut self, savepoint_ids: Vec<String>, reason: &str) {
+        let at_ms = self.context.now;
+        for id in savepoint_ids {
+            self.context.propose(MetaCommand::SavepointFailed { id, at_ms, reason: reason.to_owned() });
+        }
+    }
+
+    fn requeue_savepoints_and_request_checkpoint(&mut self, savepoint_ids: Vec<String>) {
+        for id in savepoint_ids {
+            self.execution.checkpoints.queue_savepoint(id);
+        }
+        self.request_checkpoint();
     }
 
     /// Sends Abort again when a task acknowledges a checkpoint that was already aborted.

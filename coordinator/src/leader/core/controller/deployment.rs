@@ -7,13 +7,9 @@ use crate::failure::JobFailure;
 use crate::leader::core::job::{JobContext, JobExecution};
 use crate::leader::core::slots::JobPlacement;
 use crate::meta::{DeployedRegion, JobState, MetaCommand};
-use ef_proto::checkpoint::Manifest;
-use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::WorkerId;
-use ef_proto::plan::{ON_TRIAL, OperatorKind, Plan};
-use ef_proto::rpc::{AgentCommand, DeployRequest, RegionPlacement};
-use ef_proto::state_transfer::plan_state_transfer;
+use ef_proto::rpc::AgentCommand;
 use std::collections::BTreeMap;
 
 impl JobController<'_> {
@@ -21,12 +17,20 @@ impl JobController<'_> {
     /// asks for them.
     pub fn prepare_for_deployment(&mut self) -> bool {
         let JobExecution { regions, change, checkpoints, .. } = &*self.execution;
-        let must_wait = regions.reserved_slots().is_some()
-            || regions.is_any_in_restart_delay(self.context.now)
-            || change.is_redeployment_imminent()
-            // A manifest is being written: its checkpoint may complete, and a region must not start from an older one.
-            || checkpoints.machine().is_publishing();
-        if must_wait || self.execution.is_over() {
+        if regions.reserved_slots().is_some() {
+            return false; // an earlier placement is not committed yet
+        }
+        if regions.is_any_in_restart_delay(self.context.now) {
+            return false;
+        }
+        if change.is_redeployment_imminent() {
+            return false; // the plan or the placement is about to change
+        }
+        // A manifest is being written: its checkpoint may complete, and a region must not start from an older one.
+        if checkpoints.machine().is_publishing() {
+            return false;
+        }
+        if self.execution.is_over() {
             return false;
         }
 
@@ -103,72 +107,6 @@ impl JobController<'_> {
             let command = AgentCommand::Deploy(Box::new(request));
             workers.send_command(worker_id, deployment.clone(), command, self.context.outbox);
         }
-    }
-
-    fn build_deploy_request(&self, region: u32, worker: &WorkerId) -> Option<DeployRequest> {
-        let job = self.context.job;
-        let deployed = job.regions.get(&region)?;
-        let restore = match (deployed.restore, self.execution.checkpoints.latest_manifest()) {
-            (None, _) => None,
-            (Some(epoch), Some(manifest)) if manifest.epoch == epoch => {
-                Some(self.restrict_manifest_to_region(manifest, region))
-            }
-            // There is a newer checkpoint, which the region will start from instead.
-            (Some(_), _) => return None,
-        };
-
-        let mut peers = BTreeMap::new();
-        for peer in deployed.slots.keys() {
-            let address = self.context.workers.get(peer).map(|peer| peer.hello.data_address.clone());
-            peers.insert(peer.clone(), address.unwrap_or_default());
-        }
-
-        Some(DeployRequest {
-            plan: self.encode_plan_for_workers(),
-            placement: RegionPlacement { here: worker.clone(), peers, tasks: deployed.tasks.clone() },
-            restore,
-            state: job.state_root.clone(),
-            slots: deployed.slots.get(worker).copied().unwrap_or(1),
-            stop: self.stop_command_if_due().map(|command| matches!(command, AgentCommand::Stop { drain: true })),
-            registry: self.model_registry_location(),
-            models: job.scoring.current.clone(),
-        })
-    }
-
-    fn restrict_manifest_to_region(&self, manifest: &Manifest, region: u32) -> Manifest {
-        let transfer = plan_state_transfer(manifest, &self.execution.plan);
-        let operators = manifest.operators.iter().filter(|state| {
-            transfer
-                .list_heirs(state.id)
-                .filter_map(|successor| self.execution.tasks.of(successor))
-                .any(|task| task.region == region)
-        });
-        Manifest { operators: operators.cloned().collect(), ..manifest.clone() }
-    }
-
-    /// Adds to the stored plan whether the job's SQL can still be rolled back, and which sites its windows wait for.
-    fn encode_plan_for_workers(&self) -> Vec<u8> {
-        let job = self.context.job;
-        let is_on_trial = self.context.can_roll_back_revision();
-        // Only a job that is split across tiers (`part`) has sites.
-        if !is_on_trial && job.part.is_none() {
-            return job.plan.clone();
-        }
-        let Ok(mut plan) = Plan::decode(&job.plan) else { return job.plan.clone() };
-
-        if is_on_trial {
-            plan.config.insert(ON_TRIAL.into(), "true".into());
-        }
-        for operator in &mut plan.operators {
-            // Find the sources that receive rows from this cluster's sites.
-            if let OperatorKind::Source(source) = &mut operator.kind
-                && let SourceConnector::Bridge(bridge) = &mut source.connector
-                && bridge.listen.is_empty()
-            {
-                self.sites.fill_in_awaited_sites(bridge, job, operator.id);
-            }
-        }
-        plan.encode()
     }
 
     /// Once the tasks of all regions run, marks the job as running and resumes its checkpoints.

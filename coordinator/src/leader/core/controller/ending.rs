@@ -113,13 +113,18 @@ impl JobController<'_> {
         };
         self.execution.notices.propose_state_if_reason_changed(JobState::Stopping, reason, &mut self.context);
 
-        // A site only finishes once checkpoints here contain all the rows that it has sent.
-        let needs_checkpoint = awaited.is_any_sending
-            && now >= last_request_ms + STOPPING_CHECKPOINT_PAUSE_MS
-            && self.execution.checkpoints.machine().in_flight().is_none();
-        let requested_ms = if needs_checkpoint { now } else { last_request_ms };
-        self.execution.end = JobEndPhase::AwaitsSites { requested_ms };
-        if needs_checkpoint {
+        self.execution.end = JobEndPhase::AwaitsSites { requested_ms: last_request_ms };
+        if awaited.is_any_sending {
+            self.request_checkpoint_for_sending_sites(last_request_ms);
+        }
+    }
+
+    /// A site only finishes once checkpoints here contain all the rows that it has sent.
+    fn request_checkpoint_for_sending_sites(&mut self, last_request_ms: u64) {
+        let now = self.context.now;
+        let is_due = now >= last_request_ms + STOPPING_CHECKPOINT_PAUSE_MS;
+        if is_due && self.execution.checkpoints.machine().in_flight().is_none() {
+            self.execution.end = JobEndPhase::AwaitsSites { requested_ms: now };
             self.request_checkpoint();
         }
     }
@@ -127,12 +132,15 @@ impl JobController<'_> {
     /// Stops a job that reads only from sites once all their inputs have ended. Does not wait for sites that have never
     /// connected.
     pub fn stop_if_all_sites_finished(&mut self) {
-        // The job's SQL must be final, because edge sites only get new SQL after its first checkpoint here.
         let JobContext { job, now, .. } = self.context;
-        if !is_running_unchanged(job)
-            || self.execution.end != JobEndPhase::None
-            || !self.sites.have_all_sites_finished(job)
-        {
+        // The job's SQL must be final, because edge sites only get new SQL after its first checkpoint here.
+        if !is_running_unchanged(job) {
+            return;
+        }
+        if self.execution.end != JobEndPhase::None {
+            return; // the job is already ending
+        }
+        if !self.sites.have_all_sites_finished(job) {
             return;
         }
 

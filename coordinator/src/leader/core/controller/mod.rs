@@ -5,6 +5,7 @@
 
 mod changes;
 mod checkpoints;
+mod deploy_request;
 mod deployment;
 mod ending;
 mod models;

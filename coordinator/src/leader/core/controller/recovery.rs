@@ -10,9 +10,12 @@ use crate::failure::JobFailure;
 use crate::meta::MetaCommand;
 use ef_proto::error::ErrorKind;
 use ef_proto::features::CLUSTER;
-use ef_proto::ids::{SubtaskId, WorkerId};
+use ef_proto::ids::WorkerId;
 use ef_proto::rpc::AgentCommand;
 use rand::Rng;
+
+/// The restart time of a region that does not restart.
+const NEVER_MS: u64 = u64::MAX;
 
 /// What may have caused a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,12 +81,13 @@ impl JobController<'_> {
 
         self.execution.change.record_region_restart(is_rollback);
         let delay_ms = if is_rollback { Some(0) } else { self.next_restart_delay_ms(reason, jitter) };
-        // There is no delay if the attempts are used up. The regions then never restart, and the job fails below.
-        let restart_at_ms = delay_ms.map_or(u64::MAX, |delay_ms| self.context.now + delay_ms);
-        let subtasks = self.cancel_tasks_of_regions(&regions, restart_at_ms);
-        self.step_checkpoint_machine(Event::Restarting { subtasks, reason: failure.message.clone() });
+        let Some(delay_ms) = delay_ms else {
+            // The restart attempts are used up.
+            self.cancel_tasks_and_checkpoint(&regions, NEVER_MS, &failure);
+            return self.fail_job(failure);
+        };
 
-        let Some(delay_ms) = delay_ms else { return self.fail_job(failure) };
+        self.cancel_tasks_and_checkpoint(&regions, self.context.now + delay_ms, &failure);
         self.context.propose(MetaCommand::Restart {
             job: self.context.job_id(),
             at_ms: self.context.now,
@@ -119,8 +123,7 @@ impl JobController<'_> {
         }
     }
 
-    /// Returns the cancelled subtasks.
-    fn cancel_tasks_of_regions(&mut self, regions: &[u32], restart_at_ms: u64) -> Vec<SubtaskId> {
+    fn cancel_tasks_and_checkpoint(&mut self, regions: &[u32], restart_at_ms: u64, failure: &JobFailure) {
         let mut subtasks = Vec::new();
         for &region in regions {
             for subtask in self.execution.list_subtasks_in_region(region) {
@@ -134,6 +137,6 @@ impl JobController<'_> {
                 self.context.send_command_to_each(deployments, &AgentCommand::Cancel);
             }
         }
-        subtasks
+        self.step_checkpoint_machine(Event::Restarting { subtasks, reason: failure.message.clone() });
     }
 }

@@ -104,32 +104,39 @@ impl LeaderCore {
 
     /// Cancels a job's tasks once the replicated log has committed the job's final state.
     pub(super) fn clean_up_ended_job(&mut self, job_id: &JobId, now: u64) {
-        // A job cancelled without a savepoint cannot be resumed, so workers delete the data that they store for it. A
-        // failed job's state is retained for the user who submitted it.
-        let job = self.meta.jobs.get(job_id);
-        let is_efctl_run = self.config.alone; // its next start always resumes the job
-        let has_failed = job.is_none_or(|job| job.state == JobState::Failed);
-        let may_resume = self.meta.is_saved(job_id) || has_failed || is_efctl_run;
-        let is_abandoned = job.is_some_and(|job| job.abandoned) && !is_efctl_run;
+        // Unlike `Cancel`, `End` makes workers delete the data that they store for the job.
+        let command = if self.may_ended_job_resume(job_id) { AgentCommand::Cancel } else { AgentCommand::End };
         if let Some(mut controller) = self.job_controller(job_id, now) {
-            controller.broadcast_to_workers(&if may_resume { AgentCommand::Cancel } else { AgentCommand::End });
+            controller.broadcast_to_workers(&command);
         }
-
-        if let Some(execution) = self.executions.get_mut(job_id) {
-            let had_undeployed_regions = execution.regions.is_any_waiting();
-            execution.end = JobEndPhase::Decided;
-            execution.regions.undeploy_all_permanently();
-            execution.sweep.request_delayed_sweep(now); // late uploads may still arrive
-
-            if is_abandoned && had_undeployed_regions {
-                // Notify all workers of the job's end: those without a task of the job may also store files for it.
-                self.send_welcome_to_all_workers();
-            }
-        }
+        self.shut_down_execution(job_id, now);
 
         self.model_watcher.notify_if_job_uses_models(job_id, &self.meta, &self.executions, &mut self.outbox);
         fail_waiting_savepoints(job_id, &self.meta, &mut self.outbox, now);
         self.schedule_waiting_jobs(now); // the freed slots may let other jobs start
         self.executions.retain(|id, _| self.meta.jobs.contains_key(id));
+    }
+
+    fn may_ended_job_resume(&self, job_id: &JobId) -> bool {
+        let is_efctl_run = self.config.alone; // its next start always resumes the job
+
+        // A failed job's state is retained for the user who submitted it.
+        let has_failed = self.meta.jobs.get(job_id).is_none_or(|job| job.state == JobState::Failed);
+        self.meta.is_saved(job_id) || has_failed || is_efctl_run
+    }
+
+    fn shut_down_execution(&mut self, job_id: &JobId, now: u64) {
+        let Some(execution) = self.executions.get_mut(job_id) else { return };
+        let had_undeployed_regions = execution.regions.is_any_waiting();
+        execution.end = JobEndPhase::Decided;
+        execution.regions.undeploy_all_permanently();
+        execution.sweep.request_delayed_sweep(now); // late uploads may still arrive
+
+        let is_efctl_run = self.config.alone;
+        let is_abandoned = self.meta.jobs.get(job_id).is_some_and(|job| job.abandoned) && !is_efctl_run;
+        if is_abandoned && had_undeployed_regions {
+            // Notify all workers of the job's end: those without a task of the job may also store files for it.
+            self.send_welcome_to_all_workers();
+        }
     }
 }

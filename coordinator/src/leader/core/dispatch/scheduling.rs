@@ -19,8 +19,11 @@ impl LeaderCore {
 
         for job_id in self.slot_planner().list_jobs_to_schedule() {
             let is_ready = self.job_controller(&job_id, now).is_some_and(|mut job| job.prepare_for_deployment());
+            if !is_ready {
+                continue;
+            }
             let planner = self.slot_planner();
-            if !is_ready || (CLUSTER && planner.must_leave_slots_to_preemptor(&job_id, now)) {
+            if CLUSTER && planner.must_leave_slots_to_preemptor(&job_id, now) {
                 continue;
             }
 
@@ -58,10 +61,14 @@ impl LeaderCore {
 
     fn preempt_low_priority_jobs_for(&mut self, job_id: &JobId, now: u64) {
         let Some(execution) = self.executions.get_mut(job_id) else { return };
-        let may_preempt = execution.scheduling.priority == JobPriority::High
-            && execution.sharing.start_preemption_attempt_if_due(now);
-        if !may_preempt || self.slot_planner().is_waiting_for_preempted_jobs(job_id, now) {
+        if execution.scheduling.priority != JobPriority::High {
             return;
+        }
+        if !execution.sharing.start_preemption_attempt_if_due(now) {
+            return;
+        }
+        if self.slot_planner().is_waiting_for_preempted_jobs(job_id, now) {
+            return; // the jobs of an earlier attempt have not freed their slots yet
         }
 
         for victim in self.slot_planner().choose_jobs_to_preempt(job_id) {

@@ -122,16 +122,15 @@ impl LeaderCore {
         let execution = self.executions.get(&reporter.deployment.job).filter(|execution| !execution.is_over());
         let is_current = execution.is_some_and(|execution| execution.regions.find_deploy_state(&reporter).is_some());
 
-        // Cancel the tasks of a superseded execution attempt, unless they have stopped already. A worker keeps failed
-        // tasks until they are cancelled, and may have missed that command.
-        let have_tasks_ended = matches!(report, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
-        // `skip_fence` is a deliberate bug, which only the simulation tests enable.
-        if !is_current && (have_tasks_ended || !self.config.skip_fence) {
-            if !matches!(report, DeploymentReport::Stopped) {
-                let WorkerDeployment { worker, deployment } = reporter;
-                self.workers.send_command(&worker, deployment, AgentCommand::Cancel, &mut self.outbox);
+        if !is_current {
+            match report {
+                DeploymentReport::Stopped => return,
+                // A worker keeps failed tasks until they are cancelled, and may have missed that command.
+                DeploymentReport::Failed { .. } => return self.cancel_superseded_tasks(reporter),
+                // A deliberate bug, which only the simulation tests enable.
+                _ if self.config.skip_fence => {}
+                _ => return self.cancel_superseded_tasks(reporter),
             }
-            return;
         }
 
         let Some(mut controller) = self.job_controller(&reporter.deployment.job, now) else { return };
@@ -144,6 +143,11 @@ impl LeaderCore {
             }
             report => controller.handle_task_report(&reporter.worker, reporter.deployment.region, report),
         }
+    }
+
+    fn cancel_superseded_tasks(&mut self, superseded: WorkerDeployment) {
+        let WorkerDeployment { worker, deployment } = superseded;
+        self.workers.send_command(&worker, deployment, AgentCommand::Cancel, &mut self.outbox);
     }
 
     /// Declares silent workers lost, and restarts all regions with a task on them.

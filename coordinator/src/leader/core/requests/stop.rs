@@ -25,16 +25,7 @@ impl<'a> RequestHandler<'a> {
 
         // A repeated stop request with `--force` stops waiting for all edge sites, even connected ones.
         let skips_all_sites = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
-        let lost_rows = if request.savepoint.is_some() && !request.drain {
-            None // the sites need not be online, because they retain their unsent rows
-        } else if skips_all_sites {
-            self.view.sites.describe_unsent_rows(job, SiteSelection::All)
-        } else if request.force {
-            self.view.sites.describe_unsent_rows(job, SiteSelection::Offline)
-        } else {
-            self.view.sites.check_all_sites_online(job)?;
-            None
-        };
+        let lost_rows = self.check_sites_and_describe_lost_rows(job, &request, skips_all_sites)?;
 
         let savepoint_id = if request.savepoint.is_some() { Some(self.generate_random_id()) } else { None };
         let response = StopJobResponse { job: job.id.0.clone(), savepoint: savepoint_id.clone().unwrap_or_default() };
@@ -55,6 +46,25 @@ impl<'a> RequestHandler<'a> {
         self.report_rows_lost_at_sites(&job.id, lost_rows);
         self.propose_then_reply(command, LeaderResponse::StopJob(response));
         Ok(())
+    }
+
+    /// Describes the rows that a forced stop loses at sites. Refuses an unforced stop that needs an offline site.
+    fn check_sites_and_describe_lost_rows(
+        &self,
+        job: &JobRecord,
+        request: &StopJobRequest,
+        skips_all_sites: bool,
+    ) -> Result<Option<String>, Error> {
+        if request.savepoint.is_some() && !request.drain {
+            return Ok(None); // the sites need not be online, because they retain their unsent rows
+        }
+        if !request.force {
+            self.view.sites.check_all_sites_online(job)?;
+            return Ok(None);
+        }
+
+        let skipped_sites = if skips_all_sites { SiteSelection::All } else { SiteSelection::Offline };
+        Ok(self.view.sites.describe_unsent_rows(job, skipped_sites))
     }
 
     fn find_stoppable_job(&self, request: &StopJobRequest) -> Result<&'a JobRecord, Error> {

@@ -28,7 +28,13 @@ pub fn validate_site_hello(hello: &SiteHello, config: &LeaderConfig) -> Result<T
 }
 
 fn validate_tier_name_and_labels(hello: &SiteHello, config: &LeaderConfig) -> Result<Tier, String> {
-    let parent_tier = config.tier;
+    let tier = parse_tier_below_parent(hello, config.tier)?;
+    check_name_begins_with_parent(&hello.site, &config.site)?;
+    check_label_and_version_sizes(hello)?;
+    Ok(tier)
+}
+
+fn parse_tier_below_parent(hello: &SiteHello, parent_tier: Tier) -> Result<Tier, String> {
     let Some(tier) = Tier::parse(&hello.tier) else {
         let accepted: Vec<&str> = Tier::ALL.into_iter().filter(|tier| *tier < parent_tier).map(Tier::name).collect();
         return Err(format!("tier {:?} is not known; {} are accepted", hello.tier, accepted.join(", ")));
@@ -38,12 +44,22 @@ fn validate_tier_name_and_labels(hello: &SiteHello, config: &LeaderConfig) -> Re
             "the site is in tier {tier}, and its parent in tier {parent_tier}; the parent's tier must be higher"
         ));
     }
+    Ok(tier)
+}
 
-    let parent = config.site.as_str();
-    if !parent.is_empty() && !hello.site.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/')) {
-        return Err(format!("the site's parent is site `{parent}`, so the site's name must begin with `{parent}/`"));
+fn check_name_begins_with_parent(name: &str, parent: &str) -> Result<(), String> {
+    if parent.is_empty() {
+        return Ok(()); // this coordinator is not itself a site
     }
 
+    let begins_with_parent = name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'));
+    if !begins_with_parent {
+        return Err(format!("the site's parent is site `{parent}`, so the site's name must begin with `{parent}/`"));
+    }
+    Ok(())
+}
+
+fn check_label_and_version_sizes(hello: &SiteHello) -> Result<(), String> {
     if hello.labels.len() > LABELS_MAX {
         return Err(format!("the site has {} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
     }
@@ -52,7 +68,7 @@ fn validate_tier_name_and_labels(hello: &SiteHello, config: &LeaderConfig) -> Re
         let excerpt: String = too_long.chars().take(TEXT_CHARS_MAX).collect();
         return Err(format!("the site's version or a label is longer than {TEXT_CHARS_MAX} characters: {excerpt:?}…"));
     }
-    Ok(tier)
+    Ok(())
 }
 
 /// Converts the list of descendants that a site reports into stored records, skipping invalid entries.

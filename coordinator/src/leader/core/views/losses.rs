@@ -74,18 +74,7 @@ impl ClusterView<'_> {
         }
         let Some(execution) = self.find_execution_if_active(job) else { return Vec::new() };
 
-        let mut warnings = Vec::new();
-        for operator in &execution.plan.operators {
-            let OperatorKind::Learn(learn) = &operator.kind else { continue };
-            let loads = execution.metrics.iter_operator_loads(operator.id);
-            for InputWarning { subject, detail, remedy, .. } in loads.flat_map(|load| &load.warnings) {
-                // Only the details can have values of rows.
-                let is_withheld = audience == WarningAudience::Parent && mentions_residency_options(job);
-                let detail = if is_withheld { "`efctl why` at the site has the details" } else { detail };
-                warnings.push(format!("Model `{}`: {subject}: {detail}.\n{remedy}", learn.model.name));
-            }
-        }
-
+        let mut warnings = list_local_model_warnings(job, execution, audience);
         for part in self.sites.list_sites_of_job(job) {
             let Some(losses) = part.report.and_then(|report| report.losses.as_ref()) else { continue };
             warnings.extend(losses.model_warnings.iter().map(|warning| format!("Site `{}`: {warning}", part.site)));
@@ -94,6 +83,21 @@ impl ClusterView<'_> {
         warnings.truncate(MODEL_WARNINGS_MAX);
         warnings
     }
+}
+
+fn list_local_model_warnings(job: &JobRecord, execution: &JobExecution, audience: WarningAudience) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for operator in &execution.plan.operators {
+        let OperatorKind::Learn(learn) = &operator.kind else { continue };
+        let loads = execution.metrics.iter_operator_loads(operator.id);
+        for InputWarning { subject, detail, remedy, .. } in loads.flat_map(|load| &load.warnings) {
+            // Only the details can have values of rows.
+            let is_withheld = audience == WarningAudience::Parent && mentions_residency_options(job);
+            let detail = if is_withheld { "`efctl why` at the site has the details" } else { detail };
+            warnings.push(format!("Model `{}`: {subject}: {detail}.\n{remedy}", learn.model.name));
+        }
+    }
+    warnings
 }
 
 /// The lasting problems of the job's inputs, each with its table.
