@@ -24,6 +24,7 @@ use crate::text::limits;
 use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
+use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator};
 use graph::{NodeId, OperatorGraph, id, labels, narrow, time_zone};
@@ -76,15 +77,7 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
     let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
     narrow::prune_unread_row_fields(&mut part.graph);
 
-    // The caller's parallelism for an operator takes precedence over the one that its table declares.
-    let mut overrides = options.overrides.clone();
-    for (node, parallelism) in table_parallelisms {
-        overrides.entry(ids[node.0]).or_insert(parallelism);
-    }
-
-    // Drop the parallelism overrides of operators that run in other tiers or sites; they are applied when the job is
-    // planned there.
-    overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
+    let overrides = collect_parallelism_overrides(options, table_parallelisms, &ids, &part.ids);
     let (operators, edges) =
         spread::parallelize_graph(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
 
@@ -99,14 +92,37 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
         reports.add_to_plan(&mut plan);
     }
 
-    if plan.operators.iter().any(|operator| has_too_deep_expression(&operator.kind)) {
-        return Err(limits::too_deep_error(SqlSpan::UNKNOWN));
-    }
-    plan.validate().map_err(internal_error)?;
+    validate_plan(&plan)?;
 
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
     plan.state_description = graph::description::describe_state(&plan, &meanings);
     Ok(LoweredPlan { plan, tiers, bridges, meanings, notices })
+}
+
+fn collect_parallelism_overrides(
+    options: &PlanOptions,
+    table_parallelisms: Vec<(NodeId, u32)>,
+    job_ids: &[OperatorId],
+    part_ids: &[OperatorId],
+) -> BTreeMap<OperatorId, u32> {
+    // The caller's parallelism for an operator takes precedence over the one that its table declares.
+    let mut overrides = options.overrides.clone();
+    for (node, parallelism) in table_parallelisms {
+        overrides.entry(job_ids[node.0]).or_insert(parallelism);
+    }
+
+    // Drop the parallelism overrides of operators that run in other tiers or sites; they are applied when the job is
+    // planned there.
+    overrides.retain(|id, _| part_ids.contains(id) || !job_ids.contains(id));
+    overrides
+}
+
+fn validate_plan(plan: &Plan) -> Result<(), PlannerError> {
+    if plan.operators.iter().any(|operator| has_too_deep_expression(&operator.kind)) {
+        return Err(limits::too_deep_error(SqlSpan::UNKNOWN));
+    }
+    plan.validate().map_err(internal_error)?;
+    Ok(())
 }
 
 /// The operators of the whole job, and what its tables declare about them.
@@ -137,12 +153,7 @@ fn build_job_graph(
     for insert in &script.inserts {
         lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
         // A model guard judges predictions by their true labels, so it needs rows whose labels are final.
-        lowering.needs_labels = match &insert.target {
-            InsertTarget::Table(name) => {
-                catalog.tables.get(name).is_some_and(|table| table.connector_name() == Guard::CONNECTOR)
-            }
-            InsertTarget::Stdout => false,
-        };
+        lowering.needs_labels = is_model_guard(&insert.target, script);
 
         let relation = lowering.lower_plan(&insert.plan).map_err(|error| error.with_fallback_span(insert.span))?;
         sinks
@@ -173,6 +184,15 @@ fn build_job_graph(
         .chain(sources.declared_parallelisms())
         .collect();
     Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans })
+}
+
+fn is_model_guard(target: &InsertTarget, script: &BoundScript) -> bool {
+    match target {
+        InsertTarget::Table(name) => {
+            script.catalog.tables.get(name).is_some_and(|table| table.connector_name() == Guard::CONNECTOR)
+        }
+        InsertTarget::Stdout => false,
+    }
 }
 
 fn nothing_to_run_error(script: &BoundScript) -> PlannerError {

@@ -145,35 +145,51 @@ fn pair_overlapping_bridges(
     new: &PlannedBridges,
     new_to_old: &mut BTreeMap<OperatorId, OperatorId>,
 ) {
-    for compares_columns in [true, false] {
-        let mut candidates = Vec::new();
-        for (old_id, old_bridge) in old {
-            let is_paired = new.contains_key(old_id) || new_to_old.values().any(|paired_id| paired_id == old_id);
-            let gains_tables = new.values().any(|new_bridge| {
-                keeps_origins_and_tables(old_bridge, new_bridge) && new_bridge.tables != old_bridge.tables
-            });
-            if is_paired || !gains_tables || !overlaps_another_bridge(old, old_bridge) {
-                continue;
-            }
+    let mut same_columns = list_candidate_pairs(old, new, new_to_old);
+    same_columns
+        .retain(|(new_id, old_id)| list_column_expressions(&old[old_id]) == list_column_expressions(&new[new_id]));
+    accept_unambiguous_pairs(&same_columns, new_to_old);
 
-            for (new_id, new_bridge) in new {
-                let is_unpaired = !old.contains_key(new_id) && !new_to_old.contains_key(new_id);
-                if is_unpaired
-                    && keeps_origins_and_tables(old_bridge, new_bridge)
-                    && (!compares_columns || list_column_expressions(old_bridge) == list_column_expressions(new_bridge))
-                {
-                    candidates.push((*new_id, *old_id));
-                }
-            }
+    let remaining = list_candidate_pairs(old, new, new_to_old);
+    accept_unambiguous_pairs(&remaining, new_to_old);
+}
+
+/// Each (new id, old id) of two unpaired bridges, of which the new one could continue the old one.
+fn list_candidate_pairs(
+    old: &PlannedBridges,
+    new: &PlannedBridges,
+    new_to_old: &BTreeMap<OperatorId, OperatorId>,
+) -> Vec<(OperatorId, OperatorId)> {
+    let mut candidates = Vec::new();
+    for (old_id, old_bridge) in old {
+        let is_paired = new.contains_key(old_id) || new_to_old.values().any(|paired_id| paired_id == old_id);
+        let gains_tables = new.values().any(|new_bridge| {
+            keeps_origins_and_tables(old_bridge, new_bridge) && new_bridge.tables != old_bridge.tables
+        });
+        if is_paired || !gains_tables || !overlaps_another_bridge(old, old_bridge) {
+            continue;
         }
 
-        // A pair is accepted only if neither of its bridges has another candidate.
-        for (new_id, old_id) in &candidates {
-            let pairs_with_either =
-                candidates.iter().filter(|(other_new, other_old)| other_new == new_id || other_old == old_id);
-            if pairs_with_either.count() == 1 {
-                new_to_old.insert(*new_id, *old_id);
+        for (new_id, new_bridge) in new {
+            let is_unpaired = !old.contains_key(new_id) && !new_to_old.contains_key(new_id);
+            if is_unpaired && keeps_origins_and_tables(old_bridge, new_bridge) {
+                candidates.push((*new_id, *old_id));
             }
+        }
+    }
+    candidates
+}
+
+/// A pair is accepted only if neither of its bridges has another candidate.
+fn accept_unambiguous_pairs(
+    candidates: &[(OperatorId, OperatorId)],
+    new_to_old: &mut BTreeMap<OperatorId, OperatorId>,
+) {
+    for (new_id, old_id) in candidates {
+        let pairs_with_either =
+            candidates.iter().filter(|(other_new, other_old)| other_new == new_id || other_old == old_id);
+        if pairs_with_either.count() == 1 {
+            new_to_old.insert(*new_id, *old_id);
         }
     }
 }

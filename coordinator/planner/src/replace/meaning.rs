@@ -69,25 +69,37 @@ pub fn inherit_state(
     names_by_operator
         .retain(|id, _| new.contains_key(id) && inheritances.iter().all(|inheritance| inheritance.new != *id));
     // Each inheriting operator derives its names from those of the old one.
-    for StateOrigin { inheritance, key_order, .. } in &origins {
+    for origin in &origins {
+        let inheritance = &origin.inheritance;
         let old_meaning = &old[&inheritance.old];
         let new_meaning = &new[&inheritance.new];
         let old_names = names.get(&inheritance.old).cloned().unwrap_or_else(|| default_column_names(old_meaning));
-        let mut new_names = if old_meaning.outputs.is_empty() || old_meaning.outputs == new_meaning.outputs {
-            inherit_names_by_position(inheritance, old_meaning, new_meaning, &old_names)
-        } else {
-            inherit_names_by_lineage(inheritance, old_meaning, new_meaning, &old_names)
-        };
-        // If the grouping keys were reordered, each name moves with its key.
-        for (name, old_key) in new_names.iter_mut().zip(key_order) {
-            name.clone_from(&old_names[*old_key]);
-        }
+        let new_names = inherit_column_names(origin, old_meaning, new_meaning, &old_names);
 
         if new_names != default_column_names(new_meaning) {
             names_by_operator.insert(inheritance.new, new_names);
         }
     }
     (inheritances, names_by_operator)
+}
+
+fn inherit_column_names(
+    origin: &StateOrigin,
+    old: &StateMeaning,
+    new: &StateMeaning,
+    old_names: &[String],
+) -> Vec<String> {
+    let StateOrigin { inheritance, key_order, .. } = origin;
+    let mut new_names = if old.outputs.is_empty() || old.outputs == new.outputs {
+        inherit_names_by_position(inheritance, old, new, old_names)
+    } else {
+        inherit_names_by_lineage(inheritance, old, new, old_names)
+    };
+    // If the grouping keys were reordered, each name moves with its key.
+    for (name, old_key) in new_names.iter_mut().zip(key_order) {
+        name.clone_from(&old_names[*old_key]);
+    }
+    new_names
 }
 
 fn default_column_names(meaning: &StateMeaning) -> Vec<String> {

@@ -49,11 +49,7 @@ impl SqlHints {
                 table_options = Some(parse_hint_options(&mut parser, span)?);
             } else if consume_word(&mut parser, STATE_TTL) {
                 let ttls = ttl::parse_ttl_hint(parse_hint_options(&mut parser, span)?, span)?;
-                let Some(select) = select_position else {
-                    let message = "the hint STATE_TTL does not follow a SELECT; put it directly after that keyword";
-                    return Err(PlannerError::new(message, span)
-                        .hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
-                };
+                let select = select_position.ok_or_else(|| misplaced_ttl_hint_error(span))?;
                 self.ttls.entry((select.line, select.column)).or_default().extend(ttls);
             } else if consume_word(&mut parser, LOOKUP) {
                 let options = parse_hint_options(&mut parser, span)?;
@@ -67,9 +63,21 @@ impl SqlHints {
             let _ = parser.consume_token(&Token::Comma);
         }
 
-        // An OPTIONS hint applies to the table name before the comment. The positions of its keys are relative to the
-        // comment, so errors point at the whole comment instead.
-        let Some(WithOptions { values, .. }) = table_options else { return Ok(()) };
+        match table_options {
+            Some(options) => self.apply_options_hint(options, previous_token, span),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies an OPTIONS hint to the table name before the comment at `span`.
+    fn apply_options_hint(
+        &mut self,
+        options: WithOptions,
+        previous_token: Option<&mut TokenWithSpan>,
+        span: SqlSpan,
+    ) -> Result<(), PlannerError> {
+        // The positions of the keys are relative to the comment, so errors point at the whole comment instead.
+        let values = options.values;
         let key_spans = values.keys().map(|key| (key.clone(), span)).collect();
         match previous_token {
             Some(TokenWithSpan { token: Token::Word(table), span: table_span }) if table.keyword != Keyword::SELECT => {
@@ -140,6 +148,11 @@ fn malformed_hint_error(error: ParserError, span: SqlSpan) -> PlannerError {
     let message = convert_parser_error(error, span).message;
     PlannerError::new(format!("the SQL has a hint that cannot be read: {message}"), span)
         .hint("accepted: t /*+ OPTIONS('key' = 'value') */")
+}
+
+fn misplaced_ttl_hint_error(span: SqlSpan) -> PlannerError {
+    let message = "the hint STATE_TTL does not follow a SELECT; put it directly after that keyword";
+    PlannerError::new(message, span).hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t")
 }
 
 fn skip_parenthesized_arguments(parser: &mut Parser) {

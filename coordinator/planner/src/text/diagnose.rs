@@ -110,6 +110,16 @@ fn text_before_quote(text: &str) -> &str {
 
 /// Reduces a DataFusion error message to its first line, without prefixes, and with Flink's function names.
 fn reword_datafusion_message(text: &str) -> String {
+    let text = extract_innermost_message(text);
+    if let Some(reworded) = reword_argument_type_error(text).or_else(|| reword_query_error(text)) {
+        return reworded;
+    }
+
+    let words: Vec<String> = text.split(' ').map(replace_internal_function_name).collect();
+    lowercase_first_letter(words.join(" ").trim_end_matches('.'))
+}
+
+fn extract_innermost_message(text: &str) -> &str {
     let mut text = text.lines().next().unwrap_or_default().trim();
     // DataFusion wraps errors from EdgeFlow's argument checks in its own message. Extract the original text.
     if let Some((_, original)) = text.split_once("user-defined coercion failed with: ") {
@@ -127,26 +137,25 @@ fn reword_datafusion_message(text: &str) -> String {
     ] {
         text = text.strip_prefix(prefix).unwrap_or(text);
     }
+    text
+}
 
-    if let Some(reworded) = reword_argument_type_error(text) {
-        return reworded;
-    }
+/// Rewords the errors about an unsupported join, a duplicate column and a missing field. None for any other.
+fn reword_query_error(text: &str) -> Option<String> {
     if let Some((kind, _)) = text.strip_prefix("Unsupported JOIN operator ").and_then(|join| join.split_once('(')) {
-        return format!("{} JOIN is not supported; write WHERE EXISTS or NOT EXISTS", kind.to_uppercase());
+        return Some(format!("{} JOIN is not supported; write WHERE EXISTS or NOT EXISTS", kind.to_uppercase()));
     }
     if let Some(name) = text.strip_prefix("Projections require unique expression names but the expression \"") {
-        return format!(
+        return Some(format!(
             "column `{}` appears twice; give one of the two an alias, as in id AS id2",
             text_before_quote(name)
-        );
+        ));
     }
     if let Some(names) = text.strip_prefix("could not parse compound identifier from [") {
         let path = names.trim_end_matches(']').replace("\", \"", ".").replace('"', "");
-        return format!("`{path}`: the column has no such field");
+        return Some(format!("`{path}`: the column has no such field"));
     }
-
-    let words: Vec<String> = text.split(' ').map(replace_internal_function_name).collect();
-    lowercase_first_letter(words.join(" ").trim_end_matches('.'))
+    None
 }
 
 /// Replaces a name such as `ef_round` in a word by the function's name in Flink.

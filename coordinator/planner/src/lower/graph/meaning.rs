@@ -65,14 +65,8 @@ impl MeaningBuilder<'_> {
                 meaning.table_sources = self.list_upstream_sources(&node.inputs[1]);
             }
 
-            // These operators can keep their state when their output columns change, so record which columns they have
-            // now.
-            let may_change_columns = !meaning.stored.is_empty()
-                || node.kind.shared_input().is_some()
-                || wording::appends_columns(&node.kind);
-            if may_change_columns {
-                let names = merge_column_names(&self.tracer.list_lineages(&[OutputPort::main(index)]));
-                meaning.outputs = names.iter().map(|name| hash_bytes(name.as_bytes())).collect();
+            if can_keep_state_with_other_columns(&node.kind, meaning) {
+                meaning.outputs = self.hash_output_column_names(index);
             }
         }
 
@@ -84,19 +78,32 @@ impl MeaningBuilder<'_> {
         self.meanings.push(meaning);
     }
 
-    fn describe_state(&self, node: &GraphNode) -> StateMeaning {
-        let is_partial = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.is_partial());
-        if matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges()) {
-            let mut merged = self.merge_partial_aggregate_meanings(node);
-            if is_partial {
-                // The prefix `slices` marks partial results: once for the first phase, and twice for an intermediate
-                // merge.
-                merged.what = format!("slices slices {}", merged.what);
-                merged.is_partial = true;
-            }
-            return merged;
-        }
+    fn hash_output_column_names(&self, index: usize) -> Vec<u64> {
+        let names = merge_column_names(&self.tracer.list_lineages(&[OutputPort::main(index)]));
+        names.iter().map(|name| hash_bytes(name.as_bytes())).collect()
+    }
 
+    fn describe_state(&self, node: &GraphNode) -> StateMeaning {
+        match &node.kind {
+            OperatorKind::WindowAggregate(window) if window.phase.merges() => {
+                self.describe_merging_aggregate(node, window.phase.is_partial())
+            }
+            _ => self.describe_state_from_inputs(node),
+        }
+    }
+
+    fn describe_merging_aggregate(&self, node: &GraphNode, emits_partial_results: bool) -> StateMeaning {
+        let mut merged = self.merge_partial_aggregate_meanings(node);
+        if emits_partial_results {
+            // The prefix `slices` marks partial results: once for the first phase, and twice for an intermediate merge.
+            merged.what = format!("slices slices {}", merged.what);
+            merged.is_partial = true;
+        }
+        merged
+    }
+
+    fn describe_state_from_inputs(&self, node: &GraphNode) -> StateMeaning {
+        let is_partial = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.is_partial());
         let first_input = node.inputs.first().map(|ports| self.main_output_schema(ports)).unwrap_or_default();
         let input_names = self.tracer.name_input_columns(node);
         let row_store_description = wording::describe_row_storing_operator(&node.kind, &input_names);
@@ -161,15 +168,7 @@ impl MeaningBuilder<'_> {
             };
             record_column_origins(meaning, &node.kind, &origin, &lineage);
 
-            // Record who retracts these rows: no operator (None), or the nearest stateful one.
-            let is_insert_only = !is_changelog || has_constant_insert_kind(&lineage);
-            if is_insert_only {
-                meaning.retracted_by.entry(origin.clone()).or_default();
-            } else if let Some(upstream) = lineage.last_stateful
-                && self.tracer.is_output_of(upstream, &lineage)
-            {
-                meaning.retracted_by.insert(origin.clone(), Some(upstream));
-            }
+            self.record_retracting_operator(meaning, &origin, &lineage, is_changelog);
 
             let input = meaning.inputs.entry(origin).or_default();
             input.number = input_index;
@@ -178,6 +177,24 @@ impl MeaningBuilder<'_> {
             input.filters.insert(lineage.filters);
             input.since.insert(lineage.recent_filters);
             meaning.behind.extend(lineage.last_stateful);
+        }
+    }
+
+    /// Records who retracts these rows: no operator (None), or the nearest stateful one.
+    fn record_retracting_operator(
+        &self,
+        meaning: &mut StateMeaning,
+        origin: &str,
+        lineage: &RowLineage,
+        is_changelog: bool,
+    ) {
+        let is_insert_only = !is_changelog || has_constant_insert_kind(lineage);
+        if is_insert_only {
+            meaning.retracted_by.entry(origin.to_owned()).or_default();
+        } else if let Some(upstream) = lineage.last_stateful
+            && self.tracer.is_output_of(upstream, lineage)
+        {
+            meaning.retracted_by.insert(origin.to_owned(), Some(upstream));
         }
     }
 
@@ -191,25 +208,7 @@ impl MeaningBuilder<'_> {
         merged.is_partial = false;
 
         for partial in partials {
-            for (origin, input) in partial.inputs {
-                let merged_input = merged.inputs.entry(origin).or_default();
-                merged_input.columns.extend(input.columns);
-                merged_input.filters.extend(input.filters);
-                merged_input.since.extend(input.since);
-            }
-
-            for (merged_aggregate, aggregate) in merged.parts.iter_mut().zip(partial.parts) {
-                for (origin, names) in aggregate.of {
-                    merged_aggregate.of.entry(origin).or_default().extend(names);
-                }
-            }
-
-            for (merged_key, key) in merged.key_columns.iter_mut().zip(partial.key_columns) {
-                for (origin, names) in key.of {
-                    merged_key.of.entry(origin).or_default().extend(names);
-                }
-            }
-            merged.behind.extend(partial.behind);
+            add_origins_of_partial_aggregate(&mut merged, partial);
         }
         merged
     }
@@ -268,6 +267,11 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
     }
 }
 
+/// Whether the state survives a change of the operator's output columns, so that its meaning must record them.
+fn can_keep_state_with_other_columns(kind: &OperatorKind, meaning: &StateMeaning) -> bool {
+    !meaning.stored.is_empty() || kind.shared_input().is_some() || wording::appends_columns(kind)
+}
+
 /// Describes the input columns that an operator's state depends on, apart from the arguments of aggregate calls.
 fn describe_read_columns(kind: &OperatorKind, lineage: &RowLineage, input: &Schema) -> String {
     if let Some((keys, _)) = kind.grouped() {
@@ -312,6 +316,28 @@ fn record_column_origins(meaning: &mut StateMeaning, kind: &OperatorKind, origin
     for (column, key) in meaning.key_columns.iter_mut().zip(keys) {
         column.of.entry(origin.to_owned()).or_default().insert(lineage.column_name(*key));
     }
+}
+
+fn add_origins_of_partial_aggregate(merged: &mut StateMeaning, partial: StateMeaning) {
+    for (origin, input) in partial.inputs {
+        let merged_input = merged.inputs.entry(origin).or_default();
+        merged_input.columns.extend(input.columns);
+        merged_input.filters.extend(input.filters);
+        merged_input.since.extend(input.since);
+    }
+
+    for (merged_aggregate, aggregate) in merged.parts.iter_mut().zip(partial.parts) {
+        for (origin, names) in aggregate.of {
+            merged_aggregate.of.entry(origin).or_default().extend(names);
+        }
+    }
+
+    for (merged_key, key) in merged.key_columns.iter_mut().zip(partial.key_columns) {
+        for (origin, names) in key.of {
+            merged_key.of.entry(origin).or_default().extend(names);
+        }
+    }
+    merged.behind.extend(partial.behind);
 }
 
 fn describe_stored_column(field: &Field) -> StoredColumn {

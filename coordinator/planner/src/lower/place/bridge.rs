@@ -15,7 +15,7 @@ use ef_proto::connector::crossing_name;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{EdgeOutput, OperatorKind, error_schema};
+use ef_proto::plan::{ArrayAggregate, Calc, EdgeOutput, OperatorKind, Unnest, error_schema};
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -165,48 +165,10 @@ impl<'a> BridgeColumnNamer<'a> {
             // A source's columns keep their table's names, which are stable because the operator id already identifies
             // the table.
             OperatorKind::Source(_) => node.schema.clone(),
-            OperatorKind::Calc(calc) => {
-                let input = self.first_input_schema(node);
-                rename_fields(&node.schema, &|index, _| match as_column_index(&calc.project[index]) {
-                    Some(column) => input.fields[column].name.clone(),
-                    None => hash_to_name(&id::replace_positions_with_field_names(
-                        &id::format_expr_with_type(&calc.project[index]),
-                        &input,
-                    )),
-                })
-            }
-            OperatorKind::Unnest(unnest) => {
-                let input = self.first_input_schema(node);
-                let array = &input.fields[unnest.column].name;
-                rename_fields(&node.schema, &|index, field| {
-                    if index < unnest.column {
-                        input.fields[index].name.clone()
-                    } else {
-                        hash_to_name(&format!("item {} of {array}", field.name))
-                    }
-                })
-            }
-            OperatorKind::ArrayAggregate(aggregate) => {
-                let names: Vec<String> =
-                    self.first_input_schema(node).fields.into_iter().map(|field| field.name).collect();
-                let (passed, consumed) = names.split_at(aggregate.passed);
-                let description = format!("{} of {consumed:?}", node.kind.about().identity());
-                rename_fields(&node.schema, &|index, _| {
-                    passed
-                        .get(index)
-                        .cloned()
-                        .unwrap_or_else(|| hash_to_name(&format!("{} {description}", index - passed.len())))
-                })
-            }
-            _ if forwards_rows_without_state(node) => {
-                let input = self.first_input_schema(node);
-                // The operator appends columns. `added` describes how it computes them.
-                let added = node.kind.about().added(&input);
-                rename_fields(&node.schema, &|index, field| match input.fields.get(index) {
-                    Some(passed) => passed.name.clone(),
-                    None => hash_to_name(&format!("{added} {}: {}", field.name, field.ty)),
-                })
-            }
+            OperatorKind::Calc(calc) => self.name_calc_columns(node, calc),
+            OperatorKind::Unnest(unnest) => self.name_unnest_columns(node, unnest),
+            OperatorKind::ArrayAggregate(aggregate) => self.name_array_aggregate_columns(node, aggregate),
+            _ if forwards_rows_without_state(node) => self.name_appended_columns(node),
             // Name other operators' columns by position, which is stable as long as the operator id is. An operator
             // that inherits state from an earlier revision of the job keeps that revision's column names instead.
             _ => match self.inherited_names.get(&self.ids[node_index]) {
@@ -216,6 +178,51 @@ impl<'a> BridgeColumnNamer<'a> {
                 _ => name_fields_by_position(&node.schema),
             },
         }
+    }
+
+    fn name_calc_columns(&self, node: &GraphNode, calc: &Calc) -> Schema {
+        let input = self.first_input_schema(node);
+        rename_fields(&node.schema, &|index, _| match as_column_index(&calc.project[index]) {
+            Some(column) => input.fields[column].name.clone(),
+            None => hash_to_name(&id::replace_positions_with_field_names(
+                &id::format_expr_with_type(&calc.project[index]),
+                &input,
+            )),
+        })
+    }
+
+    fn name_unnest_columns(&self, node: &GraphNode, unnest: &Unnest) -> Schema {
+        let input = self.first_input_schema(node);
+        let array = &input.fields[unnest.column].name;
+        rename_fields(&node.schema, &|index, field| {
+            if index < unnest.column {
+                input.fields[index].name.clone()
+            } else {
+                hash_to_name(&format!("item {} of {array}", field.name))
+            }
+        })
+    }
+
+    fn name_array_aggregate_columns(&self, node: &GraphNode, aggregate: &ArrayAggregate) -> Schema {
+        let names: Vec<String> = self.first_input_schema(node).fields.into_iter().map(|field| field.name).collect();
+        let (passed, consumed) = names.split_at(aggregate.passed);
+        let description = format!("{} of {consumed:?}", node.kind.about().identity());
+        rename_fields(&node.schema, &|index, _| {
+            passed
+                .get(index)
+                .cloned()
+                .unwrap_or_else(|| hash_to_name(&format!("{} {description}", index - passed.len())))
+        })
+    }
+
+    fn name_appended_columns(&self, node: &GraphNode) -> Schema {
+        let input = self.first_input_schema(node);
+        // The operator appends columns. `added` describes how it computes them.
+        let added = node.kind.about().added(&input);
+        rename_fields(&node.schema, &|index, field| match input.fields.get(index) {
+            Some(passed) => passed.name.clone(),
+            None => hash_to_name(&format!("{added} {}: {}", field.name, field.ty)),
+        })
     }
 
     /// The schema of an operator's first input, with the names under which its columns are sent between tiers. In a

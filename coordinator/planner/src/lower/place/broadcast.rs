@@ -55,9 +55,12 @@ pub fn unmark_needless_table_copies(graph: &mut OperatorGraph, placements: &[Ope
     for index in 0..graph.nodes.len() {
         let is_below_table = find_broadcast_table_placement(graph, placements, index)
             .is_some_and(|table| placements[index].level < table.level);
-        if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind {
-            has_unmarked |= join.copied && !is_below_table;
-            join.copied &= is_below_table;
+        if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind
+            && join.copied
+            && !is_below_table
+        {
+            join.copied = false;
+            has_unmarked = true;
         }
     }
     has_unmarked
@@ -102,14 +105,7 @@ pub fn list_copied_tables(
         let OperatorKind::TemporalJoin(join @ TemporalJoin { copied: true, .. }) = &node.kind else { continue };
         let Some(placement) = find_broadcast_table_placement(graph, placements, index).cloned() else { continue };
 
-        // If the join compares a column of the table with the site's name, each site needs only its own rows.
-        let mut site_column = None;
-        for (left, right) in &join.keys {
-            if is_site_name_column(graph, catalog, &node.inputs[0], *left)? {
-                site_column = Some(*right);
-            }
-        }
-
+        let site_column = find_column_joined_with_site_name(graph, catalog, node, join)?;
         let ports = node.inputs[1].clone();
         // The table's primary key. It is empty if the table has none.
         let key = join.shared.clone().unwrap_or_default();
@@ -123,31 +119,57 @@ pub fn list_copied_tables(
         let producers = list_upstream_nodes(graph, &ports);
         let source_tables: Vec<&str> =
             producers.iter().filter_map(|producer| source_table_name(&graph.nodes[*producer])).collect();
-        // Decide when the table's first version is complete. One that is computed from the rows of sites is complete at
-        // once, because they may be waiting for it. Otherwise the end of the input, a snapshot's first watermark, or a
-        // pause in the rows signals it.
+        // A table that is computed from the rows of sites is complete at once, because they may be waiting for it.
         let completion = if producers.iter().any(|producer| placements[*producer] != placement) {
             TableCompletion::AtOnce
-        } else if graph.has_only_bounded_sources(&ports) {
-            TableCompletion::End
-        } else if source_tables
-            .iter()
-            .all(|name| catalog.tables.get(*name).is_some_and(|table| table.has_snapshot_scan_mode()))
-        {
-            TableCompletion::Watermark
         } else {
-            TableCompletion::Silence
+            choose_completion_signal(graph, catalog, &ports, &source_tables)
         };
-
-        let mut name = source_tables.join(", ");
-        if producers.iter().any(|producer| matches!(graph.nodes[*producer].kind, OperatorKind::GroupAggregate(_))) {
-            name = format!("aggregates of {name}");
-        }
+        let name = format_table_name(graph, &producers, &source_tables);
 
         let options = BroadcastOptions { site: String::new(), site_column, completion };
         tables.insert(NodeId(index), BroadcastTable { id, placement, ports, name, schema, key, options });
     }
     Ok(tables)
+}
+
+/// If the join compares a column of the table with the site's name, each site needs only its own rows.
+fn find_column_joined_with_site_name(
+    graph: &OperatorGraph,
+    catalog: &SqlCatalog,
+    node: &GraphNode,
+    join: &TemporalJoin,
+) -> Result<Option<usize>, PlannerError> {
+    let mut site_column = None;
+    for (left, right) in &join.keys {
+        if is_site_name_column(graph, catalog, &node.inputs[0], *left)? {
+            site_column = Some(*right);
+        }
+    }
+    Ok(site_column)
+}
+
+/// What shows that a table's first version is complete: the end of the input, a snapshot's first watermark, or a pause.
+fn choose_completion_signal(
+    graph: &OperatorGraph,
+    catalog: &SqlCatalog,
+    ports: &[OutputPort],
+    source_tables: &[&str],
+) -> TableCompletion {
+    if graph.has_only_bounded_sources(ports) {
+        return TableCompletion::End;
+    }
+
+    let reads_only_snapshots =
+        source_tables.iter().all(|name| catalog.tables.get(*name).is_some_and(|table| table.has_snapshot_scan_mode()));
+    if reads_only_snapshots { TableCompletion::Watermark } else { TableCompletion::Silence }
+}
+
+fn format_table_name(graph: &OperatorGraph, producers: &BTreeSet<usize>, source_tables: &[&str]) -> String {
+    let name = source_tables.join(", ");
+    let is_aggregated =
+        producers.iter().any(|producer| matches!(graph.nodes[*producer].kind, OperatorKind::GroupAggregate(_)));
+    if is_aggregated { format!("aggregates of {name}") } else { name }
 }
 
 fn source_table_name(node: &GraphNode) -> Option<&str> {

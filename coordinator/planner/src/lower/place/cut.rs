@@ -90,12 +90,7 @@ fn place_and_extract_part(
     spec: &JobPartSpec,
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
-    let mut placements = place_operators(&graph, rules, &spec.tiers, limits)?;
-    // A join that no longer reads a copy of its table may belong in another tier, so place the operators again.
-    if broadcast::unmark_needless_table_copies(&mut graph, &placements) {
-        placements = place_operators(&graph, rules, &spec.tiers, limits)?;
-    }
-
+    let placements = place_without_needless_table_copies(&mut graph, rules, &spec.tiers, limits)?;
     residency::check_column_residency(&graph, rules, Some((&placements, spec)))?;
     let counted_images = images::check::check_image_residency(&graph, rules, Some((&placements, spec)))?;
 
@@ -114,6 +109,38 @@ fn place_and_extract_part(
     let identities = bridge::identify_bridges(&namer, &crossings);
     let bridge_ids = reuse_old_bridge_ids(&identities, spec);
 
+    let bridges = describe_bridges(identities, &bridge_ids, &crossings, &namer, &placed, spec);
+
+    let local = JobPartBuilder::new(&placed, rules, spec, &crossings, &bridge_ids, namer)?.build();
+    let constraints = derive_worker_constraints(&local, &placed, rules, spec);
+    let tiers = if is_divided { list_used_tiers(&placed.placements, &spec.tiers) } else { Vec::new() };
+    Ok(JobPartGraph { graph: local.graph, ids: local.ids, constraints, tiers, bridges, meanings })
+}
+
+fn place_without_needless_table_copies(
+    graph: &mut OperatorGraph,
+    rules: &PlacementRules,
+    tiers: &[Tier],
+    limits: &[LevelLimit],
+) -> Result<Vec<OperatorPlacement>, PlannerError> {
+    let mut placements = place_operators(graph, rules, tiers, limits)?;
+    // A join that no longer reads a copy of its table may belong in another tier, so place the operators again.
+    if broadcast::unmark_needless_table_copies(graph, &placements) {
+        placements = place_operators(graph, rules, tiers, limits)?;
+    }
+    Ok(placements)
+}
+
+fn describe_bridges(
+    identities: BTreeMap<TierCrossing, BridgeIdentity>,
+    bridge_ids: &BTreeMap<TierCrossing, OperatorId>,
+    crossings: &BTreeMap<TierCrossing, BTreeSet<&str>>,
+    namer: &BridgeColumnNamer,
+    placed: &PlacedGraph,
+    spec: &JobPartSpec,
+) -> PlannedBridges {
+    let top_level = spec.tiers.len() - 1;
+
     let mut bridges = PlannedBridges::new();
     for (crossing, identity) in identities {
         let (port, target_tier) = crossing;
@@ -127,11 +154,7 @@ fn place_and_extract_part(
         };
         bridges.insert(bridge_ids[&crossing], bridge);
     }
-
-    let local = JobPartBuilder::new(&placed, rules, spec, &crossings, &bridge_ids, namer)?.build();
-    let constraints = derive_worker_constraints(&local, &placed, rules, spec);
-    let tiers = if is_divided { list_used_tiers(&placed.placements, &spec.tiers) } else { Vec::new() };
-    Ok(JobPartGraph { graph: local.graph, ids: local.ids, constraints, tiers, bridges, meanings })
+    bridges
 }
 
 /// Each output that is read in another tier, with the sink tables that its rows reach.

@@ -75,6 +75,13 @@ impl<'a> JobPartBuilder<'a> {
     }
 
     pub fn build(mut self) -> LocalOperators {
+        self.copy_local_operators();
+        self.add_broadcast_sinks();
+        self.local
+    }
+
+    /// Copies each operator of this part, followed by the sinks of the bridges that it feeds.
+    fn copy_local_operators(&mut self) {
         for (index, placement) in self.placements.iter().enumerate() {
             // A changelog adapter is a Calc that only adds the row kind. It runs with its reader, so
             // `resolve_local_port` copies it on demand.
@@ -87,15 +94,16 @@ impl<'a> JobPartBuilder<'a> {
                 self.add_bridge_sink(*port, *to, *id, local_node);
             }
         }
+    }
 
-        // Publish each broadcast table of this part once, even if several joins read it.
+    /// Publishes each broadcast table of this part once, even if several joins read it.
+    fn add_broadcast_sinks(&mut self) {
         for table in std::mem::take(&mut self.broadcast_tables).into_values() {
             if self.spec.includes_placement(&table.placement) && !self.local.ids.contains(&table.id) {
                 let inputs = table.ports.iter().map(|port| self.resolve_local_port(*port, &table.placement)).collect();
                 self.push_node(table.build_sink_node(self.stream_name(table.id), inputs), table.id);
             }
         }
-        self.local
     }
 
     /// The local output that delivers the rows of `port` to an operator at `placement`. It is added if it is missing.
@@ -159,20 +167,11 @@ impl<'a> JobPartBuilder<'a> {
                 self.format_rows_label(port),
                 self.spec.tiers[self.placements[port.node.0].level]
             ),
-            connector: SourceConnector::Bridge(BridgeSourceOptions {
-                stream: self.stream_name(id),
-                listen: String::new(),
-                // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
-                // are not held up.
-                on_gap: BridgeGapPolicy::Continue,
-                row_time: row_time::list_row_time_columns(self.job_graph, port).into_iter().next(),
-                max_hold_ms: self.upstream_max_hold_ms(port),
-                max_behind_ms: self.upstream_max_behind_ms(port),
-                follows_clock: self.event_time_follows_clock(port),
-                time_sources: self.list_shared_time_sources(port, self.spec.tiers[placement.level]),
-                sites: Vec::new(),
-                excluded: Vec::new(),
-            }),
+            connector: SourceConnector::Bridge(self.build_bridge_source_options(
+                port,
+                self.spec.tiers[placement.level],
+                id,
+            )),
             format: None,
             project: columns::select_all_columns(&physical),
             physical,
@@ -187,6 +186,23 @@ impl<'a> JobPartBuilder<'a> {
         let local_port = OutputPort { node: self.push_node(node, id), output: EdgeOutput::Main };
         self.bridge_sources.insert(port, local_port);
         local_port
+    }
+
+    fn build_bridge_source_options(&self, port: OutputPort, to: Tier, id: OperatorId) -> BridgeSourceOptions {
+        BridgeSourceOptions {
+            stream: self.stream_name(id),
+            listen: String::new(),
+            // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
+            // are not held up.
+            on_gap: BridgeGapPolicy::Continue,
+            row_time: row_time::list_row_time_columns(self.job_graph, port).into_iter().next(),
+            max_hold_ms: self.upstream_max_hold_ms(port),
+            max_behind_ms: self.upstream_max_behind_ms(port),
+            follows_clock: self.event_time_follows_clock(port),
+            time_sources: self.list_shared_time_sources(port, to),
+            sites: Vec::new(),
+            excluded: Vec::new(),
+        }
     }
 
     /// Adds the sink operator that sends rows to tier `to`. `local_node` is the operator whose output is sent.

@@ -313,23 +313,34 @@ impl<'a> RestrictionTracer<'a> {
                 continue;
             };
 
-            let distinct = if call.distinct { "DISTINCT " } else { "" };
-            let expression = format!("{}({distinct}{})", call.sql(), argument.expression);
-            let mut result =
-                RestrictedValue { expression, count_call: None, count_columns: BTreeSet::new(), ..argument };
-
-            // Only a function that blends its inputs, such as AVG, can hide them. Others, such as MAX, reveal a single
-            // value however many rows they read.
-            if call.function.is(BLENDED) {
-                result.count_call = Some(format!("COUNT({distinct}{})", argument.expression));
-                result.count_columns = (0..calls.len())
-                    .filter(|index| self.counts_values_of_call(node, &calls[*index], call))
-                    .map(|index| keys.len() + index)
-                    .collect();
-            }
-            output.push(Some(result));
+            output.push(Some(self.trace_aggregate_call(node, keys.len(), calls, call, argument)));
         }
         output
+    }
+
+    /// The result of `call`, which is one of `calls` and reads the restricted value `argument`.
+    fn trace_aggregate_call(
+        &self,
+        node: &GraphNode,
+        key_count: usize,
+        calls: &[AggregateCall],
+        call: &AggregateCall,
+        argument: RestrictedValue,
+    ) -> RestrictedValue {
+        let distinct = if call.distinct { "DISTINCT " } else { "" };
+        let expression = format!("{}({distinct}{})", call.sql(), argument.expression);
+        let mut result = RestrictedValue { expression, count_call: None, count_columns: BTreeSet::new(), ..argument };
+
+        // Only a function that blends its inputs, such as AVG, can hide them. Others, such as MAX, reveal a single
+        // value however many rows they read.
+        if call.function.is(BLENDED) {
+            result.count_call = Some(format!("COUNT({distinct}{})", argument.expression));
+            result.count_columns = (0..calls.len())
+                .filter(|index| self.counts_values_of_call(node, &calls[*index], call))
+                .map(|index| key_count + index)
+                .collect();
+        }
+        result
     }
 
     /// Whether `count` is a lower bound for the number of values that `call` aggregates.
@@ -346,9 +357,9 @@ impl<'a> RestrictionTracer<'a> {
             }
             _ => counted == aggregated,
         });
-        has_same_argument
-            && (count.distinct || !call.distinct)
-            && (call.filter.is_none() || count.filter == call.filter)
+        let counts_extra_duplicates = call.distinct && !count.distinct;
+        let counts_filtered_rows = call.filter.is_some() && count.filter != call.filter;
+        has_same_argument && !counts_extra_duplicates && !counts_filtered_rows
     }
 }
 

@@ -133,12 +133,7 @@ impl<'a> PlacementSolver<'a> {
             kind => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => self.keys_determine_site(node, keys),
                 // A join can run at the sites if it compares the site keys of both inputs.
-                [_, _] => {
-                    let left_columns = self.input_site_key_columns(node, 0);
-                    let right_columns = self.input_site_key_columns(node, 1);
-                    let join_keys = kind.pairs();
-                    join_keys.iter().any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
-                }
+                [_, _] => self.joins_on_site_keys(node),
                 _ => true,
             },
         }
@@ -147,6 +142,13 @@ impl<'a> PlacementSolver<'a> {
     fn keys_determine_site(&self, node: &GraphNode, keys: &[usize]) -> bool {
         let site_columns = self.input_site_key_columns(node, 0);
         keys.iter().any(|key| site_columns.contains(key))
+    }
+
+    fn joins_on_site_keys(&self, node: &GraphNode) -> bool {
+        let left_columns = self.input_site_key_columns(node, 0);
+        let right_columns = self.input_site_key_columns(node, 1);
+        let join_keys = node.kind.pairs();
+        join_keys.iter().any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
     }
 
     /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays
@@ -255,14 +257,7 @@ impl<'a> PlacementSolver<'a> {
     }
 
     fn table_below_input_error(&self, declared: &OperatorPlacement, table: &str, port: OutputPort) -> PlannerError {
-        // Find the upstream operator that forced the rows into the higher tier.
-        let mut node = port.node;
-        while let Some((next, _)) = self.input_placements(&self.graph.nodes[node.0]).next()
-            && self.input_placements(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.placements[node.0])
-        {
-            node = next.node;
-        }
-
+        let node = self.find_first_operator_in_tier(port.node);
         let lower = self.tiers[declared.level];
         let higher = self.tiers[self.placements[node.0].level];
         let key_hint = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY \
@@ -294,6 +289,16 @@ impl<'a> PlacementSolver<'a> {
             if alternative.is_empty() { "" } else { ", " }
         );
         PlannerError::new(message, self.table_option_span(table, "tier")).hint(hint)
+    }
+
+    /// Walks upstream from `node` to the operator that forced the rows into its tier.
+    fn find_first_operator_in_tier(&self, mut node: NodeId) -> NodeId {
+        while let Some((next, _)) = self.input_placements(&self.graph.nodes[node.0]).next()
+            && self.input_placements(&self.graph.nodes[node.0]).all(|(_, from)| *from == self.placements[node.0])
+        {
+            node = next.node;
+        }
+        node
     }
 
     /// The SQL position of a table's option, or else of the table.
@@ -347,29 +352,27 @@ impl<'a> PlacementSolver<'a> {
             has_crossed
                 .push(self.input_placements(node).any(|(port, from)| from != placement || has_crossed[port.node.0]));
             if has_crossed[index] && node.kind.about().facts().time == Some(TimeDomain::Processing) {
-                let message = format!(
-                    "a window on processing time runs at tier {}, and its rows come from sites: all rows \
-                     that a site has buffered while its link was down would fall into one window",
-                    self.tiers[placement.level]
-                );
-                let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the source \
-                 table, when each value of a column of the GROUP BY belongs to one site";
-                return Err(PlannerError::new(message, self.rules.statement_spans[index]).hint(hint));
+                return Err(self.processing_time_window_error(index));
             }
         }
         Ok(())
     }
 
+    fn processing_time_window_error(&self, index: usize) -> PlannerError {
+        let message = format!(
+            "a window on processing time runs at tier {}, and its rows come from sites: all rows \
+             that a site has buffered while its link was down would fall into one window",
+            self.tiers[self.placements[index].level]
+        );
+        let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the source \
+                 table, when each value of a column of the GROUP BY belongs to one site";
+        PlannerError::new(message, self.rules.statement_spans[index]).hint(hint)
+    }
+
     fn updates_cross_tiers_error(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
         let from = self.tiers[self.placements[port.node.0].level];
         let to = self.tiers[to.level];
-        // Find the changelog source that the updates come from, to name it in the error.
-        let mut node = port.node;
-        while let Some(input) =
-            self.graph.nodes[node.0].inputs.iter().flatten().find(|input| is_changelog(self.graph, **input))
-        {
-            node = input.node;
-        }
+        let node = self.find_origin_of_updates(port.node);
 
         let (table, span) = match &self.graph.nodes[node.0].kind {
             OperatorKind::Source(source) => {
@@ -383,5 +386,15 @@ impl<'a> PlacementSolver<'a> {
         );
         let hint = format!("accepted: write the results to a table at tier {from}, or read from a table at tier {to}");
         PlannerError::new(message, span).hint(hint)
+    }
+
+    /// Walks upstream from `node` to the first operator that emits a changelog.
+    fn find_origin_of_updates(&self, mut node: NodeId) -> NodeId {
+        while let Some(input) =
+            self.graph.nodes[node.0].inputs.iter().flatten().find(|input| is_changelog(self.graph, **input))
+        {
+            node = input.node;
+        }
+        node
     }
 }

@@ -112,6 +112,18 @@ impl ParallelPlanBuilder<'_> {
             constraint,
         });
 
+        self.add_input_edges(node, id, parallelism, &materialized_ports);
+        Ok(())
+    }
+
+    /// Connects an operator to its inputs, except those that already reach it through a materializer.
+    fn add_input_edges(
+        &mut self,
+        node: &GraphNode,
+        id: OperatorId,
+        parallelism: u32,
+        materialized_ports: &[OutputPort],
+    ) {
         for (input, requirement) in node.kind.about().facts().inputs.into_iter().enumerate() {
             let distribution = match &node.kind {
                 OperatorKind::Sink(sink)
@@ -125,7 +137,6 @@ impl ParallelPlanBuilder<'_> {
                 self.add_edge(*port, id, input, parallelism, &distribution);
             }
         }
-        Ok(())
     }
 
     /// Puts a materializer (like Flink's SinkUpsertMaterializer) before an upsert sink that needs one, and returns the
@@ -146,12 +157,7 @@ impl ParallelPlanBuilder<'_> {
             return Vec::new();
         }
 
-        // Keep rows for as long as they can be retracted. If the old row had expired, a retraction that follows an
-        // equal new row would delete the key.
-        let lifetime_ms = self.changes.row_lifetime_ms(&ports);
-        let ttl_ms =
-            self.settings.state_ttl_ms.map(|ttl_ms| ttl_ms.max(lifetime_ms)).filter(|ttl_ms| *ttl_ms != FOREVER_MS);
-
+        let ttl_ms = self.choose_materializer_ttl_ms(&ports);
         let id = id::derive_id(self.ids[index], &format!("materializer by {:?}", sink.keys));
         let kind = OperatorKind::TopN(TopN {
             materializes: true,
@@ -183,6 +189,13 @@ impl ParallelPlanBuilder<'_> {
             changelog: true,
         });
         ports
+    }
+
+    /// Rows are kept for as long as they can be retracted. If the old row had expired, a retraction that follows an
+    /// equal new row would delete the key. None: they never expire.
+    fn choose_materializer_ttl_ms(&self, ports: &[OutputPort]) -> Option<u64> {
+        let ttl_ms = self.settings.state_ttl_ms?.max(self.changes.row_lifetime_ms(ports));
+        (ttl_ms != FOREVER_MS).then_some(ttl_ms)
     }
 
     /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
@@ -218,32 +231,41 @@ impl ParallelPlanBuilder<'_> {
     ) -> Result<(), PlannerError> {
         let node = &self.graph.nodes[index];
         let max = u32::from(self.settings.max_parallelism);
-        // A sink with a primary key is exempt, because its input is partitioned by that key.
-        let would_reorder_updates = requested != input_parallelism
-            && inherits_input_parallelism(&node.kind)
-            && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
-            && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
 
-        let (reason, accepted) = if !(1..=max).contains(&requested) {
-            (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
-        } else if requested == 1 {
+        if !(1..=max).contains(&requested) {
+            let reason = format!("there are {max} key groups, which is the maximum parallelism");
+            return Err(self.invalid_override_error(index, requested, &reason, &format!("1 to {max}")));
+        }
+        // Every operator can run as one subtask.
+        if requested == 1 {
             return Ok(());
-        } else if let Some(reason) = reason_for_single_subtask(&node.kind) {
-            (reason.to_string(), "1".to_string())
-        } else if would_reorder_updates {
+        }
+        if let Some(reason) = reason_for_single_subtask(&node.kind) {
+            return Err(self.invalid_override_error(index, requested, reason, "1"));
+        }
+        if requested != input_parallelism && self.reads_unpartitioned_updates(node) {
             let reason = format!(
                 "the operator reads updates, which keep their order only in the {input_parallelism} subtasks of its \
                  input"
             );
-            (reason, format!("1 or {input_parallelism}"))
-        } else {
-            return Ok(());
-        };
+            return Err(self.invalid_override_error(index, requested, &reason, &format!("1 or {input_parallelism}")));
+        }
+        Ok(())
+    }
 
-        let name = node.label();
+    fn reads_unpartitioned_updates(&self, node: &GraphNode) -> bool {
+        // The input of a sink with a primary key is partitioned by that key.
+        if matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty()) {
+            return false;
+        }
+        inherits_input_parallelism(&node.kind) && node.inputs.iter().flatten().any(|port| self.is_changelog(*port))
+    }
+
+    fn invalid_override_error(&self, index: usize, requested: u32, reason: &str, accepted: &str) -> PlannerError {
+        let name = self.graph.nodes[index].label();
         let id = self.ids[index];
         let message = format!("operator {name} ({id}) cannot have a parallelism of {requested}: {reason}");
-        Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}")))
+        PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}"))
     }
 
     /// Checks that each parallelism override refers to an operator whose parallelism can be set.
