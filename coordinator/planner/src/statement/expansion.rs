@@ -55,6 +55,16 @@ impl Size {
     fn with_operators_on_top(self, count: usize) -> Size {
         Size { operators: self.operators.saturating_add(count), depth: self.depth + count, ..self }
     }
+
+    fn max_of_each_measure(self, other: Size) -> Size {
+        Size {
+            operators: self.operators.max(other.operators),
+            parts: self.parts.max(other.parts),
+            depth: self.depth.max(other.depth),
+            nesting: self.nesting.max(other.nesting),
+            columns: self.columns.max(other.columns),
+        }
+    }
 }
 
 pub fn check_expanded_size(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
@@ -250,13 +260,7 @@ impl Visitor for Estimator {
 
         // Each operand of a set operation has added the same columns.
         size.columns /= set_operations + 1;
-        self.largest = Size {
-            operators: self.largest.operators.max(size.operators),
-            parts: self.largest.parts.max(size.parts),
-            depth: self.largest.depth.max(size.depth),
-            nesting: self.largest.nesting.max(size.nesting),
-            columns: self.largest.columns.max(size.columns),
-        };
+        self.largest = self.largest.max_of_each_measure(size);
 
         let outer = self.innermost_query();
         if let Some(name) = outer.pending_with_names.pop() {
@@ -280,20 +284,13 @@ impl Visitor for Estimator {
     fn post_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
         let OpenQuery { mut size, over_calls, expression_depth_max, .. } = self.pop_query();
         size.nesting += expression_depth_max;
-        let mut aliases = HashMap::new();
-        let mut columns = 0usize;
-        let no_aliases = HashMap::new();
+        let columns = count_output_columns(select, size.columns);
         let is_grouped = select.having.is_some() || select.group_by != GroupByExpr::Expressions(vec![], vec![]);
 
+        let mut aliases = HashMap::new();
         for item in &select.projection {
-            columns = columns.saturating_add(match item {
-                SelectItem::Wildcard(_) => size.columns,
-                // `t.*` is assumed to have an equal share of the columns.
-                SelectItem::QualifiedWildcard(..) => size.columns / count_from_tables(select),
-                _ => 1,
-            });
             if let SelectItem::ExprWithAlias { expr, alias } = item {
-                aliases.insert(alias.value.clone(), count_expanded_nodes(expr, &no_aliases));
+                aliases.insert(alias.value.clone(), count_expanded_nodes(expr, &HashMap::new()));
                 size.parts = size.parts.saturating_add(alias.value.len() / BYTES_PER_PART);
             }
         }
@@ -306,10 +303,7 @@ impl Visitor for Estimator {
             0
         };
 
-        // A window's definition may copy another one, and every OVER may copy the largest.
-        let largest_window =
-            select.named_window.iter().map(|window| count_expanded_nodes(window, &no_aliases)).max().unwrap_or(0);
-        let copied_window_parts = largest_window.saturating_mul(over_calls + select.named_window.len());
+        let copied_window_parts = count_copied_window_parts(select, over_calls);
         size.parts = [columns, grouping_parts, copied_window_parts].into_iter().fold(size.parts, usize::saturating_add);
         // One projection, a filter for WHERE, and an aggregation.
         size = size.with_operators_on_top(1 + usize::from(select.selection.is_some()) + usize::from(is_grouped));
@@ -370,4 +364,22 @@ impl Visitor for Estimator {
 /// The number of tables in FROM, but at least 1.
 fn count_from_tables(select: &Select) -> usize {
     select.from.iter().map(|from| 1 + from.joins.len()).sum::<usize>().max(1)
+}
+
+fn count_output_columns(select: &Select, input_columns: usize) -> usize {
+    let columns_per_item = select.projection.iter().map(|item| match item {
+        SelectItem::Wildcard(_) => input_columns,
+        // `t.*` is assumed to have an equal share of the columns.
+        SelectItem::QualifiedWildcard(..) => input_columns / count_from_tables(select),
+        _ => 1,
+    });
+    columns_per_item.fold(0, usize::saturating_add)
+}
+
+/// A window's definition may copy another one, and every OVER may copy the largest.
+fn count_copied_window_parts(select: &Select, over_calls: usize) -> usize {
+    let no_aliases = HashMap::new();
+    let largest_window =
+        select.named_window.iter().map(|window| count_expanded_nodes(window, &no_aliases)).max().unwrap_or(0);
+    largest_window.saturating_mul(over_calls + select.named_window.len())
 }

@@ -9,7 +9,9 @@ pub mod hints;
 pub mod json;
 pub mod like;
 pub mod lookup_hint;
+mod match_recognize;
 pub mod table;
+mod table_arguments;
 pub mod table_functions;
 pub mod tokens;
 pub mod tree;
@@ -58,9 +60,7 @@ pub fn parse_script(
 
         if open_set.is_some() && consume_word(&mut parser, "END") {
             open_set = None;
-        } else if peek_word(&parser, 0, "BEGIN")
-            || peek_word(&parser, 0, "EXECUTE") && peek_word(&parser, 1, "STATEMENT")
-        {
+        } else if is_at_statement_set_start(&parser) {
             parse_statement_set_start(&mut parser).map_err(|error| convert_parser_error(error, span))?;
             if open_set.replace(span).is_some() {
                 return Err(PlannerError::new("a statement set inside a statement set is not allowed", span));
@@ -74,28 +74,38 @@ pub fn parse_script(
 
             // Each OPTIONS hint creates a copy of its table. Declare these copies just before the statement that
             // contains the hints.
-            let end = parser.peek_token();
-            let is_last = end.token == Token::EOF;
-            while let Some(table) =
-                hinted_tables.next_if(|table| is_last || table.name.span.is_before(to_sql_span(end.span)))
-            {
+            while let Some(table) = hinted_tables.next_if(|table| has_parsed_past(&parser, table.name.span)) {
                 let span = table.name.span;
                 statements.push(ParsedStatement { kind: StatementKind::CreateTable(Box::new(table)), span });
             }
             statements.push(ParsedStatement { kind, span });
         }
 
-        let end = parser.peek_token();
-        if end.token != Token::SemiColon && end.token != Token::EOF {
-            return Err(PlannerError::new(format!("unexpected `{}`", end.token), to_sql_span(end.span))
-                .hint("accepted: `;` and the next statement, or the end of the file"));
-        }
+        check_at_statement_end(&parser)?;
     }
 
     match open_set {
         Some(span) => Err(PlannerError::new("the statement set is not closed", span).hint("accepted: END;")),
         None => Ok((statements, hints.ttls, hints.notices)),
     }
+}
+
+fn is_at_statement_set_start(parser: &Parser) -> bool {
+    peek_word(parser, 0, "BEGIN") || (peek_word(parser, 0, "EXECUTE") && peek_word(parser, 1, "STATEMENT"))
+}
+
+fn has_parsed_past(parser: &Parser, span: SqlSpan) -> bool {
+    let next = parser.peek_token_ref();
+    next.token == Token::EOF || span.is_before(to_sql_span(next.span))
+}
+
+fn check_at_statement_end(parser: &Parser) -> Result<(), PlannerError> {
+    let end = parser.peek_token();
+    if end.token != Token::SemiColon && end.token != Token::EOF {
+        return Err(PlannerError::new(format!("unexpected `{}`", end.token), to_sql_span(end.span))
+            .hint("accepted: `;` and the next statement, or the end of the file"));
+    }
+    Ok(())
 }
 
 /// `BEGIN STATEMENT SET;` or `EXECUTE STATEMENT SET BEGIN`.

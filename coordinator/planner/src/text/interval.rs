@@ -96,28 +96,23 @@ fn length_to_literal(length: IntervalLength) -> Expr {
 
 fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
     let sql = Expr::Interval(literal.clone()).to_string();
-    let malformed = || format!("malformed `{sql}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND");
-    let text = match literal.value.as_ref() {
-        Expr::Value(value) => match &value.value {
-            Value::SingleQuotedString(text) | Value::Number(text, _) => text.trim().to_string(),
-            _ => return Err(malformed()),
-        },
-        _ => return Err(malformed()),
+    let malformed = || malformed_interval_message(&sql);
+    let signed_text = as_string_or_number(&literal.value).ok_or_else(malformed)?.trim();
+    let (is_negative, text) = match signed_text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, signed_text.trim_start_matches('+')),
     };
 
-    let (is_negative, text) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest.to_string()),
-        None => (false, text.trim_start_matches('+').to_string()),
-    };
     // Without a unit after the string, the unit is inside it, as after `canonicalize_interval`.
     let Some(leading) = &literal.leading_field else {
-        return parse_canonical_length(&text, is_negative).ok_or_else(malformed);
+        return parse_canonical_length(text, is_negative).ok_or_else(malformed);
     };
 
     let first_rank = field_rank(leading).ok_or_else(malformed)?;
     let last_rank = field_rank(literal.last_field.as_ref().unwrap_or(leading)).ok_or_else(malformed)?;
     let is_year_month = first_rank <= MONTH_RANK;
-    if last_rank < first_rank || is_year_month && last_rank > MONTH_RANK {
+    let mixes_months_and_days = is_year_month && last_rank > MONTH_RANK;
+    if last_rank < first_rank || mixes_months_and_days {
         return Err(malformed());
     }
 
@@ -128,27 +123,43 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
         return Err(malformed());
     }
 
-    let mut millis = 0i64;
-    let mut months = 0i64;
-    for (part, rank) in parts.iter().zip(first_rank..=last_rank) {
-        let overflow = || format!("the interval `{sql}` is too long");
-        if rank == SECOND_RANK {
-            millis = millis.checked_add(parse_seconds_as_millis(part).ok_or_else(malformed)?).ok_or_else(overflow)?;
-            continue;
-        }
+    let length = sign * sum_fields(&parts, first_rank, &sql)?;
+    Ok(if is_year_month { IntervalLength::Months(length) } else { IntervalLength::Millis(length) })
+}
 
-        let amount: i64 = part.parse().map_err(|_| malformed())?;
-        match rank {
-            YEAR_RANK => months += amount.checked_mul(12).ok_or_else(overflow)?,
-            MONTH_RANK => months = months.checked_add(amount).ok_or_else(overflow)?,
-            _ => {
-                let unit_ms = [DAY, HOUR, MINUTE][rank - DAY_RANK];
-                millis =
-                    amount.checked_mul(unit_ms).and_then(|amount| millis.checked_add(amount)).ok_or_else(overflow)?;
-            }
-        }
+/// Adds up consecutive fields, in months or in milliseconds. `sql` is the whole literal, for error messages.
+fn sum_fields(fields: &[&str], first_rank: usize, sql: &str) -> Result<i64, String> {
+    let mut total = 0i64;
+    for (field, rank) in fields.iter().zip(first_rank..) {
+        let amount = if rank == SECOND_RANK { parse_seconds_as_millis(field) } else { field.parse::<i64>().ok() };
+        let Some(amount) = amount else { return Err(malformed_interval_message(sql)) };
+        let unit_length = match rank {
+            YEAR_RANK => 12,
+            DAY_RANK => DAY,
+            HOUR_RANK => HOUR,
+            MINUTE_RANK => MINUTE,
+            // Months and milliseconds are the units of the result.
+            _ => 1,
+        };
+
+        total = amount
+            .checked_mul(unit_length)
+            .and_then(|length| total.checked_add(length))
+            .ok_or_else(|| format!("the interval `{sql}` is too long"))?;
     }
-    Ok(if is_year_month { IntervalLength::Months(sign * months) } else { IntervalLength::Millis(sign * millis) })
+    Ok(total)
+}
+
+fn as_string_or_number(expr: &Expr) -> Option<&str> {
+    let Expr::Value(value) = expr else { return None };
+    match &value.value {
+        Value::SingleQuotedString(text) | Value::Number(text, _) => Some(text.as_str()),
+        _ => None,
+    }
+}
+
+fn malformed_interval_message(sql: &str) -> String {
+    format!("malformed `{sql}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND")
 }
 
 fn field_rank(field: &DateTimeField) -> Option<usize> {

@@ -71,6 +71,10 @@ impl BracketLevel {
         1 + self.relational_operators + self.logical_operators + self.other_operators
     }
 
+    fn update_peak_depth(&mut self) {
+        self.peak_depth = self.peak_depth.max(self.nesting_depth() + self.path_steps + self.closed_depth);
+    }
+
     fn end_expression(&mut self) {
         self.logical_operators = 0;
         self.other_operators = 0;
@@ -108,41 +112,57 @@ impl BracketLevel {
 
 /// Refuses a file with a statement whose tree could be deeper than [`DEPTH_MAX`].
 pub fn check_nesting_depth(tokens: &[TokenWithSpan]) -> Result<(), PlannerError> {
-    let mut level = BracketLevel::default();
-    let mut outer_levels = Vec::new();
-    // The sum of the depths of `outer_levels`.
-    let mut outer_depth = 0;
+    let mut brackets = OpenBrackets::new();
     let mut previous = None;
 
     for token in tokens {
         let as_closing_token = if is_keyword(token, previous, "END") { &CASE_END } else { &token.token };
         if let Some(closing_token) = closing_token_for(token, previous) {
-            outer_depth += level.nesting_depth();
-            let inner = BracketLevel { closing_token: Some(closing_token), ..BracketLevel::default() };
-            outer_levels.push(std::mem::replace(&mut level, inner));
-        } else if level.closing_token.as_ref() == Some(as_closing_token)
-            && let Some(outer) = outer_levels.pop()
-        {
-            let inner = std::mem::replace(&mut level, outer);
-            outer_depth -= level.nesting_depth();
-            level.closed_depth = level.closed_depth.max(inner.peak_depth);
-            // A subscript, as in `a[1]`, is one more step of a path.
-            level.path_steps += usize::from(token.token == Token::RBracket);
+            brackets.open(closing_token);
+        } else if brackets.innermost.closing_token.as_ref() == Some(as_closing_token) {
+            brackets.close(&token.token);
         } else if token.token == Token::SemiColon {
-            level = BracketLevel::default();
-            outer_levels.clear();
-            outer_depth = 0;
+            brackets = OpenBrackets::new();
         } else {
-            level.count_token(token);
+            brackets.innermost.count_token(token);
         }
 
-        level.peak_depth = level.peak_depth.max(level.nesting_depth() + level.path_steps + level.closed_depth);
-        if outer_depth + level.peak_depth > DEPTH_MAX {
+        brackets.innermost.update_peak_depth();
+        if brackets.outer_depth + brackets.innermost.peak_depth > DEPTH_MAX {
             return Err(too_deep_error(to_sql_span(token.span)));
         }
         previous = Some(token);
     }
     Ok(())
+}
+
+/// The brackets that enclose the current token. The statement itself is the outermost level.
+struct OpenBrackets {
+    innermost: BracketLevel,
+    outer_levels: Vec<BracketLevel>,
+    /// The sum of the depths of `outer_levels`.
+    outer_depth: usize,
+}
+
+impl OpenBrackets {
+    fn new() -> OpenBrackets {
+        OpenBrackets { innermost: BracketLevel::default(), outer_levels: Vec::new(), outer_depth: 0 }
+    }
+
+    fn open(&mut self, closing_token: Token) {
+        self.outer_depth += self.innermost.nesting_depth();
+        let inner = BracketLevel { closing_token: Some(closing_token), ..BracketLevel::default() };
+        self.outer_levels.push(std::mem::replace(&mut self.innermost, inner));
+    }
+
+    fn close(&mut self, closing_token: &Token) {
+        let Some(mut outer) = self.outer_levels.pop() else { return };
+        self.outer_depth -= outer.nesting_depth();
+        outer.closed_depth = outer.closed_depth.max(self.innermost.peak_depth);
+        // A subscript, as in `a[1]`, is one more step of a path.
+        outer.path_steps += usize::from(*closing_token == Token::RBracket);
+        self.innermost = outer;
+    }
 }
 
 /// If `token` opens a bracket, returns the token that closes it.

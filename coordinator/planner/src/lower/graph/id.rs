@@ -97,24 +97,32 @@ fn format_calc_signature_without_row_kind(
     let schema = &graph.nodes[port.node.0].schema;
     let inputs = format_input_hash(port, node_hashes);
     let row_kind_column = schema.len() - 1;
-    let mut stripped = calc.clone();
-    // A Calc that does not forward the row kind filters out the deleted rows instead. Leave that condition out.
-    if calc.project.last().is_none_or(|last| last.kind != ExprKind::Column(row_kind_column)) {
-        stripped.filter =
-            stripped.filter.and_then(|filter| remove_first_condition(filter, &build_not_deleted_filter(schema)));
-        return format_calc_signature(&stripped, schema, &inputs);
+
+    let forwards_row_kind = calc.project.last().is_some_and(|last| last.kind == ExprKind::Column(row_kind_column));
+    if forwards_row_kind {
+        return format_changelog_calc_signature(calc, schema, &inputs);
     }
 
-    // This Calc outputs a changelog. To keep its operator id stable, hash it as if the source had no row kind column:
-    // all rows would be insertions, and a second Calc would add the row kind unless all columns are read.
+    // Any other Calc filters out the deleted rows instead. Leave that condition out.
+    let mut stripped = calc.clone();
+    stripped.filter =
+        stripped.filter.and_then(|filter| remove_first_condition(filter, &build_not_deleted_filter(schema)));
+    format_calc_signature(&stripped, schema, &inputs)
+}
+
+/// Hashes a Calc that outputs a changelog as if its source had no row kind column: all rows would be insertions, and a
+/// second Calc would add the row kind unless all columns are read.
+fn format_changelog_calc_signature(calc: &Calc, schema: &Schema, inputs: &str) -> String {
+    let row_kind_column = schema.len() - 1;
+    let mut stripped = calc.clone();
     stripped.project.pop();
     let data_columns = Schema::new(schema.fields[..row_kind_column].to_vec());
     if stripped.filter.is_none() && stripped.project == select_all_columns(&data_columns) {
         stripped.project.push(insert_kind_literal());
-        return format_calc_signature(&stripped, schema, &inputs);
+        return format_calc_signature(&stripped, schema, inputs);
     }
 
-    let input_hash = hash_bytes(format_calc_signature(&stripped, schema, &inputs).as_bytes());
+    let input_hash = hash_bytes(format_calc_signature(&stripped, schema, inputs).as_bytes());
     let columns = stripped.project.iter().enumerate().map(|(index, expr)| Expr::column(index, expr.ty.clone()));
     let project = columns.chain([insert_kind_literal()]).collect();
     format!("{} input 0: {input_hash:016x}", Calc { filter: None, project }.identity())

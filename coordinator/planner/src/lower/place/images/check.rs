@@ -160,16 +160,7 @@ impl ImageChecker<'_> {
             };
 
             let crossing = self.find_tier_crossing(port, reader);
-            let target =
-                table_name(kind).map_or_else(|| kind.about().facts().sql.into(), |name| format!("table `{name}`"));
-            let move_to_higher_tier = table.tier.zip(reader_tier).filter(|(from, to)| to > from);
-            let route = match crossing.or(move_to_higher_tier) {
-                Some((from, to)) => format!("tier {from} for {target} at tier {to}"),
-                None if is_bridge_sink(kind) && (table.has_explicit_residency_rule() || table.tier.is_some()) => {
-                    format!("their site through the bridge of {target}")
-                }
-                None => continue,
-            };
+            let Some(route) = describe_escape_route(table, kind, crossing, reader_tier) else { continue };
 
             let is_refused_in_all_editions = crossing.is_some()
                 && table.reads_images
@@ -323,4 +314,24 @@ impl ImageChecker<'_> {
 
 fn is_bridge_sink(kind: &OperatorKind) -> bool {
     matches!(kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
+}
+
+/// How the images of `table` would leave their tier or site on the way to `reader`. None if they stay.
+fn describe_escape_route(
+    table: &ImageTable,
+    reader: &OperatorKind,
+    crossing: Option<(Tier, Tier)>,
+    reader_tier: Option<Tier>,
+) -> Option<String> {
+    let target = table_name(reader).map_or_else(|| reader.about().facts().sql.into(), |name| format!("table `{name}`"));
+    let move_to_higher_tier = table.tier.zip(reader_tier).filter(|(from, to)| to > from);
+    if let Some((from, to)) = crossing.or(move_to_higher_tier) {
+        return Some(format!("tier {from} for {target} at tier {to}"));
+    }
+
+    let is_bound_to_site = table.has_explicit_residency_rule() || table.tier.is_some();
+    if is_bridge_sink(reader) && is_bound_to_site {
+        return Some(format!("their site through the bridge of {target}"));
+    }
+    None
 }
