@@ -24,7 +24,7 @@ use crate::model::ModelGeneration;
 use crate::state::{JobStateCopies, StoreRoot};
 use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskToAgentEvent};
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{DeploymentId, Epoch, JobId};
+use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport};
@@ -179,12 +179,7 @@ impl DeploymentAgent {
             AgentCommand::Deploy(deploy) => self.start_deploying(*deploy),
             // These commands are ignored while the tasks are starting; the coordinator does not send them then.
             AgentCommand::Prepare(assignment) => self.start_loading_models(assignment),
-            AgentCommand::Trigger { epoch, generation } => {
-                if let AgentStage::Deployed { job, .. } = &self.stage {
-                    job.tasks.iter().for_each(|started| started.metrics.time.record_checkpoint_trigger(epoch.0));
-                }
-                self.send_to_all_tasks(&TaskControlMessage::Trigger(epoch, generation));
-            }
+            AgentCommand::Trigger { epoch, generation } => self.trigger_checkpoint(epoch, generation),
             AgentCommand::Complete { epoch } => {
                 self.send_to_all_tasks(&TaskControlMessage::Complete(epoch));
                 self.prune_local_copies(move |copies| copies.delete_copies_older_than(epoch));
@@ -213,6 +208,13 @@ impl DeploymentAgent {
         }
 
         Vec::new()
+    }
+
+    fn trigger_checkpoint(&self, epoch: Epoch, generation: u32) {
+        if let AgentStage::Deployed { job, .. } = &self.stage {
+            job.tasks.iter().for_each(|started| started.metrics.time.record_checkpoint_trigger(epoch.0));
+        }
+        self.send_to_all_tasks(&TaskControlMessage::Trigger(epoch, generation));
     }
 
     /// The local copies of the job's state files, if the job can have any.
@@ -326,18 +328,7 @@ impl DeploymentAgent {
 
     fn handle_task_event(&mut self, event: TaskToAgentEvent) -> Vec<DeploymentReport> {
         match event {
-            TaskToAgentEvent::Failed { operator, error } => {
-                let is_consequence = self.is_stopping;
-                self.cancel_tasks_and_uploads();
-                if is_consequence {
-                    return Vec::new();
-                }
-
-                // Report which operator caused the failure. If a network channel between workers broke, no operator is
-                // to blame.
-                let operator = if error.kind == Some(ErrorKind::BrokenChannel) { NO_OPERATOR } else { operator };
-                vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
-            }
+            TaskToAgentEvent::Failed { operator, error } => self.handle_task_failure(operator, error),
             _ if self.is_stopping => Vec::new(),
             TaskToAgentEvent::Snapshot { epoch, nodes } => {
                 nodes.into_iter().filter_map(|snapshot| self.upload_and_acknowledge(epoch, snapshot)).collect()
@@ -348,6 +339,19 @@ impl DeploymentAgent {
                 subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect()
             }
         }
+    }
+
+    fn handle_task_failure(&mut self, operator: OperatorId, error: Error) -> Vec<DeploymentReport> {
+        let is_consequence = self.is_stopping;
+        self.cancel_tasks_and_uploads();
+        if is_consequence {
+            return Vec::new();
+        }
+
+        // Report which operator caused the failure. If a network channel between workers broke, no operator is
+        // to blame.
+        let operator = if error.kind == Some(ErrorKind::BrokenChannel) { NO_OPERATOR } else { operator };
+        vec![DeploymentReport::Failed { operator, error: error.or_kind(ErrorKind::Other) }]
     }
 }
 

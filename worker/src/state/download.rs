@@ -19,15 +19,7 @@ pub async fn download(
     copies: Option<(JobStateCopies, Epoch)>,
 ) -> Result<DownloadedState> {
     let directory = create_temp_directory(directory)?;
-    for file in &state.keyed {
-        let is_plain_name = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
-        if !is_plain_name {
-            return Err(Error::corrupt(format!(
-                "the checkpoint names a state file `{}`; a plain name is expected, not a path",
-                file.name
-            )));
-        }
-    }
+    check_file_names(&state.keyed)?;
 
     // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
     let downloads = state.keyed.clone().into_iter().map(|file| {
@@ -68,6 +60,19 @@ pub async fn prefetch_missing_files(
         }
     });
     futures::stream::iter(downloads).buffer_unordered(PARALLEL_TRANSFERS).try_collect().await
+}
+
+fn check_file_names(files: &[StateFile]) -> Result<()> {
+    for file in files {
+        let is_plain_name = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
+        if !is_plain_name {
+            return Err(Error::corrupt(format!(
+                "the checkpoint names a state file `{}`; a plain name is expected, not a path",
+                file.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn create_temp_directory(directory: PathBuf) -> Result<tempdir::OwnedTempDir> {

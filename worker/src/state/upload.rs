@@ -92,12 +92,12 @@ async fn upload_and_sync(
 async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<UploadedFile> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
-    let (file, outcome) = match content {
-        StagedContent::Reused(file) => return Ok(UploadedFile { file, needs_sync: false }),
+    match content {
+        StagedContent::Reused(file) => Ok(UploadedFile { file, needs_sync: false }),
         StagedContent::Bytes(bytes) => {
             let file = StateFile { path, name, bytes: bytes.len() as u64, crc32: crc32fast::hash(&bytes) };
             let outcome = root.create(&file.path, bytes).await?;
-            (file, outcome)
+            check_upload_outcome(root, file, outcome)
         }
         StagedContent::File(source) => {
             if let Some(store_directory) = &root.local {
@@ -112,10 +112,12 @@ async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: U
             let (bytes, crc32) = run_blocking(move || compute_length_and_crc32(&from)).await?;
             let file = StateFile { path, name, bytes, crc32 };
             let outcome = ef_store::send(&source, root, &file).await?;
-            (file, outcome)
+            check_upload_outcome(root, file, outcome)
         }
-    };
+    }
+}
 
+fn check_upload_outcome(root: &StoreRoot, file: StateFile, outcome: CreateOutcome) -> Result<UploadedFile> {
     // `Ours`: the object now has our content. `Theirs`: it already existed with other content.
     match outcome {
         CreateOutcome::Ours => Ok(UploadedFile { file, needs_sync: false }),

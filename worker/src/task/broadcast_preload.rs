@@ -178,14 +178,12 @@ impl BroadcastPreload {
 
         self.silent_ms += take_elapsed_ms(&mut self.last_tick_ms, now_ms);
 
-        let required_silence_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
-        let silence_means_loaded =
-            self.table_end == TableEnd::Silence || self.table_end == TableEnd::Barrier && self.has_rows;
-        if silence_means_loaded && self.silent_ms >= required_silence_ms {
+        if self.is_silent_long_enough() {
             self.loading_channels.fill(false);
         }
 
-        if self.table_end == TableEnd::SharedEnd && self.free_buffer_bytes == 0 && self.silent_ms >= BLOCKED_MS {
+        let is_buffer_full = self.table_end == TableEnd::SharedEnd && self.free_buffer_bytes == 0;
+        if is_buffer_full && self.silent_ms >= BLOCKED_MS {
             return Err(Error::invalid(
                 "the rows that wait for the end of the broadcast table exceed the join's share of worker.memory, and \
                  the table shares a source with them or with another query; declare that source a second time for the \
@@ -193,6 +191,15 @@ impl BroadcastPreload {
             ));
         }
         Ok(())
+    }
+
+    fn is_silent_long_enough(&self) -> bool {
+        match self.table_end {
+            TableEnd::Silence | TableEnd::Barrier if self.has_rows => self.silent_ms >= SILENT_MS,
+            TableEnd::Silence => self.silent_ms >= EMPTY_MS,
+            // These wait for a barrier or for the table's end, however long that takes.
+            TableEnd::Barrier | TableEnd::End | TableEnd::SharedEnd => false,
+        }
     }
 }
 

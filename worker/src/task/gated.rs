@@ -14,7 +14,7 @@ use super::control::{
     TaskCheckpointProgress, apply_control_message, report_commit_progress, report_ended_subtasks, send_to_agent,
 };
 use super::driver::{SteppedTask, TaskInput};
-use super::node::{TaskNode, exit_with_failure};
+use super::node::{TaskNode, error_to_task_exit};
 use super::tick_pace::TickPace;
 use super::{NO_WATERMARK, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{AlignmentStep, BarrierAlignment};
@@ -84,12 +84,7 @@ impl SteppedTask for InputGateTask {
         }
 
         self.handle_input(input, now_ms)?;
-        // If that input has completed the broadcast table, handle the frames that were waiting for it.
-        while let Some((channel, frame)) = self.preload.take_buffered_frame(|channel| {
-            self.alignment.is_blocked(channel) || self.first_frames.is_channel_blocked(channel)
-        }) {
-            self.handle_input(GateInput::Frame(channel, frame), now_ms)?;
-        }
+        self.handle_buffered_frames(now_ms)?;
 
         self.tick_if_due(now_ms)?;
         if !self.alignment.have_all_channels_ended() {
@@ -157,26 +152,43 @@ impl InputGateTask {
             GateInput::Frame(..) => self.tick_pace.record_input(now_ms),
             GateInput::Failed(_) | GateInput::Timeout => {}
         }
-        self.preload.on_clock(now_ms).map_err(|error| exit_with_failure(self.root.subtask, &self.root.name, error))?;
+        self.preload.on_clock(now_ms).map_err(|error| error_to_task_exit(self.root.subtask, &self.root.name, error))?;
 
         match input {
-            GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
-            GateInput::Control(TaskControlMessage::Abort(epoch)) => {
-                self.alignment.on_abort(epoch);
-                self.checkpoints.record_abort(epoch);
-                self.forward_control_message(&TaskControlMessage::Abort(epoch))?;
-            }
-            GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-                // The barrier causes the snapshot. The trigger is needed only if all inputs end without one.
-                self.checkpoints.newest_trigger = (epoch, generation)
-            }
-            GateInput::Control(message) => self.forward_control_message(&message)?,
-            GateInput::Failed(error) => return Err(exit_with_failure(self.root.subtask, &self.root.name, error)),
+            GateInput::Control(message) => self.handle_control_message(message)?,
+            GateInput::Failed(error) => return Err(error_to_task_exit(self.root.subtask, &self.root.name, error)),
             GateInput::Timeout => {}
             GateInput::Frame(channel, frame) if self.preload.must_wait_for_table(channel) => {
                 self.preload.buffer_frame(channel, frame)
             }
             GateInput::Frame(channel, frame) => self.track_and_handle_frame(channel, frame, now_ms)?,
+        }
+        Ok(())
+    }
+
+    fn handle_control_message(&mut self, message: TaskControlMessage) -> TaskResult {
+        match message {
+            TaskControlMessage::Cancel => Err(TaskExit::Cancelled),
+            TaskControlMessage::Abort(epoch) => {
+                self.alignment.on_abort(epoch);
+                self.checkpoints.record_abort(epoch);
+                self.forward_control_message(&message)
+            }
+            TaskControlMessage::Trigger(epoch, generation) => {
+                // The barrier causes the snapshot. The trigger is needed only if all inputs end without one.
+                self.checkpoints.newest_trigger = (epoch, generation);
+                Ok(())
+            }
+            _ => self.forward_control_message(&message),
+        }
+    }
+
+    /// Once the broadcast table is loaded, handles the frames that were waiting for it.
+    fn handle_buffered_frames(&mut self, now_ms: i64) -> TaskResult {
+        while let Some((channel, frame)) = self.preload.take_buffered_frame(|channel| {
+            self.alignment.is_blocked(channel) || self.first_frames.is_channel_blocked(channel)
+        }) {
+            self.handle_input(GateInput::Frame(channel, frame), now_ms)?;
         }
         Ok(())
     }
@@ -188,36 +200,41 @@ impl InputGateTask {
             self.root.outputs.announce_upcoming_rows()?;
         }
 
-        // The subtasks of an upstream operator (siblings) finish together. If the first one finished while the others
-        // are idle, this task would become idle just before their last results. So the first final watermark makes all
-        // siblings active, and their idle status is ignored from then on.
-        let siblings = self.layout.siblings.get(channel).cloned().unwrap_or_default();
-        if matches!(frame, StreamElement::Idle(_)) && self.is_any_channel_finished(siblings.clone()) {
-            return Ok(());
+        match frame {
+            StreamElement::Watermark(END_OF_TIME) => self.handle_final_watermark(channel, now_ms),
+            // This channel is about to finish too; see `handle_final_watermark`.
+            StreamElement::Idle(_) if self.has_finished_sibling(channel) => Ok(()),
+            _ => self.handle_frame(channel, frame, now_ms),
         }
-        let is_final_watermark = matches!(frame, StreamElement::Watermark(END_OF_TIME));
-        if is_final_watermark && !self.is_any_channel_finished(siblings.clone()) {
-            for sibling in siblings {
+    }
+
+    /// The subtasks of an upstream operator (siblings) finish together. If the first one finished while the others
+    /// are idle, this task would become idle just before their last results. So the first final watermark makes all
+    /// siblings active, and their idle status is ignored from then on.
+    fn handle_final_watermark(&mut self, channel: usize, now_ms: i64) -> TaskResult {
+        if !self.has_finished_sibling(channel) {
+            for sibling in self.sibling_channels(channel) {
                 self.handle_frame(sibling, StreamElement::Watermark(NO_WATERMARK), now_ms)?;
             }
         }
-
-        self.handle_frame(channel, frame, now_ms)?;
+        self.handle_frame(channel, StreamElement::Watermark(END_OF_TIME), now_ms)?;
 
         // An input counts as ended only after the final watermark. A stopped task does not send that, because the job
         // will resume with more rows.
-        if is_final_watermark
-            && let Some(input) = self.unfinished_inputs[channel].take()
-            && !self.unfinished_inputs.contains(&Some(input))
-        {
+        let Some(input) = self.unfinished_inputs[channel].take() else { return Ok(()) };
+        let was_last_channel = !self.unfinished_inputs.contains(&Some(input));
+        if was_last_channel {
             self.root.on_input_end(input, now_ms);
         }
         Ok(())
     }
 
-    /// Whether one of these channels has sent its final watermark.
-    fn is_any_channel_finished(&self, channels: Range<usize>) -> bool {
-        self.unfinished_inputs[channels].contains(&None)
+    fn sibling_channels(&self, channel: usize) -> Range<usize> {
+        self.layout.siblings.get(channel).cloned().unwrap_or_default()
+    }
+
+    fn has_finished_sibling(&self, channel: usize) -> bool {
+        self.unfinished_inputs[self.sibling_channels(channel)].contains(&None)
     }
 
     fn step_after_input_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
@@ -226,7 +243,7 @@ impl InputGateTask {
             FinishedTaskEvent::Control(message) => {
                 root.visit_subtree(&mut |node| apply_control_message(node, &message, events))
             }
-            FinishedTaskEvent::Failed(error) => Err(exit_with_failure(root.subtask, &root.name, error)),
+            FinishedTaskEvent::Failed(error) => Err(error_to_task_exit(root.subtask, &root.name, error)),
             FinishedTaskEvent::Clock => root.visit_subtree(&mut |node| tick_after_input_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let mut snapshots = Vec::new();
@@ -259,14 +276,7 @@ impl InputGateTask {
                 self.idle_times.idle_since_ms[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
                 self.watermarks.mark_channel_idle(channel)
             }
-            StreamElement::Barrier(barrier) => {
-                self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
-                self.checkpoints.newest_barrier =
-                    self.checkpoints.newest_barrier.max((barrier.epoch, barrier.generation));
-                end_checkpoint_phase(barrier.epoch.0, Counter::StartDelay);
-                let step = self.alignment.on_barrier(channel, barrier.epoch);
-                return self.snapshot_if_aligned(step, now_ms);
-            }
+            StreamElement::Barrier(barrier) => return self.handle_barrier(channel, barrier, now_ms),
             StreamElement::End => {
                 // `End` does not change the watermark. A finished upstream task has already sent the final watermark.
                 // One that was only stopped must keep holding the watermark back, or its rows would be late when the
@@ -311,6 +321,14 @@ impl InputGateTask {
             self.root.on_sources_caught_up(watermark, now_ms)?;
         }
         Ok(())
+    }
+
+    fn handle_barrier(&mut self, channel: usize, barrier: CheckpointBarrier, now_ms: i64) -> TaskResult {
+        self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
+        self.checkpoints.newest_barrier = self.checkpoints.newest_barrier.max((barrier.epoch, barrier.generation));
+        end_checkpoint_phase(barrier.epoch.0, Counter::StartDelay);
+        let step = self.alignment.on_barrier(channel, barrier.epoch);
+        self.snapshot_if_aligned(step, now_ms)
     }
 
     fn snapshot_if_aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {

@@ -172,7 +172,7 @@ impl TaskNode {
         // If sending rows has failed, the operator's error is only a placeholder, and the collector has the cause.
         match collector.exit {
             Some(exit) => Err(add_operator_name(self.subtask, &self.name, exit)),
-            None => Err(exit_with_failure(self.subtask, &self.name, error)),
+            None => Err(error_to_task_exit(self.subtask, &self.name, error)),
         }
     }
 
@@ -192,14 +192,22 @@ impl TaskNode {
         }
 
         self.outputs.metrics.add(Counter::RowsIn, batch.num_rows() as u64);
-        if let OperatorOrSink::Sink(sink) = &mut self.body {
-            self.outputs.metrics.tap.sample_batch(&batch);
-            let written = sink.write(&batch);
-            update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
-            written.map_err(|e| self.exit_for_sink_error(e))?;
-            return self.emit_rejected_rows(now_ms);
+        match self.body {
+            OperatorOrSink::Sink(_) => self.write_batch_to_sink(&batch, now_ms),
+            OperatorOrSink::Operator(_) => self.pass_batch_to_operator(input, batch, now_ms),
         }
+    }
 
+    fn write_batch_to_sink(&mut self, batch: &RecordBatch, now_ms: i64) -> TaskResult {
+        let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
+        self.outputs.metrics.tap.sample_batch(batch);
+        let written = sink.write(batch);
+        update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
+        written.map_err(|e| self.exit_for_sink_error(e))?;
+        self.emit_rejected_rows(now_ms)
+    }
+
+    fn pass_batch_to_operator(&mut self, input: usize, batch: RecordBatch, now_ms: i64) -> TaskResult {
         // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings
         // in full.
         let bytes = batch.get_array_memory_size();
@@ -260,7 +268,7 @@ impl TaskNode {
         self.outputs.now_ms = now_ms;
         let OperatorOrSink::Sink(sink) = &self.body else { return Ok(()) };
         let Some(rejected) = sink.rejected_rows() else { return Ok(()) };
-        while let Some(rows) = rejected.take().map_err(|e| exit_with_failure(self.subtask, &self.name, e))? {
+        while let Some(rows) = rejected.take().map_err(|e| error_to_task_exit(self.subtask, &self.name, e))? {
             self.outputs
                 .send_batch(EdgeOutput::Errors, rows)
                 .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
@@ -274,7 +282,7 @@ impl TaskNode {
         if self.cancelled.load(Ordering::Relaxed) {
             TaskExit::Cancelled
         } else {
-            exit_with_failure(self.subtask, &self.name, error)
+            error_to_task_exit(self.subtask, &self.name, error)
         }
     }
 
@@ -317,7 +325,7 @@ impl TaskNode {
                 ),
             )),
         };
-        result.map_err(|e| exit_with_failure(self.subtask, &self.name, e))
+        result.map_err(|e| error_to_task_exit(self.subtask, &self.name, e))
     }
 }
 
@@ -345,7 +353,7 @@ fn update_operator_metrics(operator: &dyn StreamOperator, metrics: &OperatorMetr
 }
 
 /// Creates a failure exit, with the operator's name added to the error message.
-pub(super) fn exit_with_failure(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
+pub(super) fn error_to_task_exit(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
     TaskExit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
@@ -353,7 +361,7 @@ pub(super) fn exit_with_failure(subtask: SubtaskId, name: &str, error: Error) ->
 /// operator and already has that operator's name.
 pub(super) fn add_operator_name(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
     match exit {
-        TaskExit::Failed(operator, error) if operator == subtask.operator => exit_with_failure(subtask, name, error),
+        TaskExit::Failed(operator, error) if operator == subtask.operator => error_to_task_exit(subtask, name, error),
         exit => exit,
     }
 }

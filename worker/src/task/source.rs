@@ -2,16 +2,16 @@
 //! step handles a control message or polls the source. The operators that are chained ("fused") to it run in the same
 //! step.
 //!
-//! A *broadcast table* is the small side of a broadcast join. The join waits for that table until the first barrier, so
-//! the table's source defers checkpoints and stop requests until it has read the existing rows. An edge *site* joins
-//! with a local copy of such a table, which it receives from its parent site.
+//! The source of a *broadcast table*, the small side of a broadcast join, defers checkpoints ([`broadcast_table`]). An
+//! edge *site* joins with a local copy of such a table, which it receives from its parent site.
 
+mod broadcast_table;
 mod checkpoint;
 mod polling;
 
 use super::control::{TaskCheckpointProgress, report_commit_progress, report_ended_subtasks, send_to_agent};
 use super::driver::{SteppedTask, TaskInput};
-use super::node::exit_with_failure;
+use super::node::error_to_task_exit;
 use super::outputs::OperatorOutputs;
 use super::tick_pace::TickPace;
 use super::{
@@ -81,8 +81,7 @@ pub struct SourceTaskState {
     is_sink_full: bool,
     /// Whether the source has read all of its input.
     is_exhausted: bool,
-    /// Whether the outputs have ended.
-    has_ended: bool,
+    have_outputs_ended: bool,
     /// When the task started waiting because the source had nothing to read.
     waiting_since_ms: Option<i64>,
     /// Set once the job is being stopped.
@@ -150,12 +149,12 @@ impl SteppedTask for SourceTask {
         }
 
         let wait_counter =
-            if self.state.is_sink_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
+            if self.state.is_sink_full && !self.state.have_outputs_ended { Counter::Blocked } else { Counter::Idle };
         metrics::measure_wait(wait_counter, || self.gate.receive(&|_| true, timeout))
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
-        if self.state.has_ended {
+        if self.state.have_outputs_ended {
             return self.step_after_input_end(input, now_ms);
         }
 
@@ -168,7 +167,7 @@ impl SteppedTask for SourceTask {
             self.advance_broadcast_table_load(now_ms)?;
         }
 
-        let must_defer = (self.defers_checkpoints || self.table_load.is_some()) && !self.state.is_exhausted;
+        let must_defer = self.must_defer_checkpoint_and_stop();
         self.state.tick_pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
@@ -188,6 +187,12 @@ impl SteppedTask for SourceTask {
             GateInput::Frame(..) | GateInput::Failed(_) | GateInput::Timeout => {}
         }
 
+        self.stop_or_read_source(now_ms)
+    }
+}
+
+impl SourceTask {
+    fn stop_or_read_source(&mut self, now_ms: i64) -> TaskResult<Duration> {
         match self.state.stopping {
             Some(StopRequest { drain, deadline_ms }) if now_ms >= deadline_ms || self.source.is_drained() => {
                 // An exhausted source has already sent its final watermark.
@@ -196,9 +201,7 @@ impl SteppedTask for SourceTask {
             _ => self.read_source_once(now_ms),
         }
     }
-}
 
-impl SourceTask {
     /// Reads from the source once, unless reading is paused. Returns how long to wait before the next step.
     fn read_source_once(&mut self, now_ms: i64) -> TaskResult<Duration> {
         let next_step = self.poll_unless_paused(now_ms)?;
@@ -212,16 +215,19 @@ impl SourceTask {
                 Ok(Duration::ZERO)
             }
             SourceLoopStep::Paused => Ok(PAUSE_POLL_INTERVAL),
-            SourceLoopStep::Wait(wait_ms) => {
-                self.outputs.send_source_emissions(self.event_time.on_empty_poll(now_ms))?;
-                self.state.waiting_since_ms = Some((self.clock)());
-                if self.state.wakes_task {
-                    Ok(self.state.tick_pace.input_timeout(now_ms))
-                } else {
-                    Ok(Duration::from_millis(wait_ms.clamp(1, POLL_WAIT_MS_MAX)))
-                }
-            }
+            SourceLoopStep::Wait(wait_ms) => self.begin_waiting_for_rows(wait_ms, now_ms),
             SourceLoopStep::Ended => self.handle_end_of_input(now_ms),
+        }
+    }
+
+    /// Returns how long to wait. `wait_ms` is what the source suggests.
+    fn begin_waiting_for_rows(&mut self, wait_ms: u64, now_ms: i64) -> TaskResult<Duration> {
+        self.outputs.send_source_emissions(self.event_time.on_empty_poll(now_ms))?;
+        self.state.waiting_since_ms = Some((self.clock)());
+        if self.state.wakes_task {
+            Ok(self.state.tick_pace.input_timeout(now_ms))
+        } else {
+            Ok(Duration::from_millis(wait_ms.clamp(1, POLL_WAIT_MS_MAX)))
         }
     }
 
@@ -264,28 +270,6 @@ impl SourceTask {
         }
     }
 
-    /// Checks whether the existing rows of an unbounded broadcast table are read. If so, starts or requests a
-    /// checkpoint, whose barrier ends the join's wait for the table.
-    fn advance_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {
-        if !self.is_connected() {
-            // The silence of a disconnected source does not mean that all rows are read.
-            if let Some(load) = &mut self.table_load {
-                load.skip_elapsed_time(now_ms);
-            }
-            if self.state.deferred_stop.is_some() && self.is_stalled() {
-                let reason = "the job is being stopped, and this broadcast table could never be read";
-                return Err(self.exit_for_error(crate::error::Error::invalid(reason)));
-            }
-        } else if self.table_load.take_if(|load| load.advance_clock_and_check_loaded(now_ms)).is_some() {
-            match self.state.deferred_trigger.take() {
-                Some(trigger) => self.handle_control_message(trigger)?,
-                None => send_to_agent(&self.events, TaskToAgentEvent::CheckpointWanted)?,
-            }
-            self.resend_deferred_stop();
-        }
-        Ok(())
-    }
-
     fn is_connected(&self) -> bool {
         self.source.is_connected() && !self.is_stalled()
     }
@@ -293,13 +277,6 @@ impl SourceTask {
     /// Whether the connector reports that it is blocked. A blocked upload of state does not count.
     fn is_stalled(&self) -> bool {
         self.outputs.metrics.stall_reasons.most_severe().is_some_and(|stall| !stall.is_state_store)
-    }
-
-    /// Puts a deferred stop request back into the task's own queue, for a later step.
-    fn resend_deferred_stop(&mut self) {
-        if let Some(stop) = self.state.deferred_stop.take() {
-            self.gate.sender(0).send_control(stop);
-        }
     }
 
     fn tick(&mut self, now_ms: i64) -> TaskResult {
@@ -315,6 +292,10 @@ impl SourceTask {
             send_to_agent(&self.events, TaskToAgentEvent::CheckpointWanted)?;
         }
 
+        self.tick_fused_nodes(now_ms)
+    }
+
+    fn tick_fused_nodes(&mut self, now_ms: i64) -> TaskResult {
         self.state.is_sink_full = false;
         self.outputs.visit_downstream_nodes(&mut |node| {
             node.on_clock(now_ms)?;
@@ -325,7 +306,7 @@ impl SourceTask {
     }
 
     fn exit_for_error(&self, error: crate::error::Error) -> TaskExit {
-        exit_with_failure(self.subtask, &self.name, error)
+        error_to_task_exit(self.subtask, &self.name, error)
     }
 
     /// Copies the source's counters into the metrics.
@@ -341,7 +322,7 @@ impl SourceTask {
 
     /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.
     fn end_outputs(&mut self, drain: bool) -> TaskResult<Duration> {
-        self.state.has_ended = true;
+        self.state.have_outputs_ended = true;
         if drain {
             self.outputs.send_source_emissions(self.event_time.on_end_of_input())?;
         }

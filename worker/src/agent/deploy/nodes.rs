@@ -55,11 +55,7 @@ impl<'a> TaskBuilder<'a> {
                 store = self.restore_state_store(op, subtask, operator.as_mut())?;
             }
 
-            // Skip empty checkpoint blobs, which come from subtasks that had already finished.
-            let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
-            operator.restore(store.as_mut(), &blobs).map_err(|e| prefix_operator_name(op, e))?;
-            self.restore_operator_watermark(op, operator.as_mut());
-
+            self.restore_operator(op, operator.as_mut(), store.as_mut(), blobs)?;
             self.route_failed_rows_to_error_table(op, operator.as_mut(), &inputs);
             OperatorOrSink::Operator(operator)
         };
@@ -203,30 +199,44 @@ impl<'a> TaskBuilder<'a> {
         }
     }
 
+    fn restore_operator(
+        &self,
+        op: &PlanOperator,
+        operator: &mut dyn StreamOperator,
+        store: &mut dyn KeyedStateStore,
+        mut blobs: Vec<Vec<u8>>,
+    ) -> Result<()> {
+        // Skip empty checkpoint blobs, which come from subtasks that had already finished.
+        blobs.retain(|blob| !blob.is_empty());
+        operator.restore(store, &blobs).map_err(|e| prefix_operator_name(op, e))?;
+        self.restore_operator_watermark(op, operator);
+        Ok(())
+    }
+
     /// Restores the checkpointed watermark, unless it was read from a clock that has since been set back.
     fn restore_operator_watermark(&self, op: &PlanOperator, operator: &mut dyn StreamOperator) {
-        let watermarks = self
-            .find_restored_state(op.id)
-            .into_iter()
-            .flat_map(|state| &state.subtasks)
-            .map(|subtask| subtask.watermark);
-        // Take the least watermark of the old subtasks, which is None if one had none. `SetEventTime` stores the time
-        // of its newest row instead, so for it the greatest counts.
-        let restored =
-            if matches!(op.kind, OperatorKind::SetEventTime(_)) { watermarks.max() } else { watermarks.min() };
-        let clock_ms = if op.kind.has_state() && takes_time_from_wall_clock(self.plan, op) {
-            Some((self.context.clock)())
-        } else {
-            None
-        };
-
-        if let Some(watermark) = restored.flatten()
-            && !clock_ms.is_some_and(|now_ms| is_ahead(watermark, now_ms))
-        {
+        let watermark = self.find_restored_operator_watermark(op);
+        let follows_clock = op.kind.has_state() && takes_time_from_wall_clock(self.plan, op);
+        if follows_clock {
+            let now_ms = (self.context.clock)();
+            if let Some(watermark) = watermark
+                && !is_ahead(watermark, now_ms)
+            {
+                operator.restore_watermark(watermark);
+            }
+            operator.rewind_to_clock(now_ms);
+        } else if let Some(watermark) = watermark {
             operator.restore_watermark(watermark);
         }
-        if let Some(now_ms) = clock_ms {
-            operator.rewind_to_clock(now_ms);
+    }
+
+    fn find_restored_operator_watermark(&self, op: &PlanOperator) -> Option<i64> {
+        let watermarks = self.find_restored_state(op.id)?.subtasks.iter().map(|subtask| subtask.watermark);
+        match op.kind {
+            // This operator stores the time of its newest row instead of a watermark.
+            OperatorKind::SetEventTime(_) => watermarks.max()?,
+            // The least watermark is None if one of the old subtasks had none.
+            _ => watermarks.min()?,
         }
     }
 

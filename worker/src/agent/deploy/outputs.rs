@@ -50,7 +50,10 @@ impl<'a> TaskBuilder<'a> {
         let samples_without_request = is_query || is_previewed;
         metrics.tap.attach(&op.schema, is_changelog, samples_without_request);
         metrics.tap.withhold_columns(self.plan.list_withheld_columns(op.id));
+        self.set_up_image_sampling(op, metrics);
+    }
 
+    fn set_up_image_sampling(&self, op: &PlanOperator, metrics: &OperatorMetrics) {
         let mut image_sources = self.plan.operators.iter().filter(|source| source.kind.reads_images()).peekable();
         if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
             // Show images only if that does not take them out of their site. A source is constrained to an edge tier

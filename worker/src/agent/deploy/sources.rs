@@ -38,6 +38,10 @@ impl<'a> TaskBuilder<'a> {
         }
         task.source.set_other_sources(other_sources);
 
+        self.link_source_to_table_copies(root, task)
+    }
+
+    fn link_source_to_table_copies(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
         for copy_source in self.plan.copies_joined_by(find_operator(self.plan, root.operator)?) {
             let Some(labelled) = self.subtask_metrics.iter().find(|labelled| labelled.subtask.operator == copy_source)
             else {
@@ -81,17 +85,21 @@ impl<'a> TaskBuilder<'a> {
         }
 
         let mut blobs = self.list_restored_blobs(id);
-        // A bug that tests inject: the source does not rewind to the checkpoint.
+        self.inject_skip_replay_bug(id, &mut blobs);
+        blobs
+    }
+
+    /// A bug that tests inject: the source does not rewind to the checkpoint.
+    fn inject_skip_replay_bug(&self, id: OperatorId, blobs: &mut [Vec<u8>]) {
         if let Some(positions) = &self.context.config.bugs.skip_replay {
             let positions = lock(positions);
-            for (index, blob) in (0..).zip(&mut blobs) {
+            for (index, blob) in (0..).zip(blobs) {
                 let key = (self.context.id.job.clone(), SubtaskId { operator: id, index });
                 if let Some(position) = positions.get(&key) {
                     *blob = position.clone();
                 }
             }
         }
-        blobs
     }
 
     fn starts_without_state(&self, op: &PlanOperator) -> bool {
@@ -121,12 +129,19 @@ impl<'a> TaskBuilder<'a> {
     /// barrier would end the join's wait too early. For a table that is read again for the new operators of a revision,
     /// a checkpoint could not record which operators already have its rows.
     fn must_finish_before_checkpoint(&self, id: OperatorId, source: &Source) -> bool {
-        let is_unthrottled = match &source.connector {
-            SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
-            _ => true,
-        };
+        if !source.connector.is_bounded() {
+            return false;
+        }
         let is_read_again = self.state_transfer.rebuild.sources.contains(&id);
-        source.connector.is_bounded() && (is_read_again || (is_unthrottled && feeds_broadcast_table(self.plan, id)))
+        if is_read_again {
+            return true;
+        }
+
+        match &source.connector {
+            // The later rows of a generator with a rate limit count as changes of the table.
+            SourceConnector::Datagen(rows) if rows.rows_per_second.is_some() => false,
+            _ => feeds_broadcast_table(self.plan, id),
+        }
     }
 
     /// Creates the tracker that decides when the existing rows of an unbounded broadcast table are read. None unless
@@ -168,13 +183,7 @@ impl<'a> TaskBuilder<'a> {
         subtasks: &mut Vec<SubtaskId>,
     ) -> Result<SourceTask> {
         subtasks.push(subtask);
-        let mut positions = self.list_restored_positions(op.id);
-        // At an edge site, a large position is checkpointed as a file.
-        if let Some(files) = self.downloaded_states.remove(&subtask)
-            && Feature::Site.is_built()
-        {
-            positions = files.iter().map(read_position).collect::<Result<_>>()?;
-        }
+        let mut positions = self.load_restored_positions(op, subtask)?;
         let parked = extract_parked_rows(op, subtask.index, &mut positions)?;
 
         let resolved = self.option_resolver.resolve_source_options(op.id, source)?;
@@ -221,6 +230,17 @@ impl<'a> TaskBuilder<'a> {
             sinks_needing_positions: position_readers,
             state: Default::default(),
         })
+    }
+
+    fn load_restored_positions(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Result<Vec<Vec<u8>>> {
+        let mut positions = self.list_restored_positions(op.id);
+        // At an edge site, a large position is checkpointed as a file.
+        if let Some(files) = self.downloaded_states.remove(&subtask)
+            && Feature::Site.is_built()
+        {
+            positions = files.iter().map(read_position).collect::<Result<_>>()?;
+        }
+        Ok(positions)
     }
 
     fn open_source_reader(

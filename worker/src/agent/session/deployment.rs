@@ -139,13 +139,7 @@ impl TrackedDeployment {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
             AgentCommand::Trigger { epoch, .. } if *epoch <= self.triggered_epoch => return None,
             AgentCommand::Trigger { epoch, .. } => self.triggered_epoch = *epoch,
-            AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => {
-                self.triggered_epoch = self.triggered_epoch.max(*epoch);
-                self.finished_epoch = self.finished_epoch.max(*epoch);
-                self.retained
-                    .checkpoint_responses
-                    .retain(|(response_epoch, _), _| *response_epoch > self.finished_epoch);
-            }
+            AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => self.record_finished_checkpoint(*epoch),
             AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
@@ -158,6 +152,12 @@ impl TrackedDeployment {
             }
             DeploymentStage::Stopping { .. } | DeploymentStage::Gone => None,
         }
+    }
+
+    fn record_finished_checkpoint(&mut self, epoch: Epoch) {
+        self.triggered_epoch = self.triggered_epoch.max(epoch);
+        self.finished_epoch = self.finished_epoch.max(epoch);
+        self.retained.checkpoint_responses.retain(|(response_epoch, _), _| *response_epoch > self.finished_epoch);
     }
 
     fn defer_command(&mut self, command: AgentCommand) {

@@ -31,11 +31,7 @@ impl RocksStore {
         // Files in another layout, such as the memory backend's, cannot be opened as a database: insert each entry.
         if downloads.iter().any(|downloaded| downloaded.state.layout != KeyedStateLayout::RocksDb) {
             let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
-            for downloaded in downloads {
-                restore::visit_entries(downloaded, &key_groups, &mut |key, value| {
-                    store.put(key, value).map(|()| true)
-                })?;
-            }
+            store.insert_entries(&downloads, &key_groups)?;
             return Ok(store);
         }
 
@@ -51,12 +47,23 @@ impl RocksStore {
         // These files belong to a completed checkpoint, so the next one need not upload them.
         store.confirmed_ssts = index_ssts_by_name(base.state.keyed.clone());
 
-        // Delete the key groups below and above the wanted range.
-        store.delete_key_groups(base.state.key_groups.start..key_groups.start)?;
-        store.delete_key_groups(key_groups.end..base.state.key_groups.end)?;
-        store.flush_batch()?;
+        store.trim_key_groups(&base.state.key_groups, &key_groups)?;
         store.ingest_entries_as_ssts(&downloads, &key_groups)?;
         Ok(store)
+    }
+
+    fn insert_entries(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
+        for downloaded in downloads {
+            restore::visit_entries(downloaded, key_groups, &mut |key, value| self.put(key, value).map(|()| true))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the key groups below and above the wanted range.
+    fn trim_key_groups(&mut self, stored: &Range<u16>, wanted: &Range<u16>) -> Result<()> {
+        self.delete_key_groups(stored.start..wanted.start)?;
+        self.delete_key_groups(wanted.end..stored.end)?;
+        self.flush_batch()
     }
 
     /// Drops the files that hold only these key groups, and hides their entries in the other files.

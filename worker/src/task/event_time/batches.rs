@@ -24,6 +24,14 @@ struct TimeSummary {
     future_rows: u64,
 }
 
+impl TimeSummary {
+    /// The watermark that the oldest row alone would produce. None if even that row is too far in the future.
+    fn oldest_row_watermark(&self, delay_ms: i64) -> Option<i64> {
+        let batch_watermark = self.watermark?;
+        Some(self.oldest_ms?.saturating_sub(delay_ms).min(batch_watermark))
+    }
+}
+
 /// Must be called once per batch, because the evaluator keeps a running count of far-future rows.
 fn summarize_times(evaluator: &mut RowTimeEvaluator, times: &ArrayRef, now_ms: i64) -> TimeSummary {
     let (future_rows_before, _) = evaluator.future_row_count_and_first_time();
@@ -74,21 +82,15 @@ impl SourceEventTime {
             *watermark = watermark.saturating_sub(disorder_ms);
         }
 
-        let TimeSummary { watermark: mut batch_watermark, oldest_ms, future_rows } =
-            summarize_times(evaluator, &times, now_ms);
+        let mut summary = summarize_times(evaluator, &times, now_ms);
         let delay_ms = evaluator.watermark_delay_ms();
-        if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_row_ms, batch_watermark) {
-            *newest_ms = watermark.saturating_add(delay_ms).max(*newest_ms);
-        }
+        self.record_newest_row_time(&summary, delay_ms);
 
         // Emit the rows in one of the three ways.
         if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
-            recent_rows.record_batch(rows.num_rows() as u64, oldest_ms, now_ms);
-
+            recent_rows.record_batch(rows.num_rows() as u64, summary.oldest_ms, now_ms);
             let oldest_unread_ms = source.and_then(|source| source.oldest_unread_time_ms(partition));
-            let oldest_row_watermark = oldest_ms.map(|oldest_ms| oldest_ms.saturating_sub(delay_ms));
-            // Even the oldest row may be too far in the future. `batch_watermark` is then None, and so is the minimum.
-            batch_watermark = oldest_unread_ms.or(oldest_row_watermark.min(batch_watermark));
+            summary.watermark = oldest_unread_ms.or(summary.oldest_row_watermark(delay_ms));
             self.emissions.push(SourceEmission::Rows(rows));
         } else if is_lateness_per_partition {
             let remaining_rows = self.parked.park_late_rows(rows, &cuts)?;
@@ -99,15 +101,30 @@ impl SourceEventTime {
         }
         self.cuts = cuts;
 
-        Ok(match batch_watermark {
-            Some(watermark) => self.partitions.advance_watermark(partition, watermark.saturating_sub(disorder_ms)),
-            // A partition with only far-future rows may be marked idle. That must not happen in a pre-scanned input,
-            // where it would end the wait for the out-of-order rows.
-            None if future_rows > 0 && !self.needs_prescan() => {
-                self.partitions.record_future_rows(partition, future_rows)
-            }
-            None => WatermarkChange::None,
-        })
+        Ok(self.advance_partition_after_batch(partition, &summary, disorder_ms))
+    }
+
+    fn record_newest_row_time(&mut self, summary: &TimeSummary, delay_ms: i64) {
+        if let (Some(newest_ms), Some(watermark)) = (&mut self.newest_row_ms, summary.watermark) {
+            *newest_ms = watermark.saturating_add(delay_ms).max(*newest_ms);
+        }
+    }
+
+    fn advance_partition_after_batch(
+        &mut self,
+        partition: usize,
+        summary: &TimeSummary,
+        disorder_ms: i64,
+    ) -> WatermarkChange {
+        if let Some(watermark) = summary.watermark {
+            return self.partitions.advance_watermark(partition, watermark.saturating_sub(disorder_ms));
+        }
+        // A partition with only far-future rows may be marked idle. That must not happen in a pre-scanned input, where
+        // it would end the wait for the out-of-order rows.
+        if summary.future_rows == 0 || self.needs_prescan() {
+            return WatermarkChange::None;
+        }
+        self.partitions.record_future_rows(partition, summary.future_rows)
     }
 
     /// Each cut is the index of a row, and the watermark to which the partition advances before that row.

@@ -10,6 +10,7 @@
 
 mod batch_cuts;
 mod batches;
+mod checkpoint;
 mod future_timestamps;
 mod parked;
 mod partition_watermarks;
@@ -67,6 +68,28 @@ pub enum WatermarkPace {
     AtEnd,
 }
 
+impl WatermarkPace {
+    fn choose_for_source(
+        progress: WatermarkProgress,
+        window_ends: DownstreamWindowEnds,
+        reader: &mut dyn Source,
+    ) -> WatermarkPace {
+        if !reader.is_bounded() {
+            return WatermarkPace::ByRow(window_ends);
+        }
+
+        match progress {
+            WatermarkProgress::LookAhead if window_ends.needs_all_rows() => {
+                let is_fully_prescanned = reader.partition_times().is_some_and(|times| times.prescans_whole_input());
+                let recent_rows = if is_fully_prescanned { RECENT_ROWS_AFTER_PRESCAN } else { RECENT_ROWS };
+                WatermarkPace::LookAhead(RecentRowsWatermark::new(recent_rows))
+            }
+            WatermarkProgress::AtEnd => WatermarkPace::AtEnd,
+            _ => WatermarkPace::ByRow(window_ends),
+        }
+    }
+}
+
 /// Generates one source subtask's watermarks, and orders them with its rows.
 pub struct SourceEventTime {
     pace: WatermarkPace,
@@ -116,18 +139,8 @@ impl SourceEventTime {
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.is_bounded();
 
-        let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
-            WatermarkProgress::LookAhead if is_bounded && window_ends.needs_all_rows() => {
-                let is_fully_prescanned = reader.partition_times().is_some_and(|times| times.prescans_whole_input());
-                WatermarkPace::LookAhead(RecentRowsWatermark::new(if is_fully_prescanned {
-                    RECENT_ROWS_AFTER_PRESCAN
-                } else {
-                    RECENT_ROWS
-                }))
-            }
-            WatermarkProgress::AtEnd if is_bounded => WatermarkPace::AtEnd,
-            _ => WatermarkPace::ByRow(window_ends),
-        };
+        let progress = watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress);
+        let pace = WatermarkPace::choose_for_source(progress, window_ends, reader);
 
         let mut evaluator =
             watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
@@ -171,51 +184,6 @@ impl SourceEventTime {
     /// The watermark of each partition.
     pub fn partition_watermarks(&self) -> &[i64] {
         self.partitions.watermarks()
-    }
-
-    /// The greatest watermark of any partition, also from before a restart. None if a checkpoint need not store it.
-    pub fn greatest_watermark(&self) -> Option<i64> {
-        // The time of the newest row must survive a restart, so it is stored in the form of a watermark. The
-        // partitions' watermarks cannot always replace it: a source that stores them itself may end without reopening a
-        // partition, and those of a bounded source trail its rows.
-        let newest_ms =
-            self.newest_row_ms.filter(|ms| *ms > NO_ROW_YET && (self.source_stores_watermarks || self.is_bounded));
-        let newest_row_watermark = newest_ms
-            .zip(self.time_evaluator.as_ref())
-            .map(|(ms, evaluator)| ms.saturating_sub(evaluator.watermark_delay_ms()));
-
-        if self.source_stores_watermarks {
-            newest_row_watermark
-        } else {
-            self.partitions.greatest_watermark().max(newest_row_watermark)
-        }
-    }
-
-    /// Restores the value of [`SourceEventTime::greatest_watermark`].
-    pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest_watermark(if self.source_stores_watermarks { None } else { watermark });
-        self.restore_newest_time(watermark);
-    }
-
-    /// Records that partitions had watermarks before a restart, also if these are not restored.
-    pub fn record_restart(&mut self) {
-        self.partitions.has_forgotten_watermarks = true;
-    }
-
-    /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
-    pub fn restore_newest_time(&mut self, watermark: Option<i64>) {
-        let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
-        if let Some(newest_ms) = &mut self.newest_row_ms
-            && let Some(watermark) = watermark
-            && let Some(evaluator) = &self.time_evaluator
-        {
-            *newest_ms = watermark.saturating_add(evaluator.watermark_delay_ms()).max(*newest_ms);
-        }
-    }
-
-    /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
-    pub fn encode_position_with_parked_rows(&self, source_position: Vec<u8>) -> Result<Vec<u8>> {
-        self.parked.prepend_to_position(source_position)
     }
 
     /// How many rows had a time too far ahead to move the watermark, and the first such time in milliseconds.
@@ -312,14 +280,18 @@ impl SourceEventTime {
 
         self.emit_settled_if_due();
         if let Some(timeout_ms) = self.idle_timeout_ms {
-            loop {
-                match self.partitions.apply_idle_timeout(timeout_ms) {
-                    WatermarkChange::None => break,
-                    change => self.on_merged_watermark_change(change),
-                }
-            }
+            self.apply_idle_timeout(timeout_ms);
         }
         self.emissions.drain(..)
+    }
+
+    fn apply_idle_timeout(&mut self, timeout_ms: u64) {
+        loop {
+            match self.partitions.apply_idle_timeout(timeout_ms) {
+                WatermarkChange::None => break,
+                change => self.on_merged_watermark_change(change),
+            }
+        }
     }
 
     /// Must be called every few milliseconds.
@@ -409,17 +381,21 @@ impl SourceEventTime {
                     self.emit_watermark(watermark);
                 }
 
-                self.is_idle = true;
-                // With a duration, event time downstream continues by the clock. That needs an idle timeout: this
-                // source's own, or that of its senders.
-                let silent_ms = if self.idle_timeout_ms.is_some() {
-                    Some(self.partitions.waited_ms_since_last_rows())
-                } else {
-                    self.are_senders_idle.then_some(0)
-                };
-                self.emissions.push(SourceEmission::Idle(silent_ms));
+                self.emit_idle();
             }
         }
+    }
+
+    fn emit_idle(&mut self) {
+        self.is_idle = true;
+        // With a duration, event time downstream continues by the clock. That needs an idle timeout: this
+        // source's own, or that of its senders.
+        let silent_ms = if self.idle_timeout_ms.is_some() {
+            Some(self.partitions.waited_ms_since_last_rows())
+        } else {
+            self.are_senders_idle.then_some(0)
+        };
+        self.emissions.push(SourceEmission::Idle(silent_ms));
     }
 
     fn emit_watermark(&mut self, watermark: i64) {

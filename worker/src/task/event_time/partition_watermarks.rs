@@ -168,21 +168,28 @@ impl PartitionWatermarks {
                 continue;
             }
 
-            self.last_active_at[partition] = None;
-            // When all partitions are idle, the merger advances to the greatest watermark. Give the last one the
-            // watermark from before the restart, so that it counts too.
-            if let Some(restored) = self.restored_watermark
-                && !self.has_active_partition()
-            {
-                self.merger.open_channel_at(partition, restored.max(self.watermarks[partition]));
-            }
-
-            match self.merger.mark_channel_idle(partition) {
+            match self.time_out_partition(partition) {
                 WatermarkChange::None => {}
                 change => return change,
             }
         }
 
+        self.apply_source_idle_timeout(timeout_ms)
+    }
+
+    fn time_out_partition(&mut self, partition: usize) -> WatermarkChange {
+        self.last_active_at[partition] = None;
+        // When all partitions are idle, the merger advances to the greatest watermark. Give the last one the
+        // watermark from before the restart, so that it counts too.
+        if let Some(restored) = self.restored_watermark
+            && !self.has_active_partition()
+        {
+            self.merger.open_channel_at(partition, restored.max(self.watermarks[partition]));
+        }
+        self.merger.mark_channel_idle(partition)
+    }
+
+    fn apply_source_idle_timeout(&mut self, timeout_ms: u64) -> WatermarkChange {
         if self.has_active_partition() {
             self.all_idle_since = None;
             return WatermarkChange::None;

@@ -5,7 +5,7 @@
 //! and of *staged* files to upload. It is *confirmed* when its checkpoint completes. A *publisher* is an operator that
 //! commits in two phases like a sink, such as one that publishes trained models.
 
-use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics, update_sink_metrics};
+use super::{NodePhase, OperatorOrSink, TaskNode, error_to_task_exit, update_operator_metrics, update_sink_metrics};
 use crate::connector::{CommitPermit, PublishProgress};
 use crate::error::Result;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
@@ -63,11 +63,7 @@ impl TaskNode {
             self.unconfirmed_snapshots.push_back((epoch, staged.sequence));
         }
 
-        let watermark = match &self.body {
-            OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
-            OperatorOrSink::Sink(_) => None,
-        };
-        let watermark = watermark.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME));
+        let watermark = self.watermark_to_checkpoint();
         Ok(SubtaskSnapshot {
             subtask: self.subtask,
             blob,
@@ -75,6 +71,11 @@ impl TaskNode {
             state_summary: self.summarize_state(),
             watermark,
         })
+    }
+
+    fn watermark_to_checkpoint(&self) -> Option<i64> {
+        let OperatorOrSink::Operator(operator) = &self.body else { return None };
+        operator.snapshot_watermark().filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME))
     }
 
     fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
@@ -124,7 +125,7 @@ impl TaskNode {
         }
 
         let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
-        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
+        sink.commit(&CommitPermit::for_recorded(epoch)).map_err(|e| error_to_task_exit(self.subtask, &self.name, e))?;
         self.epoch_to_commit = self.epoch_to_commit.max(Some(epoch));
         update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
         Ok(())
@@ -134,26 +135,32 @@ impl TaskNode {
     /// returned once.
     pub fn take_committed_epoch(&mut self) -> TaskResult<Option<Epoch>> {
         let Some(awaited_epoch) = self.epoch_to_commit else { return Ok(None) };
-        let progress = match &mut self.body {
-            OperatorOrSink::Sink(sink) => {
-                let progress = sink.poll_publish_progress();
-                // Update the sink's metrics here, because it may write its last rows long after its input has ended.
-                update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
-                progress
-            }
-            OperatorOrSink::Operator(operator) => match operator.checkpoint_publisher() {
-                Some(publisher) => {
-                    publisher.poll_publish_progress().inspect(|_| operator.report_metrics(&self.outputs.metrics))
-                }
-                None => return Ok(None),
-            },
-        };
+        let Some(progress) = self.poll_publish_progress() else { return Ok(None) };
 
-        match progress.map_err(|e| exit_with_failure(self.subtask, &self.name, e))? {
+        match progress.map_err(|e| error_to_task_exit(self.subtask, &self.name, e))? {
             PublishProgress::UpTo(epoch) if epoch < awaited_epoch => Ok(None),
             PublishProgress::UpTo(_) | PublishProgress::All => {
                 self.end_outputs_if_drained(awaited_epoch)?;
                 Ok(self.epoch_to_commit.take())
+            }
+        }
+    }
+
+    /// None if the node is neither a sink nor a publisher.
+    fn poll_publish_progress(&mut self) -> Option<Result<PublishProgress>> {
+        match &mut self.body {
+            OperatorOrSink::Sink(sink) => {
+                let progress = sink.poll_publish_progress();
+                // Update the sink's metrics here, because it may write its last rows long after its input has ended.
+                update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
+                Some(progress)
+            }
+            OperatorOrSink::Operator(operator) => {
+                let progress = operator.checkpoint_publisher()?.poll_publish_progress();
+                if progress.is_ok() {
+                    operator.report_metrics(&self.outputs.metrics);
+                }
+                Some(progress)
             }
         }
     }

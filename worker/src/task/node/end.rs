@@ -4,40 +4,48 @@
 //! Most nodes end their outputs at once. A sink that emits its rejected rows to an error table is first *draining*: it
 //! may reject rows until it has committed them all (see [`DeferredEnd`]).
 
-use super::{NodePhase, OperatorOrSink, TaskNode, exit_with_failure, update_operator_metrics};
+use super::{NodePhase, OperatorOrSink, TaskNode, error_to_task_exit, update_operator_metrics};
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::task::deferred_end::DeferredEnd;
 use crate::task::{SubtaskSnapshot, TaskResult};
 use ef_proto::ids::Epoch;
-use std::sync::atomic::Ordering;
 
 impl TaskNode {
     pub fn on_all_inputs_ended(&mut self, now_ms: i64) -> TaskResult {
+        self.outputs.now_ms = now_ms;
+        self.is_input_complete = self.input_watermark() == END_OF_TIME;
+        match self.body {
+            OperatorOrSink::Operator(_) => self.finish_operator(now_ms),
+            OperatorOrSink::Sink(_) => self.finish_sink(now_ms),
+        }
+    }
+
+    fn finish_operator(&mut self, now_ms: i64) -> TaskResult {
         // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
         self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
         self.call_operator(now_ms, |operator, context| operator.on_end(context))?;
+
         if let OperatorOrSink::Operator(operator) = &self.body {
             update_operator_metrics(operator.as_ref(), &self.outputs.metrics);
             operator.report_metrics(&self.outputs.metrics);
         }
+        self.end_outputs()
+    }
 
-        self.is_input_complete = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed) == END_OF_TIME;
-        if let OperatorOrSink::Sink(sink) = &mut self.body {
-            if self.is_input_complete {
-                sink.on_input_end().map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
-            } else {
-                sink.on_job_stop();
-            }
-            sink.on_clock(now_ms).map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
+    fn finish_sink(&mut self, now_ms: i64) -> TaskResult {
+        let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
+        if self.is_input_complete {
+            sink.on_input_end().map_err(|e| error_to_task_exit(self.subtask, &self.name, e))?;
+        } else {
+            sink.on_job_stop();
         }
+        sink.on_clock(now_ms).map_err(|e| error_to_task_exit(self.subtask, &self.name, e))?;
 
         if self.has_error_table() {
             self.phase = NodePhase::Draining(DeferredEnd::default());
             return Ok(());
         }
-
-        self.phase = NodePhase::Ended { reported: false };
-        self.outputs.send_end()
+        self.end_outputs()
     }
 
     /// Ends a sink's error output if `published_epoch` is a checkpoint that covers all of the sink's rows.
@@ -50,6 +58,10 @@ impl TaskNode {
         if self.is_input_complete {
             self.outputs.send_watermark(END_OF_TIME)?;
         }
+        self.end_outputs()
+    }
+
+    fn end_outputs(&mut self) -> TaskResult {
         self.phase = NodePhase::Ended { reported: false };
         self.outputs.send_end()
     }
@@ -76,9 +88,10 @@ impl TaskNode {
 
     /// Returns true once, after the node has ended its outputs.
     pub fn take_unreported_end(&mut self) -> bool {
-        match &mut self.phase {
-            NodePhase::Ended { reported } => !std::mem::replace(reported, true),
-            NodePhase::Reading | NodePhase::Draining(_) => false,
+        let is_unreported = matches!(self.phase, NodePhase::Ended { reported: false });
+        if is_unreported {
+            self.phase = NodePhase::Ended { reported: true };
         }
+        is_unreported
     }
 }

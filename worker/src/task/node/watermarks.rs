@@ -1,7 +1,7 @@
 //! Passes watermarks and the idle status through one operator or sink (a node), and then downstream.
 //!
 //! Between nodes, watermark 1000 means that a row at 1000 is still on time. Operators use Flink's convention and get
-//! 999. The node's current input watermark is stored in its metrics, as `watermark_ms`.
+//! 999.
 //!
 //! An input is *caught up* when its sources have no more rows for now. It is *idle* when it no longer holds back the
 //! watermark; event time may then continue by the processing clock (see [`crate::task::IdleRelease`]).
@@ -18,19 +18,35 @@ impl TaskNode {
             operator.announce_next_watermark(watermark);
         }
 
-        // An operator that generates rows for gaps in time gets a large jump in steps, so that its rows need not be
-        // buffered downstream. Adding 1 converts its next step from the operators' convention. Each step must lie
-        // strictly between the previous one and `watermark`.
-        let mut applied_watermark = NO_WATERMARK;
-        while let OperatorOrSink::Operator(operator) = &self.body
-            && watermark != END_OF_TIME
-            && let Some(intermediate_watermark) = operator.next_watermark_step().map(|stop| stop.saturating_add(1))
-            && (applied_watermark + 1..watermark).contains(&intermediate_watermark)
-        {
-            applied_watermark = intermediate_watermark;
-            self.apply_watermark(intermediate_watermark, now_ms)?;
+        if watermark != END_OF_TIME {
+            self.apply_watermark_steps_before(watermark, now_ms)?;
         }
         self.apply_watermark(watermark, now_ms)
+    }
+
+    /// The last watermark from the input. It is stored in the metrics, where other threads read it too.
+    pub(super) fn input_watermark(&self) -> i64 {
+        self.outputs.metrics.watermark_ms.load(Ordering::Relaxed)
+    }
+
+    /// An operator that generates rows for gaps in time gets a large jump in steps, so that its rows need not be
+    /// buffered downstream.
+    fn apply_watermark_steps_before(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        let mut previous_step = NO_WATERMARK;
+        while let Some(step) = self.next_watermark_step() {
+            if step <= previous_step || step >= watermark {
+                break;
+            }
+            self.apply_watermark(step, now_ms)?;
+            previous_step = step;
+        }
+        Ok(())
+    }
+
+    fn next_watermark_step(&self) -> Option<i64> {
+        let OperatorOrSink::Operator(operator) = &self.body else { return None };
+        // Adding 1 converts from the operators' convention.
+        Some(operator.next_watermark_step()?.saturating_add(1))
     }
 
     fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
@@ -41,16 +57,9 @@ impl TaskNode {
             operator.on_watermark(to_operator_watermark(watermark), context)
         })?;
 
-        // The final watermark does not show where the data ended, which operators that fill gaps must know. So the time
-        // of the newest result is sent before it, unless an earlier watermark has reached that time.
         let previous_watermark = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
-        if let OperatorOrSink::Operator(operator) = &self.body
-            && watermark == END_OF_TIME
-            && self.announces_newest_result
-            && let Some(newest_ms) = operator.newest_result_ms(previous_watermark)
-            && newest_ms > self.compute_output_watermark(previous_watermark)
-        {
-            self.outputs.send_watermark(newest_ms)?;
+        if watermark == END_OF_TIME && self.announces_newest_result {
+            self.send_newest_result_time(previous_watermark)?;
         }
 
         match &mut self.body {
@@ -62,6 +71,17 @@ impl TaskNode {
             return Ok(());
         }
         self.outputs.send_watermark(self.compute_output_watermark(watermark))
+    }
+
+    /// The final watermark does not show where the data ended, which operators that fill gaps must know. So the time
+    /// of the newest result is sent before it, unless an earlier watermark has reached that time.
+    fn send_newest_result_time(&mut self, previous_watermark: i64) -> TaskResult {
+        let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
+        let Some(newest_ms) = operator.newest_result_ms(previous_watermark) else { return Ok(()) };
+        if newest_ms > self.compute_output_watermark(previous_watermark) {
+            self.outputs.send_watermark(newest_ms)?;
+        }
+        Ok(())
     }
 
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
@@ -90,21 +110,7 @@ impl TaskNode {
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
     /// this one. `silent_ms` is how long the input has had no rows, or None if event time must not follow the clock.
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
-        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
-        self.call_operator(now_ms, |operator, context| {
-            if !matches!(watermark, NO_WATERMARK | END_OF_TIME) {
-                operator.on_input_caught_up(watermark, context)?;
-            }
-            operator.on_input_idle(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
-
-            // After a long idle timeout, results may be due at once. Emit them before the idle status, which lets event
-            // time downstream advance past them.
-            if silent_ms.is_some() && operator.needs_clock_ticks() {
-                operator.on_clock(context)?;
-            }
-            // There is no barrier here, but this call flushes the operator's pending output.
-            operator.before_barrier(context)
-        })?;
+        self.flush_operator_before_idle(silent_ms, now_ms)?;
 
         if let Some(release) = &mut self.idle_release
             && let Some(silent_ms) = silent_ms
@@ -119,16 +125,38 @@ impl TaskNode {
         self.outputs.send_idle(silent_ms)
     }
 
+    fn flush_operator_before_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
+        let watermark = self.input_watermark();
+        self.call_operator(now_ms, |operator, context| {
+            if !matches!(watermark, NO_WATERMARK | END_OF_TIME) {
+                operator.on_input_caught_up(watermark, context)?;
+            }
+            operator.on_input_idle(silent_ms.map(|silent| context.now_ms.saturating_sub_unsigned(silent)));
+
+            // After a long idle timeout, results may be due at once. Emit them before the idle status, which lets event
+            // time downstream advance past them.
+            if silent_ms.is_some() && operator.needs_clock_ticks() {
+                operator.on_clock(context)?;
+            }
+            // There is no barrier here, but this call flushes the operator's pending output.
+            operator.before_barrier(context)
+        })
+    }
+
     /// While the input is idle, emits the buffered rows that the extrapolated event time has reached. Then forwards the
     /// watermark of any windows that have fired, and the idle status once it need not wait for more rows.
     pub(super) fn release_rows_while_idle(&mut self, now_ms: i64) -> TaskResult {
-        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
+        let watermark = self.input_watermark();
         if let Some(time) = self.idle_release.and_then(|release| release.extrapolate_event_time(watermark, now_ms)) {
             self.call_operator(now_ms, |operator, context| {
                 operator.on_input_caught_up(to_operator_watermark(time), context)
             })?;
         }
 
+        self.forward_idle_progress(watermark, now_ms)
+    }
+
+    fn forward_idle_progress(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         let Some(release) = &mut self.idle_release else { return Ok(()) };
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
         let has_watermark_advanced = operator

@@ -11,7 +11,7 @@ use crate::metrics::end_checkpoint_phase;
 use crate::task::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
 use crate::task::control::{apply_control_message, send_to_agent};
 use crate::task::driver::TaskInput;
-use crate::task::node::exit_with_failure;
+use crate::task::node::error_to_task_exit;
 use crate::task::outputs::OperatorOutputs;
 use crate::task::position_file::move_position_to_file;
 use crate::task::{
@@ -71,18 +71,18 @@ impl SourceTask {
         step_finished_task(input, &mut state.checkpoints, &mut |event| match event {
             FinishedTaskEvent::Control(message) => {
                 if let TaskControlMessage::Complete(epoch) = message {
-                    source.on_checkpoint_complete(epoch).map_err(|e| exit_with_failure(subtask, name, e))?;
+                    source.on_checkpoint_complete(epoch).map_err(|e| error_to_task_exit(subtask, name, e))?;
                 }
                 forward_control_message(outputs, &message, events)
             }
-            FinishedTaskEvent::Failed(error) => Err(exit_with_failure(subtask, name, error)),
+            FinishedTaskEvent::Failed(error) => Err(error_to_task_exit(subtask, name, error)),
             FinishedTaskEvent::Clock => {
                 outputs.visit_downstream_nodes(&mut |node| tick_after_input_end(node, now_ms, events))
             }
             FinishedTaskEvent::Snapshot(barrier) => {
                 let epoch = barrier.epoch;
                 let source_snapshot = snapshot_source(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
-                let mut snapshots = vec![source_snapshot.map_err(|e| exit_with_failure(subtask, name, e))?];
+                let mut snapshots = vec![source_snapshot.map_err(|e| error_to_task_exit(subtask, name, e))?];
                 outputs
                     .visit_child_nodes(&mut |node| node.snapshot_after_input_end(barrier, now_ms, &mut snapshots))?;
                 send_to_agent(events, TaskToAgentEvent::Snapshot { epoch, nodes: snapshots })

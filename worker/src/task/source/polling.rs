@@ -4,7 +4,7 @@ use super::{SourceLoopStep, SourceTask, elapsed_ms};
 use crate::connector::sync::lock;
 use crate::connector::{PollResult, SourceBatch};
 use crate::expr::EvalContext;
-use crate::task::node::{add_operator_name, exit_with_failure};
+use crate::task::node::{add_operator_name, error_to_task_exit};
 use crate::task::{OperatorOrSink, TaskResult};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -24,37 +24,12 @@ impl SourceTask {
         }
 
         let polled = self.source.poll(self.event_time.partition_watermarks());
-        for notice in self.source.take_notices() {
-            if self.outputs.metrics.record_notice_if_new(&notice) {
-                tracing::info!("{}: {}: {}", self.name, notice.location, notice.message);
-            }
-        }
+        self.log_new_notices();
 
         let mut polled = polled.map_err(|e| self.exit_for_error(e))?;
-        let rows = match &mut polled {
-            PollResult::Batch(batch) => self.count_and_project_batch(batch, now_ms)?,
-            _ => None,
-        };
-
-        let partition_times = self.source.partition_times().map(|times| &*times);
-        let emissions = self
-            .event_time
-            .on_poll_result(&polled, rows, partition_times, now_ms)
-            .map_err(|e| exit_with_failure(self.subtask, &self.name, e))?;
-        self.outputs
-            .send_source_emissions(emissions)
-            .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
-
-        // Publish how many rows were too far in the future to advance the watermark.
-        if let (future_rows, Some(first_ms)) = self.event_time.future_row_count_and_first_time() {
-            self.outputs.metrics.set(Counter::AheadRows, future_rows);
-            self.outputs.metrics.first_future_time_ms.store(first_ms, Ordering::Relaxed);
-        }
-        // Only in tests that inject a bug: remember the position, so that a restart fails to rewind.
-        if let Some((positions, job)) = &self.skip_replay_bug {
-            let position = self.source.position().map_err(|e| self.exit_for_error(e))?;
-            lock(positions).insert((job.clone(), self.subtask), position);
-        }
+        self.emit_poll_result(&mut polled, now_ms)?;
+        self.update_future_row_metrics();
+        self.remember_position_for_injected_bug()?;
 
         Ok(match polled {
             PollResult::Wait(wait_ms) => {
@@ -64,6 +39,45 @@ impl SourceTask {
             PollResult::End => SourceLoopStep::Ended,
             _ => SourceLoopStep::Continue,
         })
+    }
+
+    fn log_new_notices(&mut self) {
+        for notice in self.source.take_notices() {
+            if self.outputs.metrics.record_notice_if_new(&notice) {
+                tracing::info!("{}: {}: {}", self.name, notice.location, notice.message);
+            }
+        }
+    }
+
+    fn emit_poll_result(&mut self, polled: &mut PollResult, now_ms: i64) -> TaskResult {
+        let rows = match polled {
+            PollResult::Batch(batch) => self.count_and_project_batch(batch, now_ms)?,
+            _ => None,
+        };
+
+        let partition_times = self.source.partition_times().map(|times| &*times);
+        let emissions = self
+            .event_time
+            .on_poll_result(polled, rows, partition_times, now_ms)
+            .map_err(|e| error_to_task_exit(self.subtask, &self.name, e))?;
+        self.outputs.send_source_emissions(emissions).map_err(|exit| add_operator_name(self.subtask, &self.name, exit))
+    }
+
+    /// Publishes how many rows were too far in the future to advance the watermark.
+    fn update_future_row_metrics(&self) {
+        if let (future_rows, Some(first_ms)) = self.event_time.future_row_count_and_first_time() {
+            self.outputs.metrics.set(Counter::AheadRows, future_rows);
+            self.outputs.metrics.first_future_time_ms.store(first_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Only in tests that inject a bug: remember the position, so that a restart fails to rewind.
+    fn remember_position_for_injected_bug(&mut self) -> TaskResult {
+        if let Some((positions, job)) = &self.skip_replay_bug {
+            let position = self.source.position().map_err(|e| self.exit_for_error(e))?;
+            lock(positions).insert((job.clone(), self.subtask), position);
+        }
+        Ok(())
     }
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
@@ -79,6 +93,14 @@ impl SourceTask {
 
         #[cfg(all(feature = "failpoints", feature = "program"))]
         crate::faults::delay_rows(batch.batch.num_rows());
+        self.update_batch_metrics(batch);
+        if let Some(errors) = batch.errors.take() {
+            self.emit_undecodable_rows(errors)?;
+        }
+        self.projection.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
+    }
+
+    fn update_batch_metrics(&self, batch: &mut SourceBatch) {
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
         metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);
@@ -86,15 +108,14 @@ impl SourceTask {
         if let Some(first) = batch.field_error.take() {
             metrics.field_error.get_or_init(|| first);
         }
+    }
 
-        if let Some(errors) = batch.errors.take() {
-            metrics.add(Counter::BadRows, errors.num_rows() as u64);
-            metrics.first_error.get_or_init(|| describe_first_error(&errors));
-            self.outputs
-                .send_batch(EdgeOutput::Errors, errors)
-                .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))?;
-        }
-        self.projection.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.exit_for_error(e))
+    fn emit_undecodable_rows(&mut self, errors: RecordBatch) -> TaskResult {
+        self.outputs.metrics.add(Counter::BadRows, errors.num_rows() as u64);
+        self.outputs.metrics.first_error.get_or_init(|| describe_first_error(&errors));
+        self.outputs
+            .send_batch(EdgeOutput::Errors, errors)
+            .map_err(|exit| add_operator_name(self.subtask, &self.name, exit))
     }
 
     /// Passes the range of the input (span) that the batch was read from to the chained sinks that send it to the

@@ -1,0 +1,55 @@
+//! Defers a source's checkpoints and stop requests until it has read the existing rows of a broadcast table.
+//!
+//! A *broadcast table* is the small side of a broadcast join. The join waits for that table until the first barrier.
+
+use super::SourceTask;
+use crate::task::control::send_to_agent;
+use crate::task::{TaskResult, TaskToAgentEvent};
+
+impl SourceTask {
+    pub(super) fn must_defer_checkpoint_and_stop(&self) -> bool {
+        if self.state.is_exhausted {
+            return false;
+        }
+        self.defers_checkpoints || self.table_load.is_some()
+    }
+
+    /// Checks whether the existing rows of an unbounded broadcast table are read. If so, starts or requests a
+    /// checkpoint, whose barrier ends the join's wait for the table.
+    pub(super) fn advance_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {
+        if !self.is_connected() {
+            return self.pause_broadcast_table_load(now_ms);
+        }
+        let Some(load) = &mut self.table_load else { return Ok(()) };
+        if !load.advance_clock_and_check_loaded(now_ms) {
+            return Ok(());
+        }
+
+        self.table_load = None;
+        match self.state.deferred_trigger.take() {
+            Some(trigger) => self.handle_control_message(trigger)?,
+            None => send_to_agent(&self.events, TaskToAgentEvent::CheckpointWanted)?,
+        }
+        self.resend_deferred_stop();
+        Ok(())
+    }
+
+    fn pause_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {
+        // The silence of a disconnected source does not mean that all rows are read.
+        if let Some(load) = &mut self.table_load {
+            load.skip_elapsed_time(now_ms);
+        }
+        if self.state.deferred_stop.is_some() && self.is_stalled() {
+            let reason = "the job is being stopped, and this broadcast table could never be read";
+            return Err(self.exit_for_error(crate::error::Error::invalid(reason)));
+        }
+        Ok(())
+    }
+
+    /// Puts a deferred stop request back into the task's own queue, for a later step.
+    pub(super) fn resend_deferred_stop(&mut self) {
+        if let Some(stop) = self.state.deferred_stop.take() {
+            self.gate.sender(0).send_control(stop);
+        }
+    }
+}
