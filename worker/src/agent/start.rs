@@ -88,10 +88,8 @@ impl WorkerStartFlags {
             self.load_and_watch_certificate(files)?
         } else {
             let clocks = create_renewal_clocks(clock);
-            // Join if the worker has no certificate yet, or the token is new. With a token that a pool of workers
-            // shares, join at each start, because the worker may have been deleted when the pool shrank.
             if let Some(token) = token
-                && (!identity.is_member() || token.id != identity.token || token.is_shared())
+                && must_join_cluster(&identity, &token)
             {
                 self.join_cluster(&data_dir, &directory, &mut identity, &urls, &token, &clocks).await?;
             } else if identity.coordinator != urls {
@@ -251,6 +249,15 @@ fn create_renewal_clocks(clock: &Arc<ForwardOnlyClock>) -> RenewalClocks {
         wall: Arc::new(move || wall_clock.wall_ms().max(0) as u64),
         steady: Arc::new(move || steady_clock.steady_ms()),
     }
+}
+
+fn must_join_cluster(identity: &StoredIdentity, token: &AccessToken) -> bool {
+    // A worker of a pool joins at each start, because it may have been deleted when the pool shrank.
+    if token.is_shared() {
+        return true;
+    }
+    let has_joined_with_token = identity.is_member() && token.id == identity.token;
+    !has_joined_with_token
 }
 
 /// Returns this machine's local address on the route to the coordinator. No packet is sent.

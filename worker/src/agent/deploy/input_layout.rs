@@ -123,28 +123,37 @@ fn choose_broadcast_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
         return TableEnd::Silence;
     }
 
-    // Add everything upstream of the table. The operators are in topological order, so one backward pass suffices.
+    add_upstream_operators(plan, &mut table_side);
+    if can_other_consumer_block_table(plan, table_side) { TableEnd::SharedEnd } else { TableEnd::End }
+}
+
+fn add_upstream_operators(plan: &Plan, table_side: &mut Vec<OperatorId>) {
+    // The operators are in topological order, so one backward pass suffices.
     for op in plan.operators.iter().rev() {
         if table_side.contains(&op.id) {
             table_side.extend(plan.inputs_of(op.id).map(|edge| edge.from));
         }
     }
+}
 
+fn can_other_consumer_block_table(plan: &Plan, mut table_side: Vec<OperatorId>) -> bool {
     // Look for another consumer of these operators that could backpressure them while the join waits. One that reads
     // only from them, such as a sink for bad rows, cannot, but its own consumers must be checked in turn.
     for op in &plan.operators {
-        if !plan.inputs_of(op.id).any(|edge| table_side.contains(&edge.from) && !is_broadcast_table_edge(plan, edge)) {
+        let is_consumer =
+            plan.inputs_of(op.id).any(|edge| table_side.contains(&edge.from) && !is_broadcast_table_edge(plan, edge));
+        if !is_consumer {
             continue;
         }
 
         let waits_for_a_table = op.kind.shared_input().is_some() && !table_side.contains(&op.id);
         let has_other_input = plan.inputs_of(op.id).any(|edge| !table_side.contains(&edge.from));
         if waits_for_a_table || has_other_input {
-            return TableEnd::SharedEnd;
+            return true;
         }
         table_side.push(op.id);
     }
-    TableEnd::End
+    false
 }
 
 /// Walks upstream from an operator, and collects the unbounded sources whose watermarks reach it.

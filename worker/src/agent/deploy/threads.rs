@@ -75,13 +75,21 @@ impl TaskBuilder<'_> {
 }
 
 fn withhold_message_if_private(error: &mut Error, operator: OperatorId, private_operators: &[OperatorId]) {
-    // A panic (an internal error) is attributed to the task's first operator, so any private one may have caused it.
-    let is_private =
-        private_operators.contains(&operator) || error.code == ErrorCode::Internal && !private_operators.is_empty();
-    // The message about a full disk quotes no rows.
-    if Feature::Site.is_built() && is_private && error.kind != Some(ErrorKind::DiskFull) {
+    if Feature::Site.is_built() && is_error_private(error, operator, private_operators) {
         WithheldMessages::new(&operator.to_string()).replace_message(&mut error.message);
     }
+}
+
+fn is_error_private(error: &Error, operator: OperatorId, private_operators: &[OperatorId]) -> bool {
+    // The message about a full disk quotes no rows.
+    if error.kind == Some(ErrorKind::DiskFull) {
+        return false;
+    }
+    // A panic (an internal error) is attributed to the task's first operator, so any private one may have caused it.
+    if error.code == ErrorCode::Internal {
+        return !private_operators.is_empty();
+    }
+    private_operators.contains(&operator)
 }
 
 /// Converts a task's panic, which is a bug in EdgeFlow, to an error that fails the job.
