@@ -53,6 +53,32 @@ impl PerRowArrayAggregateOperator {
         })
     }
 
+    /// Returns accumulators with one group for each row of `array`.
+    fn aggregate_items(&mut self, array: &ArrayRef, outer: &[ArrayRef], now_ms: i64) -> Result<GroupAccumulators> {
+        let elements = UnnestElements::from_list_or_map(array)?;
+
+        let items = list_item_positions(array, &elements);
+
+        let retracting = false;
+        let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, retracting)?;
+        accumulators.resize(array.len());
+
+        // Each item gets a copy of its row's values, so only some items are built at a time.
+        let widest_bytes = estimate_row_bytes(outer, array.len()).into_iter().fold(1, usize::max);
+        for chunk in items.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
+            let item_rows = self.build_item_rows(outer, &elements, chunk)?;
+            // The subquery's WHERE clause may reject all of these items.
+            let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(now_ms))? else { continue };
+
+            let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
+            let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
+            // Order-dependent aggregates, such as FIRST_VALUE, see the items in array order.
+            let first_sequence = u64::from(chunk[0].element);
+            accumulators.update(&groups, arguments.columns(), None, first_sequence, RowSelection::All(groups.len()))?;
+        }
+        Ok(accumulators)
+    }
+
     /// Builds one row per item: the input row's `outer` columns, the element, its number if planned, and the row index.
     fn build_item_rows(
         &self,
@@ -82,35 +108,20 @@ impl StreamOperator for PerRowArrayAggregateOperator {
         let array_column = self.plan.array_column(batch.num_columns());
         let array = batch.column(array_column);
         let outer = &batch.columns()[forwarded_columns..array_column];
-        let elements = UnnestElements::from_list_or_map(array)?;
-
-        let mut items = Vec::new();
-        for row in (0..batch.num_rows()).filter(|row| array.is_valid(*row)) {
-            let row_elements = elements.offsets[row]..elements.offsets[row + 1];
-            items.extend(row_elements.map(|element| ItemPosition { row: row as u32, element: element as u32 }));
-        }
-
-        let retracting = false;
-        let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, retracting)?;
-        accumulators.resize(batch.num_rows());
-
-        // Each item gets a copy of its row's values, so only some items are built at a time.
-        let widest_bytes = estimate_row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
-        for chunk in items.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
-            let item_rows = self.build_item_rows(outer, &elements, chunk)?;
-            // The subquery's WHERE clause may reject all of these items.
-            let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(context.now_ms))? else { continue };
-
-            let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
-            let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
-            // Order-dependent aggregates, such as FIRST_VALUE, see the items in array order.
-            let first_sequence = u64::from(chunk[0].element);
-            accumulators.update(&groups, arguments.columns(), None, first_sequence, RowSelection::All(groups.len()))?;
-        }
+        let accumulators = self.aggregate_items(array, outer, context.now_ms)?;
 
         let mut columns = batch.columns()[..forwarded_columns].to_vec();
         columns.extend(accumulators.build_results(&Vec::from_iter(0..batch.num_rows() as u32))?);
         columns.extend_from_slice(&batch.columns()[array_column + 1..]);
         context.emit(&self.output, columns, FAILURE_MESSAGE)
     }
+}
+
+fn list_item_positions(array: &ArrayRef, elements: &UnnestElements) -> Vec<ItemPosition> {
+    let mut items = Vec::new();
+    for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
+        let row_elements = elements.offsets[row]..elements.offsets[row + 1];
+        items.extend(row_elements.map(|element| ItemPosition { row: row as u32, element: element as u32 }));
+    }
+    items
 }

@@ -98,6 +98,21 @@ impl GroupAggregateOperator {
         })
     }
 
+    /// Sets `groups` to the group of each row.
+    fn find_or_load_groups(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        // Advance the TTL clock first: looking up the keys checks whether they have expired, and rows can arrive before
+        // the first clock tick.
+        self.state.advance_ttl_clock(context.now_ms);
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.state.find_or_load_slots_into(
+            &keys,
+            RowSelection::All(batch.num_rows()),
+            &mut self.groups,
+            context.store,
+        )?;
+        Ok(())
+    }
+
     /// Sets `touched_groups` to the batch's groups, each listed once.
     fn collect_touched_groups(&mut self) {
         if self.last_batch_by_group.len() < self.state.keys().slot_bound() {
@@ -178,20 +193,18 @@ impl GroupAggregateOperator {
         has_changed
     }
 
-    /// Decides what each touched group emits. Groups that still have rows are marked as changed in the state, and the
-    /// others are appended to `empty_groups`.
-    fn build_changelog(&mut self, has_changed: &[bool], empty_groups: &mut Vec<u32>) -> Changelog {
+    /// Decides what each touched group emits. The state must not have been marked as changed by this batch yet.
+    fn build_changelog(&self, has_changed: &[bool]) -> Changelog {
         let mut changelog = Changelog::default();
         let mut old_index = 0u32;
 
         for (group, key_index) in self.touched_groups.iter().zip(0u32..) {
             // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
             let was_emitted = self.state.has_value(*group);
-            let has_rows = !self.plan.retracting || self.state.values.row_counts[*group as usize] > 0;
             // The new results follow the old ones, of which there is one per entry of `has_changed`.
             let new_index = has_changed.len() as u32 + key_index;
 
-            match (was_emitted, has_rows) {
+            match (was_emitted, self.has_rows(*group)) {
                 (false, true) => changelog.push(RowKind::Insert, key_index, new_index),
                 (true, true) if has_changed[old_index as usize] => {
                     changelog.push(RowKind::UpdateBefore, key_index, old_index);
@@ -204,13 +217,27 @@ impl GroupAggregateOperator {
             }
 
             old_index += u32::from(was_emitted);
-            if has_rows {
-                self.state.mark_changed(*group);
-            } else {
-                empty_groups.push(*group);
-            }
         }
         changelog
+    }
+
+    /// Marks the touched groups that still have rows as changed in the state, and returns the others.
+    fn mark_changed_and_list_empty_groups(&mut self) -> Vec<u32> {
+        let mut empty_groups = Vec::new();
+        for &group in &self.touched_groups {
+            if self.has_rows(group) {
+                self.state.mark_changed(group);
+            } else {
+                empty_groups.push(group);
+            }
+        }
+        empty_groups
+    }
+
+    /// Only retractions can empty a group, so rows are not counted without them.
+    #[inline]
+    fn has_rows(&self, group: u32) -> bool {
+        !self.plan.retracting || self.state.values.row_counts[group as usize] > 0
     }
 
     /// Builds the keys, results and row kinds of the changelog. With `inserts_every_group`, it has exactly one insert
@@ -249,16 +276,7 @@ impl StreamOperator for GroupAggregateOperator {
             return Ok(());
         }
 
-        // Advance the TTL clock first: looking up the keys checks whether they have expired, and rows can arrive before
-        // the first clock tick.
-        self.state.advance_ttl_clock(context.now_ms);
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.state.find_or_load_slots_into(
-            &keys,
-            RowSelection::All(batch.num_rows()),
-            &mut self.groups,
-            context.store,
-        )?;
+        self.find_or_load_groups(&batch, context)?;
         self.collect_touched_groups();
 
         let existing_groups: Vec<u32> =
@@ -270,8 +288,8 @@ impl StreamOperator for GroupAggregateOperator {
             self.state.values.accumulators.build_results_for_percentiles(&self.touched_groups, &self.fractions)?;
 
         let has_changed = self.detect_changed_results(existing_groups.len(), &old_results, &new_results);
-        let mut empty_groups = Vec::new();
-        let changelog = self.build_changelog(&has_changed, &mut empty_groups);
+        let changelog = self.build_changelog(&has_changed);
+        let empty_groups = self.mark_changed_and_list_empty_groups();
         if !changelog.kinds.is_empty() {
             let inserts_every_group = existing_groups.is_empty() && empty_groups.is_empty();
             let columns = self.build_output_columns(changelog, &old_results, new_results, inserts_every_group)?;

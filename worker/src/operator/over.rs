@@ -8,6 +8,7 @@
 mod by_value;
 mod fire;
 mod frames;
+mod results;
 mod retention;
 mod stored;
 #[cfg(test)]
@@ -93,6 +94,25 @@ impl OverWindowOperator {
         })
     }
 
+    /// Reads each row's time. Rows that have none, or are late for all keys, are counted and left out.
+    fn drop_untimely_rows(&mut self, batch: RecordBatch) -> Result<TimedBatch> {
+        let mut times = Vec::new();
+        match self.plan.time {
+            TimeDomain::Event { column } => read_timestamps_as_ms(batch.column(column), &mut times)?,
+            TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
+        }
+
+        let mut timely_rows = Vec::with_capacity(times.len());
+        for (row, time) in times.iter().enumerate() {
+            match time {
+                None => self.untimely.null_time_rows += 1,
+                Some(time) if self.is_late_for_all_keys(*time) => self.untimely.count_late(1, *time, self.watermark),
+                Some(time) => timely_rows.push((*time, row as u32)),
+            }
+        }
+        Ok(TimedBatch { batch, rows: timely_rows })
+    }
+
     /// Whether a row with this time is late regardless of its key.
     fn is_late_for_all_keys(&self, time_ms: i64) -> bool {
         match self.plan.time {
@@ -158,33 +178,23 @@ impl StreamOperator for OverWindowOperator {
         }
 
         self.advance_processing_time(context.now_ms);
-        let mut times = Vec::new();
-        match self.plan.time {
-            TimeDomain::Event { column } => read_timestamps_as_ms(batch.column(column), &mut times)?,
-            TimeDomain::Processing => times.resize(batch.num_rows(), Some(self.state.now_ms())),
-        }
-
-        let mut timely_rows = Vec::with_capacity(times.len());
-        for (row, time) in times.iter().enumerate() {
-            match time {
-                None => self.untimely.null_time_rows += 1,
-                Some(time) if self.is_late_for_all_keys(*time) => self.untimely.count_late(1, *time, self.watermark),
-                Some(time) => timely_rows.push((*time, row as u32)),
-            }
-        }
-
+        let timely_rows = self.drop_untimely_rows(batch)?;
+        // Only one batch can be pending, so the previous one is stored first.
         self.move_pending_rows_to_state(context.store)?;
-        self.pending = Some(TimedBatch { batch, rows: timely_rows });
-        // The previous batch was stored above. This one stays pending only if it is just sorted by event time.
-        let only_sorts = self.plan.calls.is_empty() && self.tie_breaker.is_none();
-        if !only_sorts || self.plan.time == TimeDomain::Processing {
-            self.move_pending_rows_to_state(context.store)?;
-        }
+        self.pending = Some(timely_rows);
+
         if self.plan.time == TimeDomain::Processing {
             // In processing time, rows arrive in order, so none has to wait.
+            self.move_pending_rows_to_state(context.store)?;
             return self.emit_due_rows(i64::MAX, context);
         }
-        Ok(())
+
+        let only_sorts_by_time = self.plan.calls.is_empty() && self.tie_breaker.is_none();
+        if only_sorts_by_time {
+            // The next watermark may release the rows before they have to be stored.
+            return Ok(());
+        }
+        self.move_pending_rows_to_state(context.store)
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -231,10 +241,14 @@ impl StreamOperator for OverWindowOperator {
     }
 
     fn needs_clock_ticks(&self) -> bool {
-        let removes_keys = self.state.values.retention != OverKeyRetention::Never;
-        self.state.needs_clock_ticks()
-            || removes_keys
-                && (self.state.keys().may_have_keys_only_on_disk() || self.plan.time == TimeDomain::Processing)
+        if self.state.needs_clock_ticks() {
+            return true;
+        }
+        if self.state.values.retention == OverKeyRetention::Never {
+            return false;
+        }
+        // Watermarks remove expired keys only from memory, and only in event time.
+        self.state.keys().may_have_keys_only_on_disk() || self.plan.time == TimeDomain::Processing
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

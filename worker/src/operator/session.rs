@@ -22,7 +22,7 @@ use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{NO_SESSION, PendingSessionRows, SessionWindowValues, parse_stored_sessions};
+use open::{EndedSession, NO_SESSION, PendingSessionRows, SessionWindowValues, parse_stored_sessions};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -148,19 +148,27 @@ impl SessionWindowOperator {
         // Spilled keys with due timers are loaded and fired one batch at a time.
         loop {
             let keys = self.state.values.spilled_timers.take_due_keys(timer_limit, BATCH_ROWS, context.store)?;
-            if !keys.is_empty() {
-                let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-                // A stored timer may be stale. While this limit is set, keys without a due session are not loaded.
-                self.state.values.load_only_if_due_by = Some(timer_limit);
-                self.state.find_or_load_encoded_keys(&keys, context.store)?;
-                self.state.values.load_only_if_due_by = None;
-                self.state.remove_empty_keys();
-            }
-            self.fire_in_memory_sessions(time, timer_limit, context)?;
             if keys.is_empty() {
-                return Ok(());
+                return self.fire_in_memory_sessions(time, timer_limit, context);
             }
+            self.load_keys_with_due_sessions(&keys, timer_limit, context.store)?;
+            self.fire_in_memory_sessions(time, timer_limit, context)?;
         }
+    }
+
+    /// A stored timer may be stale, so those of `keys` that have no session due by `timer_limit` stay on disk.
+    fn load_keys_with_due_sessions(
+        &mut self,
+        keys: &[Vec<u8>],
+        timer_limit: i64,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        self.state.values.load_only_if_due_by = Some(timer_limit);
+        self.state.find_or_load_encoded_keys(&keys, store)?;
+        self.state.values.load_only_if_due_by = None;
+        self.state.remove_empty_keys();
+        Ok(())
     }
 
     /// Fires the in-memory sessions that are due by `time`.
@@ -172,29 +180,38 @@ impl SessionWindowOperator {
     ) -> Result<()> {
         let ended = self.state.values.take_ended_sessions(time, timer_limit);
         for chunk in ended.chunks(BATCH_ROWS) {
-            let values = &self.state.values;
-            let indexes: Vec<u32> = chunk.iter().map(|session| session.index).collect();
-            let keys: Vec<u32> = indexes.iter().map(|index| values.sessions[*index as usize].key).collect();
-
-            let mut columns = self.state.keys().export_key_columns(&keys)?;
-            columns.extend(values.accumulators.build_results(&indexes)?);
-            columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.start)));
-            columns.push(self.build_window_bound_column(chunk.iter().map(|session| session.end)));
-            columns.push(self.build_timestamp_column(chunk.iter().map(|session| session.end - 1)));
-            context.emit(&self.schema, columns, "session aggregate's output")?;
+            self.emit_sessions(chunk, context)?;
         }
 
         for session in ended {
             self.last_fired_end = self.last_fired_end.max(Some(session.end));
-            let key = self.state.values.close_session(session.index);
-            let was_last_session = self.state.values.first_session_by_key[key as usize] == NO_SESSION;
-            if was_last_session {
-                self.state.remove(key);
-            } else {
-                self.state.mark_changed(key);
-            }
+            self.remove_session_from_state(session.index);
         }
         Ok(())
+    }
+
+    fn emit_sessions(&mut self, sessions: &[EndedSession], context: &mut OperatorContext<'_>) -> Result<()> {
+        let values = &self.state.values;
+        let indexes: Vec<u32> = sessions.iter().map(|session| session.index).collect();
+        let keys: Vec<u32> = indexes.iter().map(|index| values.sessions[*index as usize].key).collect();
+
+        let mut columns = self.state.keys().export_key_columns(&keys)?;
+        columns.extend(values.accumulators.build_results(&indexes)?);
+        columns.push(self.build_window_bound_column(sessions.iter().map(|session| session.start)));
+        columns.push(self.build_window_bound_column(sessions.iter().map(|session| session.end)));
+        columns.push(self.build_timestamp_column(sessions.iter().map(|session| session.end - 1)));
+        context.emit(&self.schema, columns, "session aggregate's output")
+    }
+
+    #[inline]
+    fn remove_session_from_state(&mut self, session_index: u32) {
+        let key = self.state.values.close_session(session_index);
+        let was_last_session = self.state.values.first_session_by_key[key as usize] == NO_SESSION;
+        if was_last_session {
+            self.state.remove(key);
+        } else {
+            self.state.mark_changed(key);
+        }
     }
 
     fn build_window_bound_column(&mut self, times: impl Iterator<Item = i64>) -> ArrayRef {

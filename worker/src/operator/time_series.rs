@@ -57,32 +57,15 @@ impl TimeSeriesOperator {
         output: &Schema,
         max_parallelism: u16,
     ) -> Result<TimeSeriesOperator> {
-        let mut aggregates = plan.figures.clone();
-        let periods = match &plan.window {
-            Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
-            Some(window) => SliceBoundaries::from_window(window, plan.zone.as_deref())?
-                .map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
-            None => TimeSeriesPeriods::Whole,
-        };
-
+        let settings = derive_settings(plan)?;
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
-        // Unless the query sets `max_age`, the last value of a silent key is carried forward for a limited number of
-        // windows.
-        let default_max_age_ms = grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX));
-        for aggregate in &mut aggregates {
-            aggregate.max_age_ms = aggregate.max_age_ms.or(default_max_age_ms);
-        }
-
-        let has_counter = aggregates.iter().any(|aggregate| aggregate.measure.is_counter());
-        // A counter reading exactly at the end of a slice still counts for it, so the slice must wait 1 ms longer.
-        let delay_ms = if grid.is_some() && has_counter { 1 } else { 0 };
         let forwards_readings = plan.passes;
         let slicer = if forwards_readings { plan.window.as_ref().and_then(WindowSlicer::from_window) } else { None };
         let zone = WindowTimeZone::from_name(plan.zone.as_deref())?;
         Ok(TimeSeriesOperator {
             jumps: TimeJumps::new(grid.map(|grid| grid.step_ms)),
             downstream_windows: slicer.map(|slicer| (slicer, zone)),
-            settings: TimeSeriesSettings { aggregates, periods, delay_ms },
+            settings,
             input: input.clone(),
             output: output.to_arrow(),
             state: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -90,6 +73,39 @@ impl TimeSeriesOperator {
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
+    }
+
+    /// Adds each row to the state of its key, or counts it if it is late or has no time.
+    fn buffer_readings(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let mut times = Vec::new();
+        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
+        let mut value_columns = Vec::new();
+        for aggregate in &self.settings.aggregates {
+            value_columns.push(convert_to_doubles(batch.column(aggregate.value), &self.input.fields[aggregate.value])?);
+        }
+
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.state.advance_ttl_clock(context.now_ms);
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let EventTimeProgress { watermark, emitted_until_ms, .. } = self.progress;
+        for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
+            let Some(time_ms) = time_ms else {
+                self.untimely.null_time_rows += 1;
+                continue;
+            };
+
+            self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
+            let values = value_columns.iter().map(|column| column[row]);
+            let is_buffered = self.state.update_entry(slot, |series| {
+                series.buffer_row_unless_late(&self.settings, time_ms, values, watermark, emitted_until_ms)
+            });
+            if !is_buffered && !self.is_late_downstream(time_ms) {
+                self.untimely.count_late(1, time_ms, watermark);
+            }
+        }
+        self.state.remove_empty_keys();
+        Ok(())
     }
 
     /// Whether the downstream aggregate counts a reading with this time as late, so that this operator must not.
@@ -189,6 +205,29 @@ impl TimeSeriesOperator {
     }
 }
 
+fn derive_settings(plan: &plan::Figures) -> Result<TimeSeriesSettings> {
+    let mut aggregates = plan.figures.clone();
+    let periods = match &plan.window {
+        Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
+        Some(window) => SliceBoundaries::from_window(window, plan.zone.as_deref())?
+            .map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
+        None => TimeSeriesPeriods::Whole,
+    };
+
+    let grid = plan.window.as_ref().and_then(WindowKind::grid);
+    // Unless the query sets `max_age`, the last value of a silent key is carried forward for a limited number of
+    // windows.
+    let default_max_age_ms = grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX));
+    for aggregate in &mut aggregates {
+        aggregate.max_age_ms = aggregate.max_age_ms.or(default_max_age_ms);
+    }
+
+    let has_counter = aggregates.iter().any(|aggregate| aggregate.measure.is_counter());
+    // A counter reading exactly at the end of a slice still counts for it, so the slice must wait 1 ms longer.
+    let delay_ms = if grid.is_some() && has_counter { 1 } else { 0 };
+    Ok(TimeSeriesSettings { aggregates, periods, delay_ms })
+}
+
 /// Converts a column to doubles, with NaN for NULL. Values of other types are only compared for equality, so their
 /// hashes are used.
 fn convert_to_doubles(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
@@ -213,34 +252,7 @@ fn convert_to_doubles(column: &ArrayRef, field: &Field) -> Result<Vec<f64>> {
 
 impl StreamOperator for TimeSeriesOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        let mut times = Vec::new();
-        read_timestamps_as_ms(batch.column(self.plan.time), &mut times)?;
-        let mut value_columns = Vec::new();
-        for aggregate in &self.settings.aggregates {
-            value_columns.push(convert_to_doubles(batch.column(aggregate.value), &self.input.fields[aggregate.value])?);
-        }
-
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        self.state.advance_ttl_clock(context.now_ms);
-        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
-
-        let EventTimeProgress { watermark, emitted_until_ms, .. } = self.progress;
-        for (row, (time_ms, slot)) in times.into_iter().zip(slots).enumerate() {
-            let Some(time_ms) = time_ms else {
-                self.untimely.null_time_rows += 1;
-                continue;
-            };
-
-            self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
-            let values = value_columns.iter().map(|column| column[row]);
-            let is_buffered = self.state.update_entry(slot, |series| {
-                series.buffer_row_unless_late(&self.settings, time_ms, values, watermark, emitted_until_ms)
-            });
-            if !is_buffered && !self.is_late_downstream(time_ms) {
-                self.untimely.count_late(1, time_ms, watermark);
-            }
-        }
-        self.state.remove_empty_keys();
+        self.buffer_readings(&batch, context)?;
 
         let forwards_readings = self.plan.passes;
         if forwards_readings {

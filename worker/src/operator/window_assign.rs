@@ -41,17 +41,24 @@ fn max_windows_per_row(grid: WindowGrid) -> i64 {
     grid.size_ms.saturating_add(grid.step_ms - 1) / grid.step_ms
 }
 
-/// The start and end of a row's k-th window, or None if it has fewer. HOP windows are counted from the latest start
-/// backwards, and CUMULATE windows from the shortest.
+/// The start and end of a row's k-th window, or None if it has fewer.
 #[inline]
 fn kth_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64)> {
-    let WindowGrid { size_ms, step_ms, offset_ms, cumulates } = grid;
-    if !cumulates {
-        let start = floor_to_grid(time_ms, step_ms, offset_ms)?.checked_sub(k * step_ms)?;
-        let end = start.checked_add(size_ms)?;
-        return (end > time_ms).then_some((start, end));
-    }
+    if grid.cumulates { kth_cumulate_window_bounds(grid, time_ms, k) } else { kth_hop_window_bounds(grid, time_ms, k) }
+}
 
+/// Counts from the latest start backwards. TUMBLE is a HOP whose step equals its size.
+#[inline]
+fn kth_hop_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64)> {
+    let start = floor_to_grid(time_ms, grid.step_ms, grid.offset_ms)?.checked_sub(k * grid.step_ms)?;
+    let end = start.checked_add(grid.size_ms)?;
+    (end > time_ms).then_some((start, end))
+}
+
+/// Counts from the shortest window.
+#[inline]
+fn kth_cumulate_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64)> {
+    let WindowGrid { size_ms, step_ms, offset_ms, .. } = grid;
     let start = floor_to_grid(time_ms, size_ms, offset_ms)?;
     let shortest_length = (time_ms - start) / step_ms * step_ms + step_ms;
     let length = shortest_length.checked_add(k * step_ms)?;
@@ -59,7 +66,7 @@ fn kth_window_bounds(grid: WindowGrid, time_ms: i64, k: i64) -> Option<(i64, i64
         return None;
     }
 
-    // The last step of a CUMULATE window may be truncated to the maximum window size.
+    // The last step may be truncated to the maximum window size.
     Some((start, start.checked_add(length.min(size_ms))?))
 }
 
@@ -115,6 +122,43 @@ impl WindowAssignOperator {
             times: Vec::new(),
             rows: Vec::new(),
         })
+    }
+
+    /// Sets `times` to each row's time in the windows' time zone, and counts the rows that have none.
+    fn read_local_times(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
+        match self.time {
+            TimeDomain::Event { column } => {
+                read_timestamps_as_ms(batch.column(column), &mut self.times)?;
+                self.untimely.null_time_rows += batch.column(column).null_count() as u64;
+            }
+            TimeDomain::Processing => {
+                self.times.clear();
+                self.times.resize(batch.num_rows(), Some(now_ms));
+            }
+        }
+        if self.time_zone.is_local() {
+            self.times.iter_mut().flatten().for_each(|time| *time = self.time_zone.row_time_to_local(*time));
+        }
+        Ok(())
+    }
+
+    /// Emits all rows with their first window, then all with their second, and so on.
+    fn emit_window_by_window(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        for k in 0..max_windows_per_row(self.windows) {
+            self.emit_rows_with_windows(batch, (0..batch.num_rows()).map(|row| (row, k)), context)?;
+        }
+        Ok(())
+    }
+
+    /// Emits each row with all its windows before the next row, in batches no larger than the input.
+    fn emit_row_by_row(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+        let window_count = max_windows_per_row(self.windows);
+        let rows = 0..batch.num_rows();
+        let mut rows_and_windows = rows.flat_map(|row| (0..window_count).map(move |k| (row, k))).peekable();
+        while rows_and_windows.peek().is_some() {
+            self.emit_rows_with_windows(batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;
+        }
+        Ok(())
     }
 
     fn build_window_column(&self, window_column: usize, values: Vec<i64>) -> ArrayRef {
@@ -173,35 +217,12 @@ impl StreamOperator for WindowAssignOperator {
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        match self.time {
-            TimeDomain::Event { column } => {
-                read_timestamps_as_ms(batch.column(column), &mut self.times)?;
-                self.untimely.null_time_rows += batch.column(column).null_count() as u64;
-            }
-            TimeDomain::Processing => {
-                self.times.clear();
-                self.times.resize(batch.num_rows(), Some(context.now_ms));
-            }
+        self.read_local_times(&batch, context.now_ms)?;
+        if self.keeps_order {
+            self.emit_row_by_row(&batch, context)
+        } else {
+            self.emit_window_by_window(&batch, context)
         }
-        if self.time_zone.is_local() {
-            self.times.iter_mut().flatten().for_each(|time| *time = self.time_zone.row_time_to_local(*time));
-        }
-
-        let windows = 0..max_windows_per_row(self.windows);
-        let rows = 0..batch.num_rows();
-        if !self.keeps_order {
-            for k in windows {
-                self.emit_rows_with_windows(&batch, rows.clone().map(|row| (row, k)), context)?;
-            }
-            return Ok(());
-        }
-
-        // Emit row by row, in batches no larger than the input.
-        let mut rows_and_windows = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
-        while rows_and_windows.peek().is_some() {
-            self.emit_rows_with_windows(&batch, rows_and_windows.by_ref().take(batch.num_rows()), context)?;
-        }
-        Ok(())
     }
 }
 

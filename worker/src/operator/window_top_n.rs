@@ -106,6 +106,18 @@ impl WindowTopNOperator {
         })
     }
 
+    #[inline]
+    fn find_insert_position(&self, slot: u32, sort_key: &[u8]) -> usize {
+        let top_rows = &self.state.entry(slot).rows;
+        // In deduplication by time, the last arrival wins a tie. Otherwise the first does.
+        let deduplicates_by_time = self.plan.time.is_some();
+        if deduplicates_by_time {
+            top_rows.partition_point(|other| *other.sort_key < *sort_key)
+        } else {
+            top_rows.partition_point(|other| *other.sort_key <= *sort_key)
+        }
+    }
+
     fn emit_ranked_rows(&self, rows: &[(i64, Box<[u8]>)], context: &mut OperatorContext<'_>) -> Result<()> {
         for rows in rows.chunks(BATCH_ROWS) {
             let mut columns = self.row_format.decode(rows.iter().map(|(_, row)| &**row), "rows of windows")?;
@@ -141,13 +153,7 @@ impl StreamOperator for WindowTopNOperator {
             }
 
             let sort_key = sort_keys.row(row);
-            let top_rows = &self.state.entry(slot).rows;
-            // `plan.time` is set for deduplication by time, where the last arrival wins a tie. Otherwise the first
-            // does.
-            let position = match self.plan.time {
-                None => top_rows.partition_point(|other| *other.sort_key <= *sort_key.as_ref()),
-                Some(_) => top_rows.partition_point(|other| *other.sort_key < *sort_key.as_ref()),
-            };
+            let position = self.find_insert_position(slot, sort_key.as_ref());
             if position >= limit {
                 continue;
             }

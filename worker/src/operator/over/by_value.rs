@@ -179,6 +179,37 @@ impl NonTimeOverOperator {
         })
     }
 
+    /// Inserts or retracts each row. Returns the slots of the touched keys, each with the rows that it lost.
+    fn apply_batch_to_state(
+        &mut self,
+        mut batch: RecordBatch,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<BTreeMap<u32, Vec<SortedOverRow>>> {
+        let is_retraction = take_retraction_flags(&mut batch, self.plan.retracting)?;
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
+
+        let sort_columns: Vec<ArrayRef> =
+            self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
+        let sort_keys = self.sort_key_format.encode(&sort_columns, "encoding an order")?;
+        let rows = self.row_format.encode(batch.columns(), "encoding rows")?;
+
+        let mut touched_keys: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
+        for (index, slot) in slots.into_iter().enumerate() {
+            let sort_key = sort_keys.row(index).data();
+            let row = rows.row(index).data();
+            let removed_rows = touched_keys.entry(slot).or_default();
+            self.state.update_entry(slot, |key_rows| {
+                if is_retraction[index] {
+                    removed_rows.extend(key_rows.remove(sort_key, row));
+                } else {
+                    key_rows.insert(sort_key, row);
+                }
+            });
+        }
+        Ok(touched_keys)
+    }
+
     /// Computes the results of all rows of a key, in Arrow's row format.
     fn compute_key_results(&mut self, slot: u32, budget: BatchBudget) -> Result<Vec<Box<[u8]>>> {
         let rows = &self.state.entry(slot).rows;
@@ -246,45 +277,27 @@ fn compute_running_aggregates(
     Ok(results_by_call)
 }
 
+fn append_deletions(removed_rows: Vec<SortedOverRow>, changes: &mut Vec<OverOutputChange>) {
+    for SortedOverRow { row, result, .. } in removed_rows {
+        // A row that was added and removed within one batch was never emitted, and needs no deletion.
+        if let Some(result) = result {
+            changes.push(OverOutputChange { kind: RowKind::Delete, row, result });
+        }
+    }
+}
+
 impl StreamOperator for NonTimeOverOperator {
-    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
 
         self.state.on_clock(context.now_ms, context.store)?;
-        let is_retraction = take_retraction_flags(&mut batch, self.plan.retracting)?;
-        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
-
-        let sort_columns: Vec<ArrayRef> =
-            self.plan.order.iter().map(|sort| batch.column(sort.column).clone()).collect();
-        let sort_keys = self.sort_key_format.encode(&sort_columns, "encoding an order")?;
-        let rows = self.row_format.encode(batch.columns(), "encoding rows")?;
-
-        // The touched keys, each with the rows that this batch removed.
-        let mut touched_keys: BTreeMap<u32, Vec<SortedOverRow>> = BTreeMap::new();
-        for (index, slot) in slots.into_iter().enumerate() {
-            let sort_key = sort_keys.row(index).data();
-            let row = rows.row(index).data();
-            let removed_rows = touched_keys.entry(slot).or_default();
-            self.state.update_entry(slot, |key_rows| {
-                if is_retraction[index] {
-                    removed_rows.extend(key_rows.remove(sort_key, row));
-                } else {
-                    key_rows.insert(sort_key, row);
-                }
-            });
-        }
+        let touched_keys = self.apply_batch_to_state(batch, context)?;
 
         let mut changes = Vec::new();
         for (slot, removed_rows) in touched_keys {
-            for SortedOverRow { row, result, .. } in removed_rows {
-                // A row that was added and removed within this batch was never emitted, and needs no deletion.
-                if let Some(result) = result {
-                    changes.push(OverOutputChange { kind: RowKind::Delete, row, result });
-                }
-            }
+            append_deletions(removed_rows, &mut changes);
 
             let results = self.compute_key_results(slot, context.out.batch_budget())?;
             self.state.update_entry(slot, |key_rows| key_rows.update_results(results, &mut changes));

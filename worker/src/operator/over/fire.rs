@@ -1,57 +1,22 @@
-//! Fires an OVER window: emits the "due" rows, those that event time has reached, each with its aggregates.
+//! Fires an OVER window: emits the "due" rows, those that event time has reached, and drops the rows that are no longer
+//! needed. [`super::results`] computes their aggregates. A key is identified by its slot, its index in memory.
 //!
-//! A key's frame slides across its due rows in steps. In each step, rows enter and exit the frame, and one result is
-//! read. Keys are independent, so the n-th steps of all keys are applied together, as a round. A key is identified by
-//! its slot in the state, which is also its group in the accumulators.
-//!
-//! Due rows are listed key by key, but emitted in time order: output row `i` is due row `output_order[i]`. An operator
-//! that only sorts may also have "pending" rows: its last batch, which is not stored by key yet.
+//! An operator that only sorts may also have "pending" rows: its last batch, which is not stored by key yet.
 
 use super::OverWindowOperator;
-use super::frames::{FrameState, OverFrameStep};
+use super::results::DueOverRows;
 use super::stored::{OverRowPosition, OverWindowValues};
-use crate::error::{ErrorContext, Result};
+use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
-use crate::operator::batches::null_padding_indexes;
-use crate::operator::percentiles::PercentileFractions;
+use crate::operator::OperatorContext;
 use crate::operator::timed_batch::TimedBatch;
-use crate::operator::{BatchBudget, OperatorContext};
-use arrow_array::{Array, ArrayRef, UInt32Array};
-use arrow_select::concat::concat;
-use ef_columns::select::take;
-use ef_proto::plan;
+use arrow_array::ArrayRef;
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 /// A stored row that event time has reached.
 struct DueRow {
     time_ms: i64,
     position: OverRowPosition,
-}
-
-/// The rows that enter or exit a frame, in the order in which its accumulators receive them.
-struct FrameChanges {
-    groups: Vec<u32>,
-    /// 1 for a row that enters, and -1 for one that exits.
-    signs: Vec<i8>,
-    /// The rows' values. Columns that the frame's aggregates do not read are empty.
-    columns: Vec<ArrayRef>,
-}
-
-impl FrameChanges {
-    fn apply_to_frame(&self, rows: Range<usize>, frame: &mut FrameState) -> Result<()> {
-        // The range is clamped for the unread columns, which are empty.
-        let columns: Vec<ArrayRef> = self
-            .columns
-            .iter()
-            .map(|column| column.slice(rows.start.min(column.len()), rows.len().min(column.len())))
-            .collect();
-        frame.update_accumulators(&self.groups[rows.clone()], &columns, &self.signs[rows])
-    }
-}
-
-fn describe_combine_failure() -> String {
-    "cannot combine the results of an OVER window".into()
 }
 
 impl OverWindowOperator {
@@ -110,35 +75,14 @@ impl OverWindowOperator {
 
         let output_order = self.compute_output_order(&due_rows)?;
         let positions: Vec<OverRowPosition> = output_order.iter().map(|row| due_rows[*row as usize].position).collect();
-        let values = &mut self.state.values;
-        let mut columns = values.decode_rows(positions.iter().copied())?;
+        let mut columns = self.state.values.decode_rows(positions.iter().copied())?;
 
-        let mut results: Vec<Option<ArrayRef>> = vec![None; self.plan.calls.len()];
-        for (result, call) in results.iter_mut().zip(&self.plan.calls) {
-            if let plan::OverCall::Lag(lag) = call {
-                *result = Some(values.compute_lag(&positions, lag)?);
-            }
-        }
+        let due =
+            DueOverRows { slots, until_ms, output_order: &output_order, positions: &positions, columns: &columns };
+        let results =
+            self.state.values.slide_frames_and_compute_results(&self.plan.calls, &due, context.out.batch_budget())?;
+        columns.extend(results);
 
-        // The frames are moved out, so that they can be updated while the rows in `values` are read.
-        let mut frames = std::mem::take(&mut values.frames);
-        for (frame_index, frame) in frames.iter_mut().enumerate() {
-            let steps = values.plan_frame_steps(frame, slots, until_ms);
-            let changes = values.collect_frame_changes(frame, &steps, &output_order, &columns)?;
-            let fractions = values.fractions.get(frame_index);
-            compute_frame_results(
-                frame,
-                &steps,
-                &changes,
-                &output_order,
-                fractions,
-                context.out.batch_budget(),
-                &mut results,
-            )?;
-        }
-        values.frames = frames;
-
-        columns.extend(results.into_iter().flatten());
         if let Some(due_pending) = due_pending {
             columns = due_pending
                 .merge_in_time_order(&columns, output_order.iter().map(|row| due_rows[*row as usize].time_ms))?;
@@ -195,88 +139,6 @@ impl OverWindowValues {
         due_rows
     }
 
-    /// Computes LAG: for each row, the value `lag.offset` rows earlier.
-    fn compute_lag(&self, positions: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
-        let offset = lag.offset as usize;
-        let lagged_positions = positions
-            .iter()
-            .filter(|position| position.index >= offset)
-            .map(|position| OverRowPosition { slot: position.slot, index: position.index - offset });
-        let values = self.decode_rows(lagged_positions)?.swap_remove(lag.column);
-        // The index is NULL for a row that has fewer than `offset` predecessors.
-        let value_indexes = null_padding_indexes(positions.iter().map(|position| position.index >= offset));
-
-        let default_column = match lag.default {
-            Some(column) if value_indexes.null_count() > 0 => column,
-            _ => return take(&values, &value_indexes).internal(|| "values of LAG".into()),
-        };
-
-        // Append the LAG default values after the lagged values, so that one index array can select from both.
-        let defaults = self.decode_rows(positions.iter().copied())?.swap_remove(default_column);
-        let values_and_defaults = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
-        let indexes = value_indexes.iter().enumerate().map(|(row, index)| index.unwrap_or((values.len() + row) as u32));
-        take(&values_and_defaults, &UInt32Array::from_iter_values(indexes)).internal(|| "values of LAG".into())
-    }
-
-    /// Returns the steps that move each key's frame across its due rows: the first steps of all keys, then the second
-    /// steps, and so on.
-    fn plan_frame_steps(&self, frame: &mut FrameState, slots: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
-        let mut steps = Vec::new();
-        let mut due_row_offset = 0;
-        for slot in slots {
-            let key = &self.keys[*slot as usize];
-            let due_rows = key.find_due_rows(until_ms);
-            frame.append_slide_steps(*slot, due_rows.clone(), due_row_offset, |row| key.rows[row].time_ms, &mut steps);
-            due_row_offset += due_rows.len();
-        }
-
-        steps.sort_by_key(|step| step.number);
-        steps
-    }
-
-    /// Gathers the rows that enter or exit the frame in these steps. `due_columns` hold the due rows in time order;
-    /// `output_order` gives each one's index when they are grouped by key.
-    fn collect_frame_changes(
-        &self,
-        frame: &FrameState,
-        steps: &[OverFrameStep],
-        output_order: &[u32],
-        due_columns: &[ArrayRef],
-    ) -> Result<FrameChanges> {
-        let mut output_row_by_due_row = vec![0; output_order.len()];
-        for (due_row, output_row) in output_order.iter().zip(0..) {
-            output_row_by_due_row[*due_row as usize] = output_row;
-        }
-
-        // Rows that were emitted earlier are not in `due_columns`, so they are decoded and appended to them.
-        let mut groups = Vec::new();
-        let mut signs = Vec::new();
-        let mut source_rows = Vec::new();
-        let mut earlier_rows = Vec::new();
-        for step in steps {
-            for (index, sign) in step.iter_row_changes() {
-                if let Some(due_row) = step.index_among_due_rows(index) {
-                    source_rows.push(output_row_by_due_row[due_row]);
-                } else {
-                    source_rows.push((output_order.len() + earlier_rows.len()) as u32);
-                    earlier_rows.push(OverRowPosition { slot: step.group, index });
-                }
-                groups.push(step.group);
-                signs.push(sign);
-            }
-        }
-
-        let source_rows = UInt32Array::from(source_rows);
-        let earlier_columns = self.decode_rows(earlier_rows.into_iter())?;
-        let mut columns: Vec<ArrayRef> = due_columns.iter().map(|column| column.slice(0, 0)).collect();
-        for &column in &frame.columns {
-            let source =
-                concat(&[&due_columns[column], &earlier_columns[column]]).internal(describe_combine_failure)?;
-            columns[column] = take(&source, &source_rows).internal(describe_combine_failure)?;
-        }
-        Ok(FrameChanges { groups, signs, columns })
-    }
-
     /// Marks the key's rows up to this time as emitted, and drops those that no frame and no LAG needs any more.
     fn mark_emitted_and_trim_rows(&mut self, slot: u32, until_ms: i64, max_lag_offset: usize) {
         let key = &mut self.keys[slot as usize];
@@ -295,46 +157,4 @@ impl OverWindowValues {
             self.schedule_removal_if_drained(slot);
         }
     }
-}
-
-/// Computes the aggregates of one frame, and stores each call's column in `results`. Keys are independent, so the steps
-/// with the same number are applied as one batch, a round.
-fn compute_frame_results(
-    frame: &mut FrameState,
-    steps: &[OverFrameStep],
-    changes: &FrameChanges,
-    output_order: &[u32],
-    fractions: Option<&PercentileFractions>,
-    budget: BatchBudget,
-    results: &mut [Option<ArrayRef>],
-) -> Result<()> {
-    let mut applied_changes = 0;
-    let mut results_by_round = Vec::new();
-    let mut result_bytes = 0;
-    for round in steps.chunk_by(|a, b| a.number == b.number) {
-        let change_count: usize = round.iter().map(|step| step.iter_row_changes().count()).sum();
-        changes.apply_to_frame(applied_changes..applied_changes + change_count, frame)?;
-        applied_changes += change_count;
-
-        let groups: Vec<u32> = round.iter().map(|step| step.group).collect();
-        let round_results = frame.build_results(&groups, fractions)?;
-        budget.charge_columns(&mut result_bytes, &round_results)?;
-        results_by_round.push(round_results);
-    }
-
-    // Each step has yielded one result, which belongs to all rows that entered the frame in that step.
-    let mut step_by_due_row = vec![0; output_order.len()];
-    for (step, step_index) in steps.iter().zip(0..) {
-        for due_row in step.entering.clone().filter_map(|row| step.index_among_due_rows(row)) {
-            step_by_due_row[due_row] = step_index;
-        }
-    }
-
-    let output_steps = UInt32Array::from_iter_values(output_order.iter().map(|row| step_by_due_row[*row as usize]));
-    for (column, call) in frame.calls.iter().enumerate() {
-        let parts: Vec<&dyn Array> = results_by_round.iter().map(|columns| columns[column].as_ref()).collect();
-        let results_by_step = concat(&parts).internal(describe_combine_failure)?;
-        results[*call] = Some(take(&results_by_step, &output_steps).internal(describe_combine_failure)?);
-    }
-    Ok(())
 }

@@ -258,14 +258,16 @@ impl KeyedValues for OverWindowValues {
 
     /// A key expires by its TTL, or when no frame reaches back to its rows, but never while it has buffered rows.
     fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
-        let has_expired = ttl.is_expired(Self::decode_last_change_ms(value)?);
-        if !has_expired && self.retention == OverKeyRetention::Never {
+        let is_past_ttl = ttl.is_expired(Self::decode_last_change_ms(value)?);
+        if !is_past_ttl && self.retention == OverKeyRetention::Never {
             return Ok(false);
         }
 
         let stored = self.summarize_stored_rows(value)?;
-        Ok(!stored.has_unemitted_rows
-            && (has_expired || self.retention.has_expired(stored.last_row_ms, self.reached_ms)))
+        if stored.has_unemitted_rows {
+            return Ok(false);
+        }
+        Ok(is_past_ttl || self.retention.has_expired(stored.last_row_ms, self.reached_ms))
     }
 
     fn may_expire(&self, slot: u32) -> bool {

@@ -155,52 +155,72 @@ impl SessionWindowValues {
         time: i64,
         pending: &mut PendingSessionRows<'_>,
     ) -> Result<Option<u32>> {
-        // Fast path: the key has one session, and the row extends it or falls into it.
         let head = self.first_session_by_key[key as usize];
-        if head != NO_SESSION {
-            let session = &mut self.sessions[head as usize];
-            if session.next == NO_SESSION
-                && time >= session.start
-                && time <= session.last_row_ms.saturating_add(self.gap)
-            {
-                session.last_row_ms = session.last_row_ms.max(time);
-                return Ok(Some(head));
-            }
+        if self.try_extend_sole_session(head, time) {
+            return Ok(Some(head));
+        }
+        if let Some(session) = self.extend_and_merge_touching_sessions(head, time, pending)? {
+            return Ok(Some(session));
         }
 
-        // On its own, the row would form the session `[time, end)`. It joins every session that touches this range.
-        let end = time.saturating_add(self.gap);
-        let mut assigned: Option<u32> = None;
-        let mut candidate = head;
-        while candidate != NO_SESSION {
-            let session = self.sessions[candidate as usize];
-            if time <= session.last_row_ms.saturating_add(self.gap) && end >= session.start {
-                match assigned {
-                    None => {
-                        let session = &mut self.sessions[candidate as usize];
-                        session.start = session.start.min(time);
-                        session.last_row_ms = session.last_row_ms.max(time);
-                        assigned = Some(candidate);
-                    }
-                    Some(target) => {
-                        // The row bridges two sessions. Add the pending rows of both before merging them.
-                        self.accumulate_pending_rows(pending)?;
-                        self.merge_sessions(target, candidate)?;
-                    }
-                }
-            }
-            candidate = session.next;
-        }
-
-        // The row is late if it joins no session, and the watermark has reached the last millisecond of its own.
-        if assigned.is_none() && end.saturating_sub(1) <= pending.watermark {
+        // The row needs a session of its own, and is late if the watermark has already ended that.
+        let last_millisecond = time.saturating_add(self.gap).saturating_sub(1);
+        if last_millisecond <= pending.watermark {
             return Ok(None);
         }
+        Ok(Some(self.open_session(key, time, time)))
+    }
 
-        Ok(Some(match assigned {
-            Some(index) => index,
-            None => self.open_session(key, time, time),
-        }))
+    /// The fast path: succeeds if `head` is its key's only session, and the row extends it or falls into it.
+    #[inline]
+    fn try_extend_sole_session(&mut self, head: u32, time: i64) -> bool {
+        if head == NO_SESSION {
+            return false;
+        }
+
+        let session = &mut self.sessions[head as usize];
+        if session.next != NO_SESSION {
+            // The row might bridge two sessions.
+            return false;
+        }
+        if time < session.start || time > session.last_row_ms.saturating_add(self.gap) {
+            return false;
+        }
+        session.last_row_ms = session.last_row_ms.max(time);
+        true
+    }
+
+    /// Combines the row's own range, `[time, time + gap)`, with every session that touches it, in the list that starts
+    /// at `head`. Returns the combined session, or None if none touches it.
+    #[inline]
+    fn extend_and_merge_touching_sessions(
+        &mut self,
+        head: u32,
+        time: i64,
+        pending: &mut PendingSessionRows<'_>,
+    ) -> Result<Option<u32>> {
+        let end = time.saturating_add(self.gap);
+        let mut combined: Option<u32> = None;
+        let mut next = head;
+        while next != NO_SESSION {
+            let candidate = next;
+            let session = &mut self.sessions[candidate as usize];
+            next = session.next;
+            if time > session.last_row_ms.saturating_add(self.gap) || end < session.start {
+                continue;
+            }
+
+            if let Some(target) = combined {
+                // The row bridges two sessions. Add the pending rows of both before merging them.
+                self.accumulate_pending_rows(pending)?;
+                self.merge_sessions(target, candidate)?;
+            } else {
+                session.start = session.start.min(time);
+                session.last_row_ms = session.last_row_ms.max(time);
+                combined = Some(candidate);
+            }
+        }
+        Ok(combined)
     }
 
     fn merge_sessions(&mut self, target: u32, source: u32) -> Result<()> {

@@ -172,33 +172,43 @@ impl TimeSeriesState {
         input_end_ms: i64,
         emit: impl FnOnce(i64, &[TimeSeriesTally]),
     ) {
-        let time_ms = match settings.periods {
-            TimeSeriesPeriods::Slices(_) => self.close_slice(settings, input_end_ms),
-            _ => {
-                self.aggregate_readings_until(settings, until_ms);
-                self.aggregated_until_ms
+        match &settings.periods {
+            TimeSeriesPeriods::Slices(boundaries) => {
+                let slice_last_ms = self.close_slice(settings, input_end_ms);
+                self.flush_partial_results(slice_last_ms, emit);
+                self.due_ms = self.next_slice_due_ms(settings, boundaries, slice_last_ms, input_end_ms);
+                self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
             }
-        };
+            TimeSeriesPeriods::Sessions(_) | TimeSeriesPeriods::Whole => {
+                self.aggregate_readings_until(settings, until_ms);
+                self.flush_partial_results(self.aggregated_until_ms, emit);
+                self.reset_if_session_ended(settings, until_ms);
+                self.due_ms = self.oldest_waiting_ms.min(self.session_end_ms(settings));
+            }
+        }
+    }
 
+    fn flush_partial_results(&mut self, time_ms: i64, emit: impl FnOnce(i64, &[TimeSeriesTally])) {
         if self.has_row || self.tallies.iter().any(TimeSeriesTally::has_partial_result) {
             emit(time_ms, &self.tallies);
         }
         self.has_row = false;
         self.tallies.iter_mut().for_each(TimeSeriesTally::clear_partial_result);
+    }
 
-        if let TimeSeriesPeriods::Slices(boundaries) = &settings.periods {
-            // A value that is carried forward makes the next slice due, even if that has no reading.
-            let end_ms = time_ms + 1;
-            self.due_ms = if self.has_valid_value_at(settings, end_ms) && end_ms < input_end_ms {
-                boundaries.next_boundary_after(end_ms) - 1
-            } else {
-                self.oldest_reading_due_ms(settings, time_ms)
-            };
-            self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
-        } else {
-            self.reset_if_session_ended(settings, until_ms);
-            self.due_ms = self.oldest_waiting_ms.min(self.session_end_ms(settings));
+    fn next_slice_due_ms(
+        &self,
+        settings: &TimeSeriesSettings,
+        boundaries: &SliceBoundaries,
+        emitted_until_ms: i64,
+        input_end_ms: i64,
+    ) -> i64 {
+        let next_start_ms = emitted_until_ms + 1;
+        // A value that is carried forward makes the next slice due, even if that has no reading.
+        if self.has_valid_value_at(settings, next_start_ms) && next_start_ms < input_end_ms {
+            return boundaries.next_boundary_after(next_start_ms) - 1;
         }
+        self.oldest_reading_due_ms(settings, emitted_until_ms)
     }
 
     fn has_valid_value_at(&self, settings: &TimeSeriesSettings, time_ms: i64) -> bool {
@@ -253,8 +263,17 @@ impl TimeSeriesState {
     fn close_slice(&mut self, settings: &TimeSeriesSettings, input_end_ms: i64) -> i64 {
         let end_ms = self.due_ms + 1;
         self.aggregate_readings_until(settings, self.due_ms);
-        // A counter reading exactly at the end of a window slice reflects growth before it, so count that growth for
-        // this slice. The row itself still belongs to the next one.
+        self.aggregate_counter_readings_at_slice_end(settings, end_ms);
+
+        for (tally, aggregate) in self.tallies.iter_mut().zip(&settings.aggregates) {
+            tally.carry_value_forward(aggregate, end_ms.min(input_end_ms));
+        }
+        self.due_ms
+    }
+
+    /// A counter reading exactly at the end of a slice reflects growth before it, so that growth counts for this slice.
+    /// The row itself still belongs to the next one.
+    fn aggregate_counter_readings_at_slice_end(&mut self, settings: &TimeSeriesSettings, end_ms: i64) {
         for reading in self.waiting.iter_mut().take_while(|reading| reading.time_ms == end_ms) {
             let aggregate = &settings.aggregates[reading.aggregate as usize];
             if aggregate.measure.is_counter() && !reading.value.is_nan() {
@@ -263,11 +282,6 @@ impl TimeSeriesState {
                 reading.value = f64::NAN;
             }
         }
-
-        for (tally, aggregate) in self.tallies.iter_mut().zip(&settings.aggregates) {
-            tally.carry_value_forward(aggregate, end_ms.min(input_end_ms));
-        }
-        self.due_ms
     }
 }
 

@@ -15,14 +15,7 @@ impl WindowAggregateOperator {
     /// Each key has its own windows, so the summary's `windows` is the number of distinct (key, window) pairs.
     pub(super) fn summarize_state(&self) -> StateSummary {
         let Some(mut key_windows) = self.list_open_windows_per_key() else {
-            // There are too many pairs to list, so estimate from the number of keys in each slice.
-            let key_counts = self.slices.values().map(|slice| slice.keys.len() as u64);
-            return StateSummary {
-                windows: key_counts.clone().sum(),
-                keys: key_counts.max().unwrap_or(0),
-                rows: 0,
-                at_least: true,
-            };
+            return self.estimate_summary_from_slice_sizes();
         };
 
         key_windows.sort_unstable();
@@ -35,6 +28,12 @@ impl WindowAggregateOperator {
         // Keys that are only on disk were not counted.
         let is_lower_bound = self.slices.values().any(|slice| slice.is_spilled);
         StateSummary { windows: pair_count, keys: key_count, rows: 0, at_least: is_lower_bound }
+    }
+
+    /// The fallback if there are too many pairs to list.
+    fn estimate_summary_from_slice_sizes(&self) -> StateSummary {
+        let key_counts = self.slices.values().map(|slice| slice.keys.len() as u64);
+        StateSummary { windows: key_counts.clone().sum(), keys: key_counts.max().unwrap_or(0), rows: 0, at_least: true }
     }
 
     /// The key hash and span of each window that has not been emitted yet. None if there are too many.

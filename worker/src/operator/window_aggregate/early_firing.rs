@@ -50,6 +50,13 @@ fn has_unfired_rows(subtask: &WindowAggregateBlob, window: TimeSpan, is_sliced: 
         && subtask.slices.iter().any(|(span, _)| window.includes_slice(*span, is_sliced))
 }
 
+struct EarlyFiringSchedule {
+    /// The windows that have ended and have not fired early yet, in time order.
+    ended_windows: Vec<TimeSpan>,
+    /// The last millisecond of the next window to end.
+    next_due_ms: i64,
+}
+
 impl WindowAggregateOperator {
     /// Fires windows while the input is idle and event time follows the processing clock; see
     /// [`crate::time::IdleEventTime`].
@@ -66,7 +73,16 @@ impl WindowAggregateOperator {
             self.progress = self.progress.max(last_fired_end - 1);
         }
 
-        // Find the ended windows that have not fired early yet, and the time at which the next one ends.
+        let schedule = self.plan_early_firing(time);
+        for window in schedule.ended_windows {
+            self.merge_and_emit_window(window, context)?;
+            self.early_fired.windows.insert(window);
+        }
+        self.early_fired.next_due_ms = schedule.next_due_ms;
+        Ok(())
+    }
+
+    fn plan_early_firing(&self, time: i64) -> EarlyFiringSchedule {
         let mut ended_windows = Vec::new();
         let mut next_due = i64::MAX;
         for span in self.slices.keys() {
@@ -84,12 +100,6 @@ impl WindowAggregateOperator {
         // A window was listed once for each of its slices.
         ended_windows.sort_unstable();
         ended_windows.dedup();
-        for window in ended_windows {
-            self.merge_and_emit_window(window, context)?;
-            self.early_fired.windows.insert(window);
-        }
-
-        self.early_fired.next_due_ms = next_due;
-        Ok(())
+        EarlyFiringSchedule { ended_windows, next_due_ms: next_due }
     }
 }

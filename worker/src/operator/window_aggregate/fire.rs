@@ -68,20 +68,22 @@ impl WindowAggregateOperator {
     ) -> Result<()> {
         let window = self.window_ending_at(end, first_slice);
         let has_fired_early = self.early_fired.windows.remove(&window);
-
         if !has_fired_early {
-            if let Some(span) = self.find_sole_slice(window)
-                && self.slices[&span].is_spilled
-                && self.last_window_end(span) == Some(end)
-            {
-                // No later window needs this spilled slice, so it is emitted while it is removed, part by part.
-                self.drain_slice(span, context, &|operator, part, context| operator.emit_slice(part, window, context))?;
-            } else {
-                self.merge_and_emit_window(window, context)?;
-            }
+            self.emit_final_result(window, context)?;
         }
-
         self.drop_expired_slices(first_slice, end, context)
+    }
+
+    fn emit_final_result(&mut self, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
+        if let Some(span) = self.find_sole_slice(window)
+            && self.slices[&span].is_spilled
+            && self.last_window_end(span) == Some(window.end)
+        {
+            // No later window needs this spilled slice, so it is emitted while it is removed, part by part.
+            self.drain_slice(span, context, &|operator, part, context| operator.emit_slice(part, window, context))
+        } else {
+            self.merge_and_emit_window(window, context)
+        }
     }
 
     /// Emits a window from its slices without dropping them.
@@ -93,17 +95,31 @@ impl WindowAggregateOperator {
             return self.emit_from_disk(pivoted, context);
         }
 
-        if let Some(span) = self.find_sole_slice(window) {
-            let slice = self.slices.get_mut(&span).expect("the slice of the window");
-            if slice.is_spilled {
-                self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(span, context.store)?);
-            }
-            return self.emit_slice(&self.slices[&span], window, context);
+        match self.find_sole_slice(window) {
+            Some(span) => self.load_and_emit_sole_slice(span, window, context),
+            None => self.slide_merge_table_and_emit(pivoted, context),
         }
+    }
+
+    fn load_and_emit_sole_slice(
+        &mut self,
+        span: TimeSpan,
+        window: TimeSpan,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let slice = self.slices.get_mut(&span).expect("the slice of the window");
+        if slice.is_spilled {
+            self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(span, context.store)?);
+        }
+        self.emit_slice(&self.slices[&span], window, context)
+    }
+
+    fn slide_merge_table_and_emit(&mut self, pivoted: PivotedWindow, context: &mut OperatorContext<'_>) -> Result<()> {
+        let window = TimeSpan { start: pivoted.start, end: pivoted.end };
 
         // The merge table may still hold the slices shared with the previous window. Only the others must be loaded.
         let merged_until = self.merge_table.prepare_slide_to(pivoted);
-        let entering = self.slices.range_mut(slices_between(merged_until, end));
+        let entering = self.slices.range_mut(slices_between(merged_until, window.end));
         for (span, slice) in entering.filter(|(_, slice)| slice.is_spilled) {
             self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(*span, context.store)?);
         }

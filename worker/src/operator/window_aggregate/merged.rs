@@ -79,25 +79,8 @@ impl SliceMergeTable {
         window: PivotedWindow,
     ) -> Result<Vec<u32>> {
         let merged_until = self.prepare_slide_to(window);
-        // Remove the slices that exit the window, or all of them if the table is rebuilt.
-        if let Some(current) = self.current_window {
-            for (span, slice) in slices.range(slices_between(current.start, window.start)) {
-                self.remove_oldest_slice(*span, slice)?;
-            }
-        } else {
-            self.accumulators.clear();
-            self.slice_counts.fill(0);
-        }
-
-        // Add the slices that enter. The accumulators need those before the pivot from the newest to the oldest.
-        self.register_slice_keys(slices.range_mut(slices_between(merged_until, window.end)))?;
-        self.accumulators.resize(self.keys.group_index_bound());
-        for (_, slice) in slices.range(slices_between(merged_until, window.pivot)).rev() {
-            self.accumulators.add_slice_before_pivot(&slice.merge_table_groups, &slice.accumulators)?;
-        }
-        for (_, slice) in slices.range(slices_between(merged_until.max(window.pivot), window.end)) {
-            self.accumulators.add_slice_after_pivot(&slice.merge_table_groups, &slice.accumulators)?;
-        }
+        self.remove_exiting_slices(slices, window)?;
+        self.add_entering_slices(slices, merged_until, window)?;
 
         let mut all_slices = slices
             .range(slices_between(window.start, window.end))
@@ -109,6 +92,38 @@ impl SliceMergeTable {
             (0..self.slice_counts.len() as u32).filter(|group| self.slice_counts[*group as usize] > 0).collect();
         self.accumulators.compute_window(&groups)?;
         Ok(groups)
+    }
+
+    /// Removes the slices before `window`, or all of them if the table must be rebuilt.
+    fn remove_exiting_slices(&mut self, slices: &BTreeMap<TimeSpan, SliceState>, window: PivotedWindow) -> Result<()> {
+        if let Some(current) = self.current_window {
+            for (span, slice) in slices.range(slices_between(current.start, window.start)) {
+                self.remove_oldest_slice(*span, slice)?;
+            }
+        } else {
+            self.accumulators.clear();
+            self.slice_counts.fill(0);
+        }
+        Ok(())
+    }
+
+    fn add_entering_slices(
+        &mut self,
+        slices: &mut BTreeMap<TimeSpan, SliceState>,
+        merged_until: i64,
+        window: PivotedWindow,
+    ) -> Result<()> {
+        self.register_slice_keys(slices.range_mut(slices_between(merged_until, window.end)))?;
+        self.accumulators.resize(self.keys.group_index_bound());
+
+        // The accumulators need the slices before the pivot from the newest to the oldest.
+        for (_, slice) in slices.range(slices_between(merged_until, window.pivot)).rev() {
+            self.accumulators.add_slice_before_pivot(&slice.merge_table_groups, &slice.accumulators)?;
+        }
+        for (_, slice) in slices.range(slices_between(merged_until.max(window.pivot), window.end)) {
+            self.accumulators.add_slice_after_pivot(&slice.merge_table_groups, &slice.accumulators)?;
+        }
+        Ok(())
     }
 
     /// Counts the keys of the slices that enter the window, and looks up those whose index is not cached yet.

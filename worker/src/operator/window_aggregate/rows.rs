@@ -47,10 +47,20 @@ impl WindowAggregateOperator {
         if self.uses_processing_time() && self.slicer.is_none() {
             return false;
         }
-        // The local phase leaves the decision to the global one. A window has fired once the operator's progress has
-        // reached its last millisecond, `end - 1`.
-        self.plan.phase != AggregationPhase::Local
-            && self.last_window_end(span).is_some_and(|end| end - 1 <= self.progress)
+        // The local phase leaves the decision to the global one.
+        if self.plan.phase == AggregationPhase::Local {
+            return false;
+        }
+        // A window has fired once the operator's progress has reached its last millisecond, `end - 1`.
+        self.last_window_end(span).is_some_and(|end| end - 1 <= self.progress)
+    }
+
+    fn belongs_to_open_window(&self, span: TimeSpan) -> bool {
+        if self.is_late(span) {
+            return false;
+        }
+        // A slice in a gap between HOP windows belongs to none.
+        self.last_window_end(span).is_some()
     }
 
     fn describe_late_row(&self, span: TimeSpan) -> LateRow {
@@ -105,23 +115,7 @@ impl WindowAggregateOperator {
             return Ok(());
         }
 
-        // The previous row's slice is reused if it fits. It starts as an empty range.
-        let mut span = TimeSpan { start: i64::MAX, end: i64::MIN };
-        let row_spans: Vec<Option<TimeSpan>> = times
-            .iter()
-            .enumerate()
-            .map(|(row, time)| {
-                if is_null(row) {
-                    return None;
-                }
-                if !(span.start..span.end).contains(time) {
-                    span.end = slicer.slice_end(*time);
-                    span.start = slicer.slice_start(span.end);
-                }
-                Some(span)
-            })
-            .collect();
-
+        let row_spans = find_slice_of_each_time(&times, &slicer, is_null);
         self.group_rows_by_span(&row_spans);
         Ok(())
     }
@@ -152,15 +146,19 @@ impl WindowAggregateOperator {
         if self.untimely.first_late.is_none() {
             self.untimely.first_late = Some(self.describe_late_row(first_late_slice));
         }
-        self.untimely.late_rows += match self.plan.phase {
+        self.untimely.late_rows += self.count_original_rows(batch, &late_rows)?;
+        Ok(late_rows)
+    }
+
+    fn count_original_rows(&self, batch: &RecordBatch, rows: &[u32]) -> Result<u64> {
+        Ok(match self.plan.phase {
             // A partial result stands for several rows.
             AggregationPhase::Global | AggregationPhase::Merge => {
                 let counts = as_bigint_array(batch.column(batch.num_columns() - ROW_COUNT_FROM_END))?;
-                late_rows.iter().map(|row| counts.value(*row as usize) as u64).sum()
+                rows.iter().map(|row| counts.value(*row as usize) as u64).sum()
             }
-            _ => late_rows.len() as u64,
-        };
-        Ok(late_rows)
+            _ => rows.len() as u64,
+        })
     }
 
     /// Adds the rows that are not late to their slices.
@@ -171,8 +169,7 @@ impl WindowAggregateOperator {
         self.next_sequence += batch.num_rows() as u64;
 
         let slices = std::mem::take(&mut self.scratch.slices);
-        let open_slices: Vec<_> =
-            slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_window_end(*span).is_some()).collect();
+        let open_slices: Vec<_> = slices.iter().filter(|(span, _)| self.belongs_to_open_window(*span)).collect();
         match open_slices.as_slice() {
             [] => {}
             [(span, rows)] if rows.len() == batch.num_rows() => {
@@ -180,12 +177,7 @@ impl WindowAggregateOperator {
             }
             // Reorder the argument columns once, and give each slice its range.
             _ => {
-                let rows = UInt32Array::from(slices.rows.clone());
-                let mut columns = batch.columns().to_vec();
-                for index in self.list_aggregated_columns(batch) {
-                    columns[index] =
-                        ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
-                }
+                let columns = self.reorder_aggregated_columns(batch, &slices.rows)?;
                 for (span, rows) in open_slices {
                     let slice_columns: Vec<ArrayRef> =
                         columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
@@ -202,6 +194,16 @@ impl WindowAggregateOperator {
 
         self.scratch.slices = slices;
         Ok(())
+    }
+
+    /// Returns all of the batch's columns. Those that the aggregates read have their rows in `row_order`.
+    fn reorder_aggregated_columns(&self, batch: &RecordBatch, row_order: &[u32]) -> Result<Vec<ArrayRef>> {
+        let rows = UInt32Array::from(row_order.to_vec());
+        let mut columns = batch.columns().to_vec();
+        for index in self.list_aggregated_columns(batch) {
+            columns[index] = ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
+        }
+        Ok(columns)
     }
 
     /// The non-key columns that `add_rows_to_slice` reads.
@@ -276,6 +278,29 @@ fn read_window_spans(
         })
     });
     Ok(spans.collect())
+}
+
+fn find_slice_of_each_time(
+    times: &[i64],
+    slicer: &WindowSlicer,
+    is_null: impl Fn(usize) -> bool,
+) -> Vec<Option<TimeSpan>> {
+    // The previous row's slice is reused if it fits. It starts as an empty range.
+    let mut span = TimeSpan { start: i64::MAX, end: i64::MIN };
+    times
+        .iter()
+        .enumerate()
+        .map(|(row, time)| {
+            if is_null(row) {
+                return None;
+            }
+            if !(span.start..span.end).contains(time) {
+                span.end = slicer.slice_end(*time);
+                span.start = slicer.slice_start(span.end);
+            }
+            Some(span)
+        })
+        .collect()
 }
 
 fn as_bigint_array(column: &ArrayRef) -> Result<&Int64Array> {
