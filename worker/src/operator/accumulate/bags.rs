@@ -299,23 +299,10 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
         let mut lengths = Vec::new();
         for multiset in cells {
             let map_start = values.len();
-            let mut push_entry = |value: &V, count: i64| {
+            self.visit_map_entries(multiset, fractions, |value, count| {
                 values.push(Some(value.clone()));
                 counts.push(count as i32);
-            };
-
-            match fractions {
-                Some(fractions) => multiset.visit_percentile_neighbors(fractions, &mut |value, mut count| {
-                    // The map's counts are 32 bits wide, so a larger count takes several entries.
-                    while count > 0 {
-                        push_entry(value, count.min(i32::MAX.into()));
-                        count -= i64::from(i32::MAX);
-                    }
-                }),
-                None => multiset
-                    .iter_values_with_counts()
-                    .for_each(|(value, count)| push_entry(value, if self.call.distinct { 1 } else { count })),
-            }
+            });
             lengths.push(values.len() - map_start);
         }
 
@@ -324,6 +311,29 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
             StructArray::try_new(fields, columns, None).internal(|| "cannot build the entries of COLLECT".into())?;
         let map = MapArray::try_new(entries, OffsetBuffer::from_lengths(lengths), rows, None, false);
         Ok(Arc::new(map.internal(|| "cannot build the maps of COLLECT".into())?))
+    }
+
+    #[inline]
+    fn visit_map_entries(
+        &self,
+        multiset: &MultisetState<V>,
+        fractions: Option<&[f64]>,
+        mut visit: impl FnMut(&V, i64),
+    ) {
+        let Some(fractions) = fractions else {
+            multiset
+                .iter_values_with_counts()
+                .for_each(|(value, count)| visit(value, if self.call.distinct { 1 } else { count }));
+            return;
+        };
+
+        multiset.visit_percentile_neighbors(fractions, &mut |value, mut count| {
+            // The map's counts are 32 bits wide, so a larger count takes several entries.
+            while count > 0 {
+                visit(value, count.min(i32::MAX.into()));
+                count -= i64::from(i32::MAX);
+            }
+        });
     }
 }
 

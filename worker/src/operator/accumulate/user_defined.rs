@@ -111,17 +111,24 @@ impl UserDefinedAccumulator {
 
         let row_count = group_index_by_row.len();
         let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(group_index_by_row))];
-        // The function's arguments are packed into one ROW column.
-        for field in arg.map(|row| row.as_struct().columns()).unwrap_or_default() {
-            let selected = if row_count == field.len() {
-                Ok(field.clone())
-            } else {
-                arrow_select::filter::filter(field, selection)
-            };
-            columns.push(selected.map_err(|error| Error::new(ErrorCode::Internal, error.to_string()))?);
-        }
+        append_selected_arguments(arg, selection, row_count, &mut columns)?;
         self.update_states_with_module(function_suffix, &touched_groups, &[], Some((&columns, row_count)))
     }
+}
+
+/// Unpacks the function's arguments from their ROW column. `row_count` is the number of selected rows.
+fn append_selected_arguments(
+    arg: Option<&ArrayRef>,
+    selection: &BooleanArray,
+    row_count: usize,
+    columns: &mut Vec<ArrayRef>,
+) -> Result<()> {
+    for field in arg.map(|row| row.as_struct().columns()).unwrap_or_default() {
+        let selected =
+            if row_count == field.len() { Ok(field.clone()) } else { arrow_select::filter::filter(field, selection) };
+        columns.push(selected.map_err(|error| Error::new(ErrorCode::Internal, error.to_string()))?);
+    }
+    Ok(())
 }
 
 fn select_rows_by_sign(rows: &AccumulatorRows<'_>, is_positive: bool) -> BooleanArray {

@@ -104,6 +104,11 @@ fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggrega
 
     let progress = *remaining.split_off_first()? as i64;
     let next_sequence = *remaining.split_off_first()?;
+    let slices = decode_slices(remaining, key_groups)?;
+    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices })
+}
+
+fn decode_slices(mut remaining: &[u64], key_groups: &Range<u16>) -> Option<Vec<(TimeSpan, KeyGroupSet)>> {
     let words_per_set = *remaining.split_off_first()?;
     if words_per_set > WORDS_PER_SET_MAX {
         return None;
@@ -115,7 +120,7 @@ fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggrega
         let words = remaining.split_off(..words_per_set as usize)?;
         slices.push((span, KeyGroupSet::from_words(words, key_groups.clone())));
     }
-    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices })
+    Some(slices)
 }
 
 fn decode_span(fields: &[u64]) -> TimeSpan {

@@ -33,36 +33,17 @@ impl WindowAggregateOperator {
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.
     pub(super) fn emit_from_disk(&mut self, window: PivotedWindow, context: &mut OperatorContext<'_>) -> Result<()> {
-        let span_range = slices_between(window.start, window.end);
         // Write what is in memory first, so that the store has the whole window.
-        let mut key_groups = KeyGroupSet::default();
-        for (span, slice) in self.slices.range_mut(span_range) {
-            slice.write_to_store(*span, self.max_parallelism, context.store)?;
-            key_groups.extend(&slice.stored_key_groups);
-        }
+        let mut key_groups = self.write_window_to_store(window, context)?;
 
         let mut loaded_parts = BTreeMap::<TimeSpan, SliceState>::new();
         let mut window_bytes = 0;
         while let Some(key_group) = key_groups.pop() {
-            for (span, _) in
-                self.slices.range(span_range).filter(|(_, slice)| slice.stored_key_groups.contains(key_group))
-            {
-                let part = match loaded_parts.entry(*span) {
-                    Entry::Occupied(part) => part.into_mut(),
-                    Entry::Vacant(part) => part.insert(SliceState::new(&self.key_types, &self.plan.aggregates)?),
-                };
-                // Loading yields the highest arrival sequence number in the state. New rows must follow it.
-                self.next_sequence = self.next_sequence.max(1 + part.load_key_group(key_group, *span, context.store)?);
-            }
+            self.load_key_group_of_window(key_group, window, &mut loaded_parts, context)?;
 
             let loaded_keys: usize = loaded_parts.values().map(|part| part.keys.len()).sum();
             if key_groups.is_empty() || loaded_keys >= BATCH_ROWS {
-                let mut merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-                let groups = merge_table.slide_to_window(&mut loaded_parts, window)?;
-                let accumulators = merge_table.accumulators.last_computed_window();
-                let window_span = TimeSpan { start: window.start, end: window.end };
-                self.emit_window(&merge_table.keys, accumulators, &groups, window_span, context)?;
-
+                let merge_table = self.merge_and_emit_parts(&mut loaded_parts, window, context)?;
                 window_bytes +=
                     merge_table.memory_bytes() + loaded_parts.values().map(SliceState::memory_bytes).sum::<usize>();
                 loaded_parts.clear();
@@ -72,5 +53,56 @@ impl WindowAggregateOperator {
         // If this window needed at most half the memory budget, the next one is loaded as a whole.
         self.fits_in_memory = window_bytes <= self.memory_share / 2;
         Ok(())
+    }
+
+    /// Returns the key groups in which the window has entries.
+    fn write_window_to_store(
+        &mut self,
+        window: PivotedWindow,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<KeyGroupSet> {
+        let span_range = slices_between(window.start, window.end);
+        let mut key_groups = KeyGroupSet::default();
+        for (span, slice) in self.slices.range_mut(span_range) {
+            slice.write_to_store(*span, self.max_parallelism, context.store)?;
+            key_groups.extend(&slice.stored_key_groups);
+        }
+        Ok(key_groups)
+    }
+
+    /// Adds one key group of each of the window's slices to that slice's entry in `loaded_parts`.
+    fn load_key_group_of_window(
+        &mut self,
+        key_group: u16,
+        window: PivotedWindow,
+        loaded_parts: &mut BTreeMap<TimeSpan, SliceState>,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let span_range = slices_between(window.start, window.end);
+        for (span, _) in self.slices.range(span_range).filter(|(_, slice)| slice.stored_key_groups.contains(key_group))
+        {
+            let part = match loaded_parts.entry(*span) {
+                Entry::Occupied(part) => part.into_mut(),
+                Entry::Vacant(part) => part.insert(SliceState::new(&self.key_types, &self.plan.aggregates)?),
+            };
+            // Loading yields the highest arrival sequence number in the state. New rows must follow it.
+            self.next_sequence = self.next_sequence.max(1 + part.load_key_group(key_group, *span, context.store)?);
+        }
+        Ok(())
+    }
+
+    /// Emits the window's results for the loaded keys. Returns the table that merged them, so that it can be measured.
+    fn merge_and_emit_parts(
+        &self,
+        loaded_parts: &mut BTreeMap<TimeSpan, SliceState>,
+        window: PivotedWindow,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<SliceMergeTable> {
+        let mut merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
+        let groups = merge_table.slide_to_window(loaded_parts, window)?;
+        let accumulators = merge_table.accumulators.last_computed_window();
+        let window_span = TimeSpan { start: window.start, end: window.end };
+        self.emit_window(&merge_table.keys, accumulators, &groups, window_span, context)?;
+        Ok(merge_table)
     }
 }
