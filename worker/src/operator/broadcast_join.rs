@@ -147,8 +147,20 @@ impl BroadcastJoinOperator {
         })
     }
 
-    /// Adds a changelog batch of the table to the pending changes. Before the first barrier, it also applies them.
-    fn buffer_table_changes(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
+    /// Buffers a changelog batch of the table. Before the first barrier, it also applies the changes.
+    fn on_table_batch(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
+        self.buffer_table_changes(batch)?;
+
+        // A copied table changes only at a barrier, because a version may span several batches.
+        if self.plan.copied {
+            return Ok(());
+        }
+
+        self.pending_since_ms.get_or_insert(now_ms);
+        if self.has_seen_barrier { Ok(()) } else { self.apply_pending_changes() }
+    }
+
+    fn buffer_table_changes(&mut self, batch: &RecordBatch) -> Result<()> {
         let width = self.table_schema.len();
         let keys = if self.primary_key.is_empty() {
             None
@@ -182,13 +194,7 @@ impl BroadcastJoinOperator {
             self.pending_changes.push((key, new_row.map(|new_row| filled.unwrap_or(new_row))));
         }
 
-        // A copied table changes only at a barrier, because a version may span several batches.
-        if self.plan.copied {
-            return Ok(());
-        }
-
-        self.pending_since_ms.get_or_insert(now_ms);
-        if self.has_seen_barrier { Ok(()) } else { self.apply_pending_changes() }
+        Ok(())
     }
 
     /// Returns the last row that was received for a primary key, even if it is still pending.
@@ -228,21 +234,7 @@ impl BroadcastJoinOperator {
         let columns = self
             .row_format
             .decode(self.rows.values().map(|row| &**row), "cannot read the rows of a broadcast table")?;
-        let mut rows_by_key: HashTable<KeyRows> = HashTable::new();
-        if !self.plan.keys.is_empty() {
-            let key_columns: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
-            let keys = self.join_key_format.encode(&key_columns, "encoding keys")?;
-            // A row with a NULL key matches nothing, so it is not indexed.
-            for row in (0..keys.num_rows()).filter(|row| key_columns.iter().all(|column| column.is_valid(*row))) {
-                let key = keys.row(row).data();
-                rows_by_key
-                    .entry(hash_key(key), |entry| *entry.key == *key, |entry| hash_key(&entry.key))
-                    .or_insert_with(|| KeyRows { key: key.into(), rows: SmallVec::new() })
-                    .get_mut()
-                    .rows
-                    .push(row as u32);
-            }
-        }
+        let rows_by_key = self.index_rows_by_join_key(&columns)?;
 
         #[cfg(feature = "geo")]
         if let Some(spatial) = &mut self.spatial {
@@ -252,6 +244,27 @@ impl BroadcastJoinOperator {
         self.decoded_table =
             Some(BroadcastTable { columns, row_sizes: self.rows.values().map(|row| row.len()).collect(), rows_by_key });
         Ok(())
+    }
+
+    fn index_rows_by_join_key(&self, columns: &[ArrayRef]) -> Result<HashTable<KeyRows>> {
+        let mut rows_by_key: HashTable<KeyRows> = HashTable::new();
+        if self.plan.keys.is_empty() {
+            return Ok(rows_by_key);
+        }
+
+        let key_columns: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
+        let keys = self.join_key_format.encode(&key_columns, "encoding keys")?;
+        // A row with a NULL key matches nothing, so it is not indexed.
+        for row in (0..keys.num_rows()).filter(|row| key_columns.iter().all(|column| column.is_valid(*row))) {
+            let key = keys.row(row).data();
+            rows_by_key
+                .entry(hash_key(key), |entry| *entry.key == *key, |entry| hash_key(&entry.key))
+                .or_insert_with(|| KeyRows { key: key.into(), rows: SmallVec::new() })
+                .get_mut()
+                .rows
+                .push(row as u32);
+        }
+        Ok(rows_by_key)
     }
 
     /// Joins a batch of the left input with the matching table rows.
@@ -336,7 +349,7 @@ impl StreamOperator for BroadcastJoinOperator {
     fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match input {
             0 => self.join_stream_batch(&batch, context),
-            _ => self.buffer_table_changes(&batch, context.now_ms),
+            _ => self.on_table_batch(&batch, context.now_ms),
         }
     }
 

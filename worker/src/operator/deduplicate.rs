@@ -43,6 +43,9 @@ const NO_WATERMARK: i64 = i64::MIN;
 
 const CANNOT_SELECT: &str = "cannot select the rows of a deduplication";
 
+/// A row that may be its key's first: its event time, its index in the batch, and its key's slot.
+type CandidateRow = (i64, u32, u32);
+
 /// What has become of a key's first row.
 #[derive(Default)]
 enum FirstRowState {
@@ -186,8 +189,14 @@ impl DeduplicateOperator {
         self.pending_batch = Some(TimedBatch { batch, rows });
         // Late rows are counted at once.
         if has_late_rows {
-            self.deduplicate_pending_batch(None, store)?;
+            self.buffer_pending_batch(store)?;
         }
+        Ok(())
+    }
+
+    /// Moves the pending batch into the keys' state, without releasing any row.
+    fn buffer_pending_batch(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.deduplicate_pending_batch(None, store)?;
         Ok(())
     }
 
@@ -199,21 +208,7 @@ impl DeduplicateOperator {
         store: &mut dyn KeyedStateStore,
     ) -> Result<Option<TimedBatch>> {
         let Some(TimedBatch { batch, rows }) = self.pending_batch.take() else { return Ok(None) };
-        let keys = select_columns(&batch, &self.key_columns);
-        let row_indexes: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
-        let mut candidates = Vec::with_capacity(rows.len());
-        let slots = self.first_rows.find_or_load_slots(&keys, RowSelection::Some(&row_indexes), store)?;
-
-        // Drop the late rows, and those whose key has already emitted a row.
-        for (index, (&(time_ms, row), &slot)) in rows.iter().zip(&slots).enumerate() {
-            self.first_rows.prefetch_upcoming_entry(&slots, index);
-            match self.first_rows.entry(slot) {
-                FirstRowState::Emitted => {}
-                // The row is late: rows with later times may already have been emitted.
-                _ if time_ms <= self.watermark => self.untimely.count_late(1, time_ms, self.watermark),
-                _ => candidates.push((time_ms, row, slot)),
-            }
-        }
+        let mut candidates = self.select_candidate_rows(&batch, &rows, store)?;
 
         // In time order, a key's earliest row comes first and sets the state that makes the loop skip its other rows.
         candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
@@ -236,14 +231,57 @@ impl DeduplicateOperator {
             self.first_rows.update_entry(slot, |first| *first = state);
         }
 
+        self.store_buffered_rows(&batch, rows_to_buffer)?;
+        self.first_rows.remove_empty_keys();
+        Ok(Some(TimedBatch { batch, rows: released }))
+    }
+
+    /// Drops the late rows, which it counts, and those whose key has already emitted a row.
+    fn select_candidate_rows(
+        &mut self,
+        batch: &RecordBatch,
+        rows: &[(i64, u32)],
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Vec<CandidateRow>> {
+        let keys = select_columns(batch, &self.key_columns);
+        let row_indexes: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
+        let mut candidates = Vec::with_capacity(rows.len());
+        let slots = self.first_rows.find_or_load_slots(&keys, RowSelection::Some(&row_indexes), store)?;
+
+        for (index, (&(time_ms, row), &slot)) in rows.iter().zip(&slots).enumerate() {
+            self.first_rows.prefetch_upcoming_entry(&slots, index);
+            match self.first_rows.entry(slot) {
+                FirstRowState::Emitted => {}
+                // The row is late: rows with later times may already have been emitted.
+                _ if time_ms <= self.watermark => self.untimely.count_late(1, time_ms, self.watermark),
+                _ => candidates.push((time_ms, row, slot)),
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Encodes these rows of the batch into their keys' state.
+    fn store_buffered_rows(&mut self, batch: &RecordBatch, rows_to_buffer: Vec<CandidateRow>) -> Result<()> {
         let rows = UInt32Array::from_iter_values(rows_to_buffer.iter().map(|(_, row, _)| *row));
         let encoded = self.row_format.encode(&gather_rows(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
         for (row, (time_ms, _, slot)) in encoded.iter().zip(rows_to_buffer) {
             self.first_rows.update_entry(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
         }
+        Ok(())
+    }
 
+    /// Marks these keys as emitted, and returns their buffered rows, each with its event time.
+    fn take_buffered_rows(&mut self, due_slots: &[u32]) -> Vec<(i64, Box<[u8]>)> {
+        let mut due_rows = Vec::with_capacity(due_slots.len());
+        for (index, &slot) in due_slots.iter().enumerate() {
+            self.first_rows.prefetch_upcoming_entry(due_slots, index);
+            let previous = self.first_rows.update_entry(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
+            if let FirstRowState::Buffered(row_ms, row) = previous {
+                due_rows.push((row_ms, row));
+            }
+        }
         self.first_rows.remove_empty_keys();
-        Ok(Some(TimedBatch { batch, rows: released }))
+        due_rows
     }
 
     /// Emits buffered rows, and those released from the pending batch, in time order.
@@ -288,16 +326,7 @@ impl StreamOperator for DeduplicateOperator {
         let mut released = self.deduplicate_pending_batch(Some(time_ms), context.store)?;
 
         while let Some(due_slots) = self.first_rows.next_due_slots(time_ms, context.store)? {
-            let mut due_rows = Vec::with_capacity(due_slots.len());
-            for (index, &slot) in due_slots.iter().enumerate() {
-                self.first_rows.prefetch_upcoming_entry(&due_slots, index);
-                let previous =
-                    self.first_rows.update_entry(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
-                if let FirstRowState::Buffered(row_ms, row) = previous {
-                    due_rows.push((row_ms, row));
-                }
-            }
-            self.first_rows.remove_empty_keys();
+            let due_rows = self.take_buffered_rows(&due_slots);
 
             // The pending batch's rows are merged into the last chunk of buffered ones.
             let is_last_chunk = self.first_rows.earliest_timer_ms().is_none_or(|due_ms| due_ms > time_ms);
@@ -313,12 +342,12 @@ impl StreamOperator for DeduplicateOperator {
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.deduplicate_pending_batch(None, context.store)?;
+        self.buffer_pending_batch(context.store)?;
         self.first_rows.on_clock(context.now_ms, context.store)
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.deduplicate_pending_batch(None, store)?;
+        self.buffer_pending_batch(store)?;
         self.first_rows.spill(store)
     }
 
@@ -331,7 +360,7 @@ impl StreamOperator for DeduplicateOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.deduplicate_pending_batch(None, store)?;
+        self.buffer_pending_batch(store)?;
         self.first_rows.write_to_store(store)?;
         Ok([&[VERSION][..], &self.watermark.to_le_bytes()].concat())
     }

@@ -18,7 +18,8 @@ use super::state::AnyKeyedState;
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
-use arrow_array::{Int8Array, RecordBatch};
+use arrow_array::{ArrayRef, Int8Array, RecordBatch};
+use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
@@ -118,6 +119,58 @@ impl MaterializeOperator {
         })
     }
 
+    /// Adds or retracts each row. For each key whose newest row changes, returns the first batch row that changes it.
+    fn apply_rows_to_state(
+        &mut self,
+        slots: &[u32],
+        is_retraction: &[bool],
+        rows: &Rows,
+        compared_prefixes: &Rows,
+    ) -> Vec<usize> {
+        let mut first_row_per_changed_key = Vec::new();
+        for (row, slot) in slots.iter().enumerate() {
+            self.state.update_entry(*slot, |live| {
+                let changes_newest = if is_retraction[row] {
+                    live.retract_row(compared_prefixes.row(row).data())
+                } else {
+                    live.add_row(rows.row(row).data().into());
+                    true
+                };
+                if changes_newest && !live.is_changed {
+                    live.is_changed = true;
+                    first_row_per_changed_key.push(row);
+                }
+            });
+        }
+        first_row_per_changed_key
+    }
+
+    /// A changed key emits its newest row, or a delete if it has none left.
+    fn build_output_columns(
+        &self,
+        batch: &RecordBatch,
+        slots: &[u32],
+        rows: &Rows,
+        first_row_per_changed_key: &[usize],
+    ) -> Result<Vec<ArrayRef>> {
+        let output_rows =
+            first_row_per_changed_key.iter().map(|row| self.newest_row(slots[*row]).unwrap_or(rows.row(*row).data()));
+        let decoded = self.stored_format.decode(output_rows, CANNOT_MATERIALIZE)?;
+
+        // Put the columns back from stored order into schema order.
+        let mut columns = batch.columns().to_vec();
+        for (column, values) in self.stored_columns.iter().zip(decoded) {
+            columns[*column] = values;
+        }
+
+        let kinds = first_row_per_changed_key.iter().map(|row| match self.newest_row(slots[*row]) {
+            Some(_) => RowKind::UpdateAfter as i8,
+            None => RowKind::Delete as i8,
+        });
+        columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
+        Ok(columns)
+    }
+
     #[inline]
     fn newest_row(&self, slot: u32) -> Option<&[u8]> {
         self.state.entry(slot).rows.last().map(|row| &**row)
@@ -146,36 +199,8 @@ impl StreamOperator for MaterializeOperator {
         };
 
         // Apply all rows before emitting any, so that each key is emitted only once.
-        let mut first_row_per_changed_key = Vec::new();
-        for (row, slot) in slots.iter().enumerate() {
-            self.state.update_entry(*slot, |live| {
-                let changes_newest = if is_retraction[row] {
-                    live.retract_row(compared_prefixes.row(row).data())
-                } else {
-                    live.add_row(rows.row(row).data().into());
-                    true
-                };
-                if changes_newest && !live.is_changed {
-                    live.is_changed = true;
-                    first_row_per_changed_key.push(row);
-                }
-            });
-        }
-
-        // A changed key emits its newest row, or a delete if it has none left.
-        let output_rows =
-            first_row_per_changed_key.iter().map(|row| self.newest_row(slots[*row]).unwrap_or(rows.row(*row).data()));
-        let decoded = self.stored_format.decode(output_rows, CANNOT_MATERIALIZE)?;
-        // Put the columns back from stored order into schema order.
-        let mut columns = batch.columns().to_vec();
-        for (column, values) in self.stored_columns.iter().zip(decoded) {
-            columns[*column] = values;
-        }
-        let kinds = first_row_per_changed_key.iter().map(|row| match self.newest_row(slots[*row]) {
-            Some(_) => RowKind::UpdateAfter as i8,
-            None => RowKind::Delete as i8,
-        });
-        columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
+        let first_row_per_changed_key = self.apply_rows_to_state(&slots, &is_retraction, &rows, compared_prefixes);
+        let columns = self.build_output_columns(&batch, &slots, &rows, &first_row_per_changed_key)?;
 
         for row in first_row_per_changed_key {
             self.state.update_entry(slots[row], |live| live.is_changed = false);

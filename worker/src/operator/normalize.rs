@@ -34,6 +34,11 @@ struct LastRow {
     row: Option<Box<[u8]>>,
 }
 
+#[inline]
+fn is_tombstone(row: &[u8]) -> bool {
+    row.is_empty()
+}
+
 impl KeyedStateEntry for LastRow {
     const OWNER: &'static str = "a changelog table";
 
@@ -82,6 +87,66 @@ impl NormalizeOperator {
         })
     }
 
+    /// Stores a key's new row, which is the encoding of the batch's row at `index`, and appends the resulting changes.
+    #[inline]
+    fn apply_upsert(
+        &mut self,
+        slot: u32,
+        row: Box<[u8]>,
+        batch: &RecordBatch,
+        index: usize,
+        changes: &mut Vec<(RowKind, Box<[u8]>)>,
+    ) -> Result<()> {
+        let previous = self.state.update_entry(slot, |last| last.row.take()).filter(|row| !is_tombstone(row));
+        // Debezium leaves out large values that an update has not changed. Take them from the previous row.
+        let row =
+            fill_unavailable_values(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
+        self.state.update_entry(slot, |last| last.row = Some(row.clone()));
+
+        // A repeated row is dropped, unless it must refresh the TTL of downstream state.
+        let drops_repeats = self.input_may_repeat() && !self.downstream.expires;
+        match previous {
+            Some(previous) if drops_repeats && previous == row => {}
+            Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
+            None => changes.push((RowKind::Insert, row)),
+        }
+        Ok(())
+    }
+
+    /// Clears a key's state, and returns the row to retract downstream, if any.
+    #[inline]
+    fn take_row_to_retract(&mut self, slot: u32, event_row: Box<[u8]>) -> Option<Box<[u8]>> {
+        match self.state.update_entry(slot, |last| last.row.take()) {
+            Some(row) if !is_tombstone(&row) => Some(row),
+            // If events may repeat, a retraction without a row is expected.
+            _ if self.input_may_repeat() => None,
+            Some(_tombstone) => {
+                self.unmatched_retractions += 1;
+                None
+            }
+            None => {
+                // A sink simply deletes by key, so this counts as unmatched only if a stateful operator follows.
+                let feeds_stateful_operators = self.downstream.exists;
+                self.unmatched_retractions += u64::from(feeds_stateful_operators);
+                self.forwards_unmatched_retractions().then_some(event_row)
+            }
+        }
+    }
+
+    #[inline]
+    fn mark_key_deleted(&mut self, slot: u32) {
+        let needs_tombstone = self.plan.ttl_ms.is_some() && !self.input_may_repeat();
+        if needs_tombstone {
+            self.state.update_entry(slot, |last| last.row = Some(Box::default()));
+        }
+        self.state.mark_maybe_empty(slot);
+    }
+
+    /// Whether the source may deliver an event more than once.
+    fn input_may_repeat(&self) -> bool {
+        self.plan.replaces
+    }
+
     /// Whether to forward the retraction of a row that this operator lacks. The row may still exist downstream: in a
     /// sink's table, or in state that expires later.
     fn forwards_unmatched_retractions(&self) -> bool {
@@ -99,8 +164,6 @@ impl StreamOperator for NormalizeOperator {
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), CANNOT_NORMALIZE)?;
 
-        let input_may_repeat = self.plan.replaces;
-        let feeds_stateful_operators = self.downstream.exists;
         // The planner sets `volatile` only before a temporal join, to its time column.
         let feeds_temporal_join = !self.plan.volatile.is_empty();
 
@@ -108,52 +171,21 @@ impl StreamOperator for NormalizeOperator {
         for (index, slot) in slots.iter().copied().enumerate() {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
             let row: Box<[u8]> = rows.row(index).data().into();
-            // Take the key's row out of the state. Each case below stores what the key has afterwards.
-            let mut previous = self.state.update_entry(slot, |last| last.row.take());
-            let was_deleted = previous.take_if(|row| row.is_empty()).is_some();
 
-            // A temporal join needs the time of the delete itself, not that of the deleted row.
-            if kind == RowKind::Delete && feeds_temporal_join {
+            if !kind.retracts() {
+                self.apply_upsert(slot, row, &batch, index, &mut changes)?;
+            } else if kind == RowKind::Delete && feeds_temporal_join {
+                // A temporal join needs the time of the delete itself, not that of the deleted row.
                 changes.push((kind, row));
+                self.state.update_entry(slot, |last| last.row = None);
                 self.state.mark_maybe_empty(slot);
-                continue;
-            }
-
-            if kind.retracts() {
-                // There is no row to retract. If events may repeat, that is expected and the event is dropped.
-                if previous.is_none() && !input_may_repeat {
-                    // A sink simply deletes by key, so this counts as unmatched only if a stateful operator follows, or
-                    // if the key is known to be deleted.
-                    self.unmatched_retractions += u64::from(feeds_stateful_operators || was_deleted);
-                    if self.forwards_unmatched_retractions() && !was_deleted {
-                        previous = Some(row);
-                    }
-                }
-
-                let is_followed_by_new_row = kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot);
-                if is_followed_by_new_row {
-                    // Put the old row back: the next iteration emits it together with the new one.
-                    self.state.update_entry(slot, |last| last.row = previous);
-                } else {
-                    changes.extend(previous.map(|row| (kind, row)));
-                    if self.plan.ttl_ms.is_some() && !input_may_repeat {
-                        // Leave a tombstone.
-                        self.state.update_entry(slot, |last| last.row = Some(Box::default()));
-                    }
-                    self.state.mark_maybe_empty(slot);
-                }
-                continue;
-            }
-
-            // Debezium leaves out large values that an update has not changed. Take them from the previous row.
-            let row =
-                fill_unavailable_values(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
-            self.state.update_entry(slot, |last| last.row = Some(row.clone()));
-            match previous {
-                // A repeated row is dropped, unless it must refresh the TTL of downstream state.
-                Some(previous) if previous == row && input_may_repeat && !self.downstream.expires => {}
-                Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
-                None => changes.push((RowKind::Insert, row)),
+            } else if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
+                // The key's new row follows. Keep the old one in the state, so that both are emitted together.
+                let old_row = self.take_row_to_retract(slot, row);
+                self.state.update_entry(slot, |last| last.row = old_row);
+            } else {
+                changes.extend(self.take_row_to_retract(slot, row).map(|old_row| (kind, old_row)));
+                self.mark_key_deleted(slot);
             }
         }
         self.state.remove_empty_keys();

@@ -22,6 +22,7 @@ use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
@@ -73,13 +74,7 @@ impl TemporalJoinOperator {
     fn buffer_left_rows(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         let mut times = Vec::new();
         read_timestamps_as_ms(batch.column(self.plan.left_time), &mut times)?;
-        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
-        for &time_ms in times.iter().flatten() {
-            // A late row is counted, but still joined with the versions that are left.
-            if time_ms <= self.watermark || time_ms < self.versions_dropped_before_ms {
-                self.untimely.count_late(1, time_ms, self.watermark);
-            }
-        }
+        self.count_untimely_left_rows(&times);
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let joinable_rows = find_joinable_rows(&keys, &times);
@@ -100,13 +95,32 @@ impl TemporalJoinOperator {
         }
         self.state.remove_empty_keys();
 
-        if !self.plan.outer {
-            return Ok(());
+        if self.plan.outer {
+            self.emit_rows_with_null_keys(&keys, &times, &encoded, context)?;
         }
+        Ok(())
+    }
 
-        // In an outer join, a left row with a NULL key can never match, so emit it at once.
-        let unmatched = (0..batch.num_rows())
-            .filter(|row| has_null_key(&keys, *row))
+    fn count_untimely_left_rows(&mut self, times: &[Option<i64>]) {
+        self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
+        for &time_ms in times.iter().flatten() {
+            // A late row is counted, but still joined with the versions that are left.
+            if time_ms <= self.watermark || time_ms < self.versions_dropped_before_ms {
+                self.untimely.count_late(1, time_ms, self.watermark);
+            }
+        }
+    }
+
+    /// In an outer join, a left row with a NULL key can never match, so emit it at once.
+    fn emit_rows_with_null_keys(
+        &mut self,
+        keys: &[ArrayRef],
+        times: &[Option<i64>],
+        encoded: &Rows,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let unmatched = (0..times.len())
+            .filter(|row| has_null_key(keys, *row))
             .map(|row| RowWithVersion {
                 time_ms: times[row].unwrap_or(i64::MIN),
                 left_row: encoded.row(row).data().into(),
@@ -122,14 +136,7 @@ impl TemporalJoinOperator {
         let columns = &batch.columns()[..op_column];
         let kinds = batch.column(op_column).as_primitive::<Int8Type>().values();
 
-        let mut times = Vec::new();
-        read_timestamps_as_ms(batch.column(self.plan.right_time), &mut times)?;
-        // A delete without a time, such as a Kafka tombstone, applies to its key's newest version.
-        for (time, kind) in times.iter_mut().zip(kinds) {
-            if time.is_none() && *kind == RowKind::Delete as i8 {
-                *time = Some(TIME_OF_NEWEST_VERSION);
-            }
-        }
+        let times = self.read_version_times(batch, kinds)?;
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
 
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| batch.column(*right).clone()).collect();
@@ -158,6 +165,19 @@ impl TemporalJoinOperator {
 
         self.state.remove_empty_keys();
         Ok(())
+    }
+
+    /// Returns the time from which each change of the table is valid.
+    fn read_version_times(&self, batch: &RecordBatch, kinds: &[i8]) -> Result<Vec<Option<i64>>> {
+        let mut times = Vec::new();
+        read_timestamps_as_ms(batch.column(self.plan.right_time), &mut times)?;
+        // A delete without a time, such as a Kafka tombstone, applies to its key's newest version.
+        for (time, kind) in times.iter_mut().zip(kinds) {
+            if time.is_none() && *kind == RowKind::Delete as i8 {
+                *time = Some(TIME_OF_NEWEST_VERSION);
+            }
+        }
+        Ok(times)
     }
 
     /// Emits the buffered rows up to this time. Any older row that still arrives is late.
@@ -199,22 +219,7 @@ impl TemporalJoinOperator {
         // For each left row, the index of its match in `versions`, or NULL.
         let mut version_indexes = null_padding_indexes(rows.iter().map(|row| row.right_row.is_some()));
 
-        // A row whose version fails the rest of the join condition counts as unmatched.
-        if let Some(filter) = &mut self.filter {
-            let mut pair_columns = columns.clone();
-            pair_columns.extend(gather_rows(
-                &versions,
-                &version_indexes,
-                "cannot select the row versions of a temporal join",
-            )?);
-            let result = filter.evaluate_columns(&pair_columns, rows.len(), &EvalContext::at(context.now_ms))?;
-            let passes = result.as_boolean();
-            version_indexes = version_indexes
-                .iter()
-                .enumerate()
-                .map(|(row, index)| if passes.is_valid(row) && passes.value(row) { index } else { None })
-                .collect();
-        }
+        version_indexes = self.apply_filter(&columns, &versions, version_indexes, context.now_ms)?;
 
         // An inner join drops the unmatched rows.
         if !self.plan.outer && version_indexes.null_count() > 0 {
@@ -226,6 +231,32 @@ impl TemporalJoinOperator {
 
         columns.extend(gather_rows(&versions, &version_indexes, "cannot select the row versions of a temporal join")?);
         context.emit(&self.output, columns, "cannot build the output of a temporal join")
+    }
+
+    /// Returns `version_indexes` with NULL (no match) for the rows whose version fails the rest of the join condition.
+    fn apply_filter(
+        &mut self,
+        left_columns: &[ArrayRef],
+        versions: &[ArrayRef],
+        version_indexes: UInt32Array,
+        now_ms: i64,
+    ) -> Result<UInt32Array> {
+        let Some(filter) = &mut self.filter else { return Ok(version_indexes) };
+
+        let mut pair_columns = left_columns.to_vec();
+        pair_columns.extend(gather_rows(
+            versions,
+            &version_indexes,
+            "cannot select the row versions of a temporal join",
+        )?);
+        let result = filter.evaluate_columns(&pair_columns, version_indexes.len(), &EvalContext::at(now_ms))?;
+        let passes = result.as_boolean();
+
+        Ok(version_indexes
+            .iter()
+            .enumerate()
+            .map(|(row, index)| if passes.is_valid(row) && passes.value(row) { index } else { None })
+            .collect())
     }
 }
 

@@ -125,6 +125,13 @@ impl TopNOutputChange {
     }
 }
 
+/// The keys that a batch has changed.
+struct ChangedKeys {
+    slots: HashSet<u32, RandomState>,
+    /// Each key's slot and its top N before the batch, in the order of the keys' first changes.
+    previous_tops: Vec<(u32, Vec<RankedRow>)>,
+}
+
 /// Keeps the first N rows of each key in a sort order, and emits their changes as a changelog.
 pub struct TopNOperator {
     plan: plan::TopN,
@@ -171,6 +178,59 @@ impl TopNOperator {
         self
     }
 
+    /// Inserts or retracts the rows that can affect their key's top N.
+    fn apply_batch_to_state(
+        &mut self,
+        batch: &RecordBatch,
+        slots: &[u32],
+        is_retraction: &[bool],
+    ) -> Result<ChangedKeys> {
+        let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, batch)?;
+        let candidates = UInt32Array::from(self.select_candidate_rows(slots, &sort_keys));
+        let encoded_rows = if candidates.len() == slots.len() {
+            self.row_format.encode(batch.columns(), "encoding rows")?
+        } else {
+            self.row_format.encode(&gather_rows(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
+        };
+
+        let mut previous_tops: Vec<(u32, Vec<RankedRow>)> = Vec::new();
+        let mut changed_slots: HashSet<u32, RandomState> = HashSet::default();
+        let mut buffer = Vec::new();
+        for (row, encoded) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
+            let slot = slots[row];
+            let sort_key = sort_keys.row(row).data();
+            if !is_retraction[row] && !self.should_insert_row(slot, sort_key)? {
+                continue;
+            }
+
+            // Copy a key's top N only before its first change in this batch.
+            let previous_top = if changed_slots.contains(&slot) { None } else { Some(self.top_rows(slot)) };
+            let has_changed = if is_retraction[row] {
+                self.retract_row(slot, encoded.data())
+            } else {
+                self.insert_row(slot, sort_key, encoded.data(), &mut buffer);
+                true
+            };
+
+            if has_changed && let Some(previous_top) = previous_top {
+                changed_slots.insert(slot);
+                previous_tops.push((slot, previous_top));
+                self.state.mark_changed(slot);
+            }
+        }
+        Ok(ChangedKeys { slots: changed_slots, previous_tops })
+    }
+
+    /// Treats these keys as changed, so that they do not expire while their new rows stay outside the top N.
+    fn mark_all_keys_changed(&mut self, slots: &[u32], changed: &mut ChangedKeys) {
+        for &slot in slots {
+            if changed.slots.insert(slot) {
+                changed.previous_tops.push((slot, self.top_rows(slot)));
+                self.state.mark_changed(slot);
+            }
+        }
+    }
+
     /// The key's current top N rows.
     fn top_rows(&mut self, slot: u32) -> Vec<RankedRow> {
         let TopNValues { rows, order, .. } = &mut self.state.values;
@@ -183,7 +243,9 @@ impl TopNOperator {
         let may_skip = self.keeps_only_top_rows && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
         (0..slots.len() as u32)
             .filter(|&row| {
-                !may_skip || !self.sorts_after_full_top(slots[row as usize], sort_keys.row(row as usize).data())
+                let is_skipped =
+                    may_skip && self.sorts_after_full_top(slots[row as usize], sort_keys.row(row as usize).data());
+                !is_skipped
             })
             .collect()
     }
@@ -296,13 +358,14 @@ impl TopNOperator {
             }
         }
 
+        // An update to an equal row is suppressed, unless there is a TTL: then it must refresh downstream state.
+        let suppresses_duplicates = self.plan.ttl_ms.is_none() && !self.repeats_results;
+
         // Pair each row that has entered with one that has left, as an update. The rest are inserts or deletes.
         let mut removed = old_top.iter().filter(|old| !self.contains_row(new_top, old));
         for new in new_top.iter().filter(|new| !self.contains_row(old_top, new)) {
             match removed.next() {
-                // A duplicate row is suppressed, unless there is a TTL: then it must refresh downstream state.
-                Some(old)
-                    if old.row_data() == new.row_data() && self.plan.ttl_ms.is_none() && !self.repeats_results => {}
+                Some(old) if suppresses_duplicates && old.row_data() == new.row_data() => {}
                 Some(old) => changes.extend(TopNOutputChange::update_pair(old, new, UNUSED_POSITION)),
                 None => changes.push(TopNOutputChange::new(RowKind::Insert, new, UNUSED_POSITION)),
             }
@@ -351,55 +414,13 @@ impl StreamOperator for TopNOperator {
         let keys = select_columns(&batch, &self.plan.keys);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
-        let sort_keys = encode_sort_keys(&self.plan, &self.sort_key_format, &batch)?;
-        let candidates = UInt32Array::from(self.select_candidate_rows(&slots, &sort_keys));
-        let encoded_rows = if candidates.len() == slots.len() {
-            self.row_format.encode(batch.columns(), "encoding rows")?
-        } else {
-            self.row_format.encode(&gather_rows(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?
-        };
-
-        // The keys whose rows changed, each with its previous top N.
-        let mut previous_tops: Vec<(u32, Vec<RankedRow>)> = Vec::new();
-        let mut changed_slots: HashSet<u32, RandomState> = HashSet::default();
-        let mut buffer = Vec::new();
-        for (row, encoded) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
-            let slot = slots[row];
-            let sort_key = sort_keys.row(row).data();
-            if !is_retraction[row] && !self.should_insert_row(slot, sort_key)? {
-                continue;
-            }
-
-            // Copy a key's top N only before its first change in this batch.
-            let previous_top = if changed_slots.contains(&slot) { None } else { Some(self.top_rows(slot)) };
-            let has_changed = if is_retraction[row] {
-                self.retract_row(slot, encoded.data())
-            } else {
-                self.insert_row(slot, sort_key, encoded.data(), &mut buffer);
-                true
-            };
-
-            if has_changed && let Some(previous_top) = previous_top {
-                changed_slots.insert(slot);
-                previous_tops.push((slot, previous_top));
-                self.state.mark_changed(slot);
-            }
+        let mut changed = self.apply_batch_to_state(&batch, &slots, &is_retraction)?;
+        if every_row_refreshes_ttl(&self.plan, self.repeats_results) {
+            self.mark_all_keys_changed(&slots, &mut changed);
         }
 
-        let is_insert_only = self.plan.inserts;
-        if self.repeats_results || (self.plan.ttl_ms.is_some() && !is_insert_only) {
-            // Treat every key in the batch as changed, so that it does not expire while its new rows stay outside the
-            // top N.
-            for &slot in &slots {
-                if changed_slots.insert(slot) {
-                    previous_tops.push((slot, self.top_rows(slot)));
-                    self.state.mark_changed(slot);
-                }
-            }
-        }
-
-        self.emit_top_differences(&previous_tops, context)?;
-        for (slot, _) in &previous_tops {
+        self.emit_top_differences(&changed.previous_tops, context)?;
+        for (slot, _) in &changed.previous_tops {
             self.state.mark_maybe_empty(*slot);
         }
         self.state.remove_empty_keys();
@@ -436,6 +457,12 @@ fn decode_stored_row<'a>(value: &mut &'a [u8]) -> Result<(&'a [u8], u32)> {
     let data_len = value.try_get_u32_le().map_err(|_| truncated_value_error())?;
     let bytes = value.split_off(..sort_key_len as usize + data_len as usize).ok_or_else(truncated_value_error)?;
     Ok((bytes, sort_key_len))
+}
+
+/// Whether a row restarts its key's TTL even if it does not change the key's result.
+fn every_row_refreshes_ttl(plan: &plan::TopN, repeats_results: bool) -> bool {
+    let is_insert_only = plan.inserts;
+    repeats_results || (plan.ttl_ms.is_some() && !is_insert_only)
 }
 
 fn encode_sort_keys(plan: &plan::TopN, format: &RowFormat, batch: &RecordBatch) -> Result<Rows> {

@@ -39,6 +39,41 @@ impl UnnestOperator {
         Ok(UnnestOperator { spec: spec.clone(), schema: output.to_arrow() })
     }
 
+    /// Emits each row once for each of its elements in `array`, a column of arrays or maps.
+    fn emit_row_per_element(
+        &self,
+        batch: &RecordBatch,
+        array: &ArrayRef,
+        row_sizes: Vec<usize>,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let elements = UnnestElements::from_list_or_map(array)?;
+        let mut output = UnnestOutputRows::default();
+        for (row, row_size) in row_sizes.into_iter().enumerate() {
+            let element_range =
+                if array.is_null(row) { 0..0 } else { elements.offsets[row]..elements.offsets[row + 1] };
+            // As in an outer join, a row without elements is emitted once, with NULLs.
+            if element_range.is_empty() && self.spec.outer {
+                output.input_rows.push(row as u32);
+                output.element_indexes.append_null();
+                if self.spec.numbered {
+                    output.ordinals.push(None);
+                }
+            }
+
+            for (ordinal, element) in (1..).zip(element_range) {
+                output.element_indexes.append_value(element as u32);
+                if self.spec.numbered {
+                    output.ordinals.push(Some(ordinal));
+                }
+                if output.add_and_check_full(row, row_size) {
+                    self.flush_output_rows(batch, &elements, &mut output, context)?;
+                }
+            }
+        }
+        self.flush_output_rows(batch, &elements, &mut output, context)
+    }
+
     /// Emits the collected output rows, combining batch rows with their elements.
     fn flush_output_rows(
         &self,
@@ -154,31 +189,7 @@ impl StreamOperator for UnnestOperator {
             return self.repeat_rows(&batch, counts, &row_sizes, context);
         }
 
-        let elements = UnnestElements::from_list_or_map(array)?;
-        let mut output = UnnestOutputRows::default();
-        for (row, row_size) in row_sizes.into_iter().enumerate() {
-            let element_range =
-                if array.is_null(row) { 0..0 } else { elements.offsets[row]..elements.offsets[row + 1] };
-            // As in an outer join, a row without elements is emitted once, with NULLs.
-            if element_range.is_empty() && self.spec.outer {
-                output.input_rows.push(row as u32);
-                output.element_indexes.append_null();
-                if self.spec.numbered {
-                    output.ordinals.push(None);
-                }
-            }
-
-            for (ordinal, element) in (1..).zip(element_range) {
-                output.element_indexes.append_value(element as u32);
-                if self.spec.numbered {
-                    output.ordinals.push(Some(ordinal));
-                }
-                if output.add_and_check_full(row, row_size) {
-                    self.flush_output_rows(&batch, &elements, &mut output, context)?;
-                }
-            }
-        }
-        self.flush_output_rows(&batch, &elements, &mut output, context)
+        self.emit_row_per_element(&batch, array, row_sizes, context)
     }
 }
 

@@ -25,7 +25,7 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, RowSelection};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
@@ -91,6 +91,9 @@ struct JoinInputBatch {
 /// stored row of the other input. They are ordered by batch row.
 type JoinCandidates = Vec<(u32, JoinRowPosition)>;
 
+/// A segment to read from the store: the key's slot, the input, and the segment's number.
+type SegmentRequest = (u32, usize, u32);
+
 impl RegularJoinOperator {
     pub fn new(
         plan: &plan::Join,
@@ -145,24 +148,30 @@ impl RegularJoinOperator {
         let mut rows = batch.clone();
         let is_retraction = take_retraction_flags(&mut rows, self.is_changelog_input[input])?;
         let keys = select_columns(&rows, &self.key_columns[input]);
-        let nulls = combine_null_masks(&keys).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
+        let slots = self.assign_key_slots(&keys, rows.num_rows())?;
+
+        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
+        Ok(JoinInputBatch { input, rows, slots, is_retraction })
+    }
+
+    /// Returns the slot of each row's key, or [`NO_GROUP`] if a NULL keeps it from matching.
+    fn assign_key_slots(&mut self, keys: &[ArrayRef], row_count: usize) -> Result<Vec<u32>> {
+        let nulls = combine_null_masks(keys).filter(|nulls| nulls.null_count() > 0 && !self.matches_nulls);
         let mut slots = Vec::new();
 
         match nulls {
-            None => self.keys.assign_slots(&keys, RowSelection::All(rows.num_rows()), &mut slots)?,
+            None => self.keys.assign_slots(keys, RowSelection::All(row_count), &mut slots)?,
             Some(nulls) => {
                 let non_null_rows: Vec<u32> = nulls.valid_indices().map(|row| row as u32).collect();
                 let mut non_null_slots = Vec::new();
-                self.keys.assign_slots(&keys, RowSelection::Some(&non_null_rows), &mut non_null_slots)?;
-                slots.resize(rows.num_rows(), NO_GROUP);
+                self.keys.assign_slots(keys, RowSelection::Some(&non_null_rows), &mut non_null_slots)?;
+                slots.resize(row_count, NO_GROUP);
                 for (row, slot) in non_null_rows.iter().zip(non_null_slots) {
                     slots[*row as usize] = slot;
                 }
             }
         }
-
-        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
-        Ok(JoinInputBatch { input, rows, slots, is_retraction })
+        Ok(slots)
     }
 
     /// Loads from the store the rows of keys that are not in memory yet.
@@ -172,34 +181,42 @@ impl RegularJoinOperator {
             return Ok(());
         }
 
-        // A request is (slot, input, segment). The first round reads segment 0 of both inputs, which records the number
-        // of segments. The second round reads the rest.
-        let mut requests: Vec<(u32, usize, u32)> =
+        // Segment 0 records the number of segments, so it is read first. A second round reads the rest.
+        let mut requests: Vec<SegmentRequest> =
             self.keys.newly_added_slots().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
         while !requests.is_empty() {
-            let mut sorted = SortedStoreKeys::default();
-            for (request, (slot, side, segment)) in requests.iter().enumerate() {
-                sorted.push(request as u32, |out| {
-                    self.keys.encode_store_key(*slot, out);
-                    self.sides[*side].append_store_key_suffix(*segment, out);
-                });
-            }
-
-            sorted.sort();
-            let (keys, request_indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
-            let mut next_requests = Vec::new();
-            store.get_many(&keys, &mut |index, value| {
-                let (slot, side, segment) = requests[request_indexes[index] as usize];
-                let Some(value) = value else { return Ok(()) };
-                let segment_count = self.sides[side].load_segment(slot, value)?;
-                if segment == 0 {
-                    next_requests.extend((1..segment_count).map(|segment| (slot, side, segment)));
-                }
-                Ok(())
-            })?;
-            requests = next_requests;
+            requests = self.load_segments(&requests, store)?;
         }
         Ok(())
+    }
+
+    /// Loads these segments, and returns requests for the further ones that they announce.
+    fn load_segments(
+        &mut self,
+        requests: &[SegmentRequest],
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Vec<SegmentRequest>> {
+        let mut sorted = SortedStoreKeys::default();
+        for (request, (slot, side, segment)) in requests.iter().enumerate() {
+            sorted.push(request as u32, |out| {
+                self.keys.encode_store_key(*slot, out);
+                self.sides[*side].append_store_key_suffix(*segment, out);
+            });
+        }
+
+        sorted.sort();
+        let (keys, request_indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
+        let mut next_requests = Vec::new();
+        store.get_many(&keys, &mut |index, value| {
+            let (slot, side, segment) = requests[request_indexes[index] as usize];
+            let Some(value) = value else { return Ok(()) };
+            let segment_count = self.sides[side].load_segment(slot, value)?;
+            if segment == 0 {
+                next_requests.extend((1..segment_count).map(|segment| (slot, side, segment)));
+            }
+            Ok(())
+        })?;
+        Ok(next_requests)
     }
 
     /// Joins a batch with the stored rows of the other input and emits the result. Returns each row's number of
@@ -217,14 +234,7 @@ impl RegularJoinOperator {
             let first_row = next_row;
             let mut candidates = JoinCandidates::new();
             while candidates.len() < BATCH_ROWS && next_row < row_count {
-                let slot = batch.slots[next_row as usize];
-                if slot != NO_GROUP {
-                    for (stored, index) in self.sides[other_input].rows_for_key(slot).iter().zip(0u32..) {
-                        if stored.arrival_s >= cutoff_s {
-                            candidates.push((next_row, (slot, index)));
-                        }
-                    }
-                }
+                self.append_candidates(batch, next_row, cutoff_s, &mut candidates);
                 next_row += 1;
             }
 
@@ -241,6 +251,22 @@ impl RegularJoinOperator {
             self.flush_output_changes(batch, &mut changes, context)?;
         }
         Ok(match_counts)
+    }
+
+    /// Pairs a batch row with the other input's unexpired rows of the same key.
+    #[inline]
+    fn append_candidates(&self, batch: &JoinInputBatch, row: u32, cutoff_s: u32, candidates: &mut JoinCandidates) {
+        let slot = batch.slots[row as usize];
+        // A NULL key matches nothing.
+        if slot == NO_GROUP {
+            return;
+        }
+
+        for (stored, index) in self.sides[1 - batch.input].rows_for_key(slot).iter().zip(0u32..) {
+            if stored.arrival_s >= cutoff_s {
+                candidates.push((row, (slot, index)));
+            }
+        }
     }
 
     /// Whether the rows of this input can no longer be matched, even after a restart.
@@ -302,6 +328,16 @@ impl RegularJoinOperator {
             }
         }
         Ok(())
+    }
+
+    fn remove_expired_rows_from_memory(&mut self, cutoffs_s: [u32; 2]) {
+        let emptied_slots: Vec<u32> = self
+            .sides
+            .iter_mut()
+            .zip(cutoffs_s)
+            .flat_map(|(side, cutoff_s)| side.remove_expired_rows(cutoff_s))
+            .collect();
+        self.remove_empty_keys(emptied_slots);
     }
 
     fn is_key_empty(&self, slot: u32) -> bool {
@@ -367,9 +403,7 @@ impl StreamOperator for RegularJoinOperator {
 
         // Every batch is queued in `deferred`, but most are stored at once below. Until then it counts with the
         // estimated size of its stored rows, so that a spill stays within the budget.
-        let data_bytes: usize =
-            batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok()).sum();
-        self.deferred_bytes += data_bytes * 5 / 4 + side::ROW_OVERHEAD_BYTES * batch.num_rows();
+        self.deferred_bytes += estimate_stored_bytes(&batch);
         self.deferred.push((input_batch, match_counts));
 
         if self.can_defer_storing(input) && batch.num_rows() >= DEFERRED_ROWS_MIN {
@@ -384,13 +418,7 @@ impl StreamOperator for RegularJoinOperator {
         let cutoffs_s = self.ttl_cutoffs_s();
         // This visits all rows in memory, so it runs only four times per TTL, and at most once a second.
         if self.now_ms >= self.next_expiry_ms {
-            let emptied_slots: Vec<u32> = self
-                .sides
-                .iter_mut()
-                .zip(cutoffs_s)
-                .flat_map(|(side, cutoff_s)| side.remove_expired_rows(cutoff_s))
-                .collect();
-            self.remove_empty_keys(emptied_slots);
+            self.remove_expired_rows_from_memory(cutoffs_s);
             self.next_expiry_ms = self.now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
@@ -464,6 +492,12 @@ impl StreamOperator for RegularJoinOperator {
 
 fn millis_to_seconds(ms: i64) -> u32 {
     u32::try_from(ms / 1000).unwrap_or_default()
+}
+
+fn estimate_stored_bytes(batch: &RecordBatch) -> usize {
+    let data_bytes: usize =
+        batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok()).sum();
+    data_bytes * 5 / 4 + side::ROW_OVERHEAD_BYTES * batch.num_rows()
 }
 
 /// Returns the part of a store key between the key group and the input number.

@@ -80,7 +80,6 @@ impl RegularJoinOperator {
         let input = batch.input;
         let is_retraction = batch.is_retraction[row as usize];
         let kind = if is_retraction { RowKind::Delete } else { RowKind::Insert };
-        let opposite_kind = if is_retraction { RowKind::Insert } else { RowKind::Delete };
 
         // Semi and anti joins emit a left row by itself, and at most once.
         if self.is_semi_or_anti() && input == 0 {
@@ -98,30 +97,41 @@ impl RegularJoinOperator {
         let counts_matches = self.is_semi_or_anti() || self.emits_unmatched_rows(1 - input);
         for &(_, position) in matches {
             let pair = JoinOutputChange { kind, batch_row: Some(row), stored_row: Some(position) };
-            if !counts_matches {
+            if counts_matches {
+                let is_only_match = self.update_match_count(1 - input, position, is_retraction);
+                self.append_counted_match(pair, is_only_match, changes);
+            } else {
                 changes.push(pair);
-                continue;
             }
+        }
+    }
 
-            let (slot, row_index) = position;
-            let old_count = self.sides[1 - input].rows_for_key(slot)[row_index as usize].match_count;
-            let new_count = if is_retraction { old_count.saturating_sub(1) } else { old_count + 1 };
-            self.sides[1 - input].set_match_count(position, new_count);
-            let is_only_match = if is_retraction { new_count == 0 } else { old_count == 0 };
+    /// Counts a stored row's new or retracted match. Returns whether the row has no other match.
+    #[inline]
+    fn update_match_count(&mut self, input: usize, position: JoinRowPosition, is_retraction: bool) -> bool {
+        let (slot, row_index) = position;
+        let old_count = self.sides[input].rows_for_key(slot)[row_index as usize].match_count;
+        let new_count = if is_retraction { old_count.saturating_sub(1) } else { old_count + 1 };
+        self.sides[input].set_match_count(position, new_count);
+        if is_retraction { new_count == 0 } else { old_count == 0 }
+    }
 
-            // The null-padded row is retracted when its first match arrives, and emitted again when its last match is
-            // retracted.
-            let stored_row_alone =
-                JoinOutputChange { kind: opposite_kind, batch_row: None, stored_row: Some(position) };
-            match self.kind {
-                // A semi join's left row appears and disappears with its only match; an anti join's does the opposite.
-                JoinKind::Semi if is_only_match => changes.push(JoinOutputChange { kind, ..stored_row_alone }),
-                JoinKind::Anti if is_only_match => changes.push(stored_row_alone),
-                JoinKind::Semi | JoinKind::Anti => {}
-                _ if !is_only_match => changes.push(pair),
-                _ if is_retraction => changes.extend([pair, stored_row_alone]),
-                _ => changes.extend([stored_row_alone, pair]),
-            }
+    /// Appends the changes for a pair whose stored row also has a result of its own.
+    #[inline]
+    fn append_counted_match(&self, pair: JoinOutputChange, is_only_match: bool, changes: &mut Vec<JoinOutputChange>) {
+        let is_retraction = pair.kind == RowKind::Delete;
+        let opposite_kind = if is_retraction { RowKind::Insert } else { RowKind::Delete };
+        let unmatched_row = JoinOutputChange { kind: opposite_kind, batch_row: None, stored_row: pair.stored_row };
+
+        match self.kind {
+            // A semi join's left row appears and disappears with its only match; an anti join's does the opposite.
+            JoinKind::Semi if is_only_match => changes.push(JoinOutputChange { batch_row: None, ..pair }),
+            JoinKind::Anti if is_only_match => changes.push(unmatched_row),
+            JoinKind::Semi | JoinKind::Anti => {}
+            // An outer join's null-padded row returns after its last match, and is retracted before its first.
+            _ if is_only_match && is_retraction => changes.extend([pair, unmatched_row]),
+            _ if is_only_match => changes.extend([unmatched_row, pair]),
+            _ => changes.push(pair),
         }
     }
 

@@ -5,8 +5,8 @@
 //! stored. A slot is the small integer that identifies a key while its state is in memory.
 
 use super::{
-    CANNOT_SORT, HEADER_BYTES, decode_stored_row, encode_sort_keys, encode_stored_row, new_row_ranks_after_old,
-    truncated_value_error,
+    CANNOT_SORT, HEADER_BYTES, decode_stored_row, encode_sort_keys, encode_stored_row, every_row_refreshes_ttl,
+    new_row_ranks_after_old, truncated_value_error,
 };
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
@@ -145,9 +145,7 @@ impl BestRowOperator {
     /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state
     /// expires.
     fn refresh_ttl_of_unchanged_keys(&mut self, slots: &[u32]) -> Vec<u32> {
-        let is_insert_only = self.plan.inserts;
-        let refreshes_ttl = self.repeats_results || (self.plan.ttl_ms.is_some() && !is_insert_only);
-        if !refreshes_ttl {
+        if !every_row_refreshes_ttl(&self.plan, self.repeats_results) {
             return Vec::new();
         }
 
@@ -188,6 +186,28 @@ impl BestRowOperator {
             }
         }
         winners
+    }
+
+    /// Makes each winner its key's stored row, and returns the rows that they replace.
+    fn store_winners(
+        &mut self,
+        winners: &UInt32Array,
+        slots: &[u32],
+        sort_keys: &Rows,
+        new_rows: &Rows,
+    ) -> Vec<BestRow> {
+        let mut old_rows = Vec::with_capacity(winners.len());
+        let mut buffer = Vec::new();
+        for (winner, new_row) in winners.values().iter().zip(new_rows) {
+            let slot = slots[*winner as usize];
+            let sort_key = sort_keys.row(*winner as usize).data();
+            buffer.clear();
+            buffer.extend_from_slice(sort_key);
+            buffer.extend_from_slice(new_row.data());
+            old_rows.push(self.state.values.replace_row(slot, Some(&buffer), sort_key.len() as u32));
+            self.state.mark_changed(slot);
+        }
+        old_rows
     }
 
     /// Returns the changelog for the keys whose rows were replaced, and for the unchanged keys if results are repeated.
@@ -242,20 +262,10 @@ impl StreamOperator for BestRowOperator {
         let winners = UInt32Array::from(self.find_new_best_rows(&slots, &sort_keys));
         let new_rows =
             self.row_format.encode(&gather_rows(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
-        // This must precede the loop, which resets the keys' winner positions.
+        // This must precede storing the winners, which resets the keys' winner positions.
         let unchanged_slots = self.refresh_ttl_of_unchanged_keys(&slots);
 
-        let mut old_rows = Vec::with_capacity(winners.len());
-        let mut buffer = Vec::new();
-        for (winner, new_row) in winners.values().iter().zip(&new_rows) {
-            let slot = slots[*winner as usize];
-            let sort_key = sort_keys.row(*winner as usize).data();
-            buffer.clear();
-            buffer.extend_from_slice(sort_key);
-            buffer.extend_from_slice(new_row.data());
-            old_rows.push(self.state.values.replace_row(slot, Some(&buffer), sort_key.len() as u32));
-            self.state.mark_changed(slot);
-        }
+        let old_rows = self.store_winners(&winners, &slots, &sort_keys, &new_rows);
         self.state.remove_empty_keys();
 
         let changes = self.build_changelog(&old_rows, &new_rows, &unchanged_slots);
