@@ -163,6 +163,21 @@ impl IntervalJoinOperator {
         self.merge_out_of_order_rows(side, out_of_order);
     }
 
+    fn emit_unmatched_input_rows(
+        &self,
+        side: usize,
+        encoded: &Rows,
+        unmatched: &[u32],
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        if unmatched.is_empty() {
+            return Ok(());
+        }
+        let columns =
+            self.decode_output_columns(side, unmatched.iter().map(|row| encoded.row(*row as usize).data()))?;
+        self.emit_columns(columns, context)
+    }
+
     fn count_untimely_rows(&mut self, times_ms: &[Option<i64>]) {
         self.untimely.null_time_rows += times_ms.iter().filter(|time| time.is_none()).count() as u64;
         for time_ms in times_ms.iter().flatten().filter(|time_ms| **time_ms <= self.watermark) {
@@ -210,6 +225,28 @@ impl IntervalJoinOperator {
         let nulls: Vec<ArrayRef> =
             other_fields.map(|field| new_null_array(field.data_type(), columns[0].len())).collect();
         Ok(if side == LEFT { [columns, nulls] } else { [nulls, columns] }.concat())
+    }
+
+    /// Removes these keys' rows that expire by `until_ms`. Returns those to emit, each with its side.
+    fn evict_rows_of_keys(&mut self, due_slots: Vec<u32>, until_ms: i64) -> Vec<(usize, BufferedJoinRow)> {
+        // For the left rows, the right rows and the held matches.
+        let is_emitted_on_expiry = [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true];
+
+        let mut expired = Vec::new();
+        for slot in due_slots {
+            self.state.update_entry(slot, |rows| {
+                for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
+                    rows.evict_expired_rows(side, until_ms, |row| {
+                        if is_emitted && !row.has_matched {
+                            expired.push((side, row));
+                        }
+                    });
+                }
+            });
+            self.state.mark_maybe_empty(slot);
+        }
+        self.state.remove_empty_keys();
+        expired
     }
 
     /// Emits rows whose interval has passed, in the given order. Each comes with its index in
@@ -288,34 +325,14 @@ impl StreamOperator for IntervalJoinOperator {
         self.buffer_input_rows(&input, &encoded, &has_matched, &mut unmatched);
         self.state.remove_empty_keys();
 
-        if unmatched.is_empty() {
-            return Ok(());
-        }
-        let columns =
-            self.decode_output_columns(side, unmatched.iter().map(|row| encoded.row(*row as usize).data()))?;
-        self.emit_columns(columns, context)
+        self.emit_unmatched_input_rows(side, &encoded, &unmatched, context)
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
-        // For the left rows, the right rows and the held matches.
-        let is_emitted_on_expiry = [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true];
 
         while let Some((due_slots, until_ms)) = self.next_due_slots(context)? {
-            let mut expired = Vec::new();
-            for slot in due_slots {
-                self.state.update_entry(slot, |rows| {
-                    for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
-                        rows.evict_expired_rows(side, until_ms, |row| {
-                            if is_emitted && !row.has_matched {
-                                expired.push((side, row));
-                            }
-                        });
-                    }
-                });
-                self.state.mark_maybe_empty(slot);
-            }
-            self.state.remove_empty_keys();
+            let mut expired = self.evict_rows_of_keys(due_slots, until_ms);
 
             // With a horizon, all rows are emitted in time order. Otherwise one side follows the other.
             expired.sort_by_key(|(side, row)| (if self.horizon_side.is_some() { 0 } else { *side }, row.until_ms));

@@ -22,7 +22,7 @@ use crate::frame::BATCH_ROWS;
 use crate::lookup::{LookupResponse, LookupTable, REQUESTS_MAX};
 use crate::metrics::OperatorMetrics;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
-use arrow_row::{RowConverter, SortField};
+use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::SchemaRef;
 use cache::{LookupResultCache, LookupResultRows};
 use ef_proto::counters::Counter;
@@ -110,6 +110,26 @@ fn find_pending_batch(batches: &mut VecDeque<PendingLookupBatch>, id: u64) -> Op
     batches.get_mut(index as usize)
 }
 
+fn compile_key_sources(spec: &plan::LookupJoin, input: &Schema) -> Result<Vec<LookupKeySource>> {
+    let mut key_sources = Vec::with_capacity(spec.keys.len());
+    for key in &spec.keys {
+        key_sources.push(match &key.value {
+            LookupKeyValue::Column(column) if *column < input.len() => LookupKeySource::Column(*column),
+            LookupKeyValue::Column(column) => {
+                return Err(Error::invalid(format!(
+                    "the lookup key is column {column}, but the input has only {} columns",
+                    input.len()
+                )));
+            }
+            LookupKeyValue::Constant(scalar) => {
+                let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
+                LookupKeySource::Constant(Box::new(CompiledExpr::compile(&literal, input)?))
+            }
+        });
+    }
+    Ok(key_sources)
+}
+
 /// The key index of a row whose lookup key contains a NULL, and so matches nothing.
 const NO_KEY: u32 = u32::MAX;
 
@@ -122,23 +142,7 @@ impl LookupJoinOperator {
         lookup: Box<dyn LookupTable>,
         max_parallelism: u16,
     ) -> Result<LookupJoinOperator> {
-        let mut key_sources = Vec::with_capacity(spec.keys.len());
-        for key in &spec.keys {
-            key_sources.push(match &key.value {
-                LookupKeyValue::Column(column) if *column < input.len() => LookupKeySource::Column(*column),
-                LookupKeyValue::Column(column) => {
-                    return Err(Error::invalid(format!(
-                        "the lookup key is column {column}, but the input has only {} columns",
-                        input.len()
-                    )));
-                }
-                LookupKeyValue::Constant(scalar) => {
-                    let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
-                    LookupKeySource::Constant(Box::new(CompiledExpr::compile(&literal, input)?))
-                }
-            });
-        }
-
+        let key_sources = compile_key_sources(spec, input)?;
         let key_schema = Schema::new(spec.keys.iter().map(|key| key.field.clone()).collect()).to_arrow();
         let sort_fields = key_schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
         let key_converter =
@@ -174,7 +178,6 @@ impl LookupJoinOperator {
     /// Adds the batch, and requests those of its keys that the cache does not have.
     fn enqueue_batch_and_request_keys(&mut self, batch: RecordBatch, now_ms: i64) -> Result<()> {
         let keys = self.evaluate_key_columns(&batch, now_ms)?;
-        let key_nulls = combine_null_masks(&keys);
         let encoded_keys =
             self.key_converter.convert_columns(&keys).internal(|| "cannot encode the keys of a lookup".into())?;
 
@@ -190,27 +193,7 @@ impl LookupJoinOperator {
         };
         self.next_batch_id += 1;
 
-        let mut key_indexes: HashMap<&[u8], u32, RandomState> = HashMap::default();
-        let mut rows_to_request = Vec::new();
-        for row in 0..pending.batch.num_rows() {
-            if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                pending.key_index_of_row.push(NO_KEY);
-                continue;
-            }
-
-            let key = encoded_keys.row(row).data();
-            let next_index = pending.results.len() as u32;
-            let key_index = *key_indexes.entry(key).or_insert(next_index);
-            pending.key_index_of_row.push(key_index);
-            let is_new_key = key_index == next_index;
-            if is_new_key {
-                let needs_request = self.register_distinct_key(&mut pending, key, now_ms);
-                if needs_request {
-                    rows_to_request.push(row as u32);
-                }
-            }
-        }
-
+        let rows_to_request = self.assign_key_indexes(&mut pending, &encoded_keys, now_ms);
         if !rows_to_request.is_empty() {
             let columns = gather_rows(&pending.keys, &UInt32Array::from(rows_to_request), "picking keys")?;
             let request = RecordBatch::try_new(self.key_schema.clone(), columns)
@@ -233,6 +216,32 @@ impl LookupJoinOperator {
             });
         }
         Ok(columns)
+    }
+
+    /// Gives each row the index of its key, and returns one row for each key that must be requested.
+    fn assign_key_indexes(&mut self, pending: &mut PendingLookupBatch, encoded_keys: &Rows, now_ms: i64) -> Vec<u32> {
+        let key_nulls = combine_null_masks(&pending.keys);
+        let mut key_indexes: HashMap<&[u8], u32, RandomState> = HashMap::default();
+        let mut rows_to_request = Vec::new();
+        for row in 0..pending.batch.num_rows() {
+            if key_nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                pending.key_index_of_row.push(NO_KEY);
+                continue;
+            }
+
+            let key = encoded_keys.row(row).data();
+            let next_index = pending.results.len() as u32;
+            let key_index = *key_indexes.entry(key).or_insert(next_index);
+            pending.key_index_of_row.push(key_index);
+            let is_new_key = key_index == next_index;
+            if is_new_key {
+                let needs_request = self.register_distinct_key(pending, key, now_ms);
+                if needs_request {
+                    rows_to_request.push(row as u32);
+                }
+            }
+        }
+        rows_to_request
     }
 
     /// Adds a key to a batch's distinct keys. Returns whether the batch must request it: it is neither cached nor in
@@ -261,6 +270,14 @@ impl LookupJoinOperator {
         true
     }
 
+    /// Waits up to `timeout` for the first response, and then takes those that have already arrived.
+    fn collect_responses(&mut self, mut timeout: Duration, now_ms: i64) -> Result<()> {
+        while self.is_awaiting_responses() && self.poll_response(timeout, now_ms)? {
+            timeout = Duration::ZERO;
+        }
+        Ok(())
+    }
+
     /// Waits for at most one response, and returns whether one arrived.
     fn poll_response(&mut self, timeout: Duration, now_ms: i64) -> Result<bool> {
         let Some(LookupResponse { id, rows, counts }) = self.lookup.poll(timeout)? else { return Ok(false) };
@@ -285,19 +302,32 @@ impl LookupJoinOperator {
         let mut encoded_rows = self.output_builder.encode_response_rows(&rows)?.into_iter();
         for ((key_index, key), count) in std::mem::take(&mut pending.requested_keys).into_iter().zip(counts) {
             let result: LookupResultRows = encoded_rows.by_ref().take(count as usize).collect();
-            if let Some(cache) = &mut self.cache {
-                cache.put(&key, result.clone(), now_ms);
-            }
-
-            let waiters = self.waiters_by_key.remove(&key).unwrap_or_default();
-            for (batch_id, key_index) in std::iter::once((id, key_index)).chain(waiters) {
-                // The batch is always found: it is not removed while it waits for a response.
-                if let Some(pending) = find_pending_batch(&mut self.pending, batch_id) {
-                    pending.set_result(key_index, result.clone());
-                }
-            }
+            self.deliver_result(id, key_index, &key, &result, now_ms);
         }
         Ok(true)
+    }
+
+    /// Caches a key's result, and hands it to the batch that requested it and to those that also wait for it.
+    #[inline]
+    fn deliver_result(
+        &mut self,
+        requester_id: u64,
+        key_index: u32,
+        key: &[u8],
+        result: &LookupResultRows,
+        now_ms: i64,
+    ) {
+        if let Some(cache) = &mut self.cache {
+            cache.put(key, result.clone(), now_ms);
+        }
+
+        let waiters = self.waiters_by_key.remove(key).unwrap_or_default();
+        for (batch_id, key_index) in std::iter::once((requester_id, key_index)).chain(waiters) {
+            // The batch is always found: it is not removed while it waits for a response.
+            if let Some(pending) = find_pending_batch(&mut self.pending, batch_id) {
+                pending.set_result(key_index, result.clone());
+            }
+        }
     }
 
     fn bad_response_error(&self, reason: String) -> Error {
@@ -348,10 +378,8 @@ impl StreamOperator for LookupJoinOperator {
             return Ok(());
         }
         self.enqueue_batch_and_request_keys(batch, context.now_ms)?;
-        let mut timeout = if self.pending.len() == 1 { FAST_RESPONSE_WAIT } else { Duration::ZERO };
-        while self.is_awaiting_responses() && self.poll_response(timeout, context.now_ms)? {
-            timeout = Duration::ZERO;
-        }
+        let timeout = if self.pending.len() == 1 { FAST_RESPONSE_WAIT } else { Duration::ZERO };
+        self.collect_responses(timeout, context.now_ms)?;
         // Leave capacity for the next batch's request.
         self.wait_for_pending_batches(REQUESTS_MAX - 1, context)
     }
@@ -361,8 +389,7 @@ impl StreamOperator for LookupJoinOperator {
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        // Collect the responses that have already arrived.
-        while self.is_awaiting_responses() && self.poll_response(Duration::ZERO, context.now_ms)? {}
+        self.collect_responses(Duration::ZERO, context.now_ms)?;
         self.emit_completed_batches(context)?;
         self.keyed_state_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
     }

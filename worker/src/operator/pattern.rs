@@ -105,6 +105,13 @@ impl MatchRecognizeOperator {
         })?;
         self.state.mark_maybe_empty(slot);
 
+        self.track_held_matches(slot, had_held_match);
+        Ok(())
+    }
+
+    /// Records the time of a key's earliest held match, or that it no longer holds one.
+    #[inline]
+    fn track_held_matches(&mut self, slot: u32, had_held_match: bool) {
         if let Some(held) = &mut self.held_matches
             && (had_held_match || self.state.entry(slot).has_held_match)
         {
@@ -112,7 +119,6 @@ impl MatchRecognizeOperator {
             self.state.keys().encode_key(slot, &mut key);
             held.record_held_time(&key, self.state.entry(slot).earliest_held_match_ms());
         }
-        Ok(())
     }
 
     fn restore_held_matches(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {

@@ -114,6 +114,32 @@ impl WindowJoinOperator {
         })
     }
 
+    /// Buffers a batch whose rows belong to several windows. `starts` and `ends` are each row's window bounds.
+    fn split_by_window_and_buffer(
+        &mut self,
+        input: usize,
+        batch: &RecordBatch,
+        starts: &[i64],
+        ends: &[i64],
+    ) -> Result<()> {
+        let mut rows_by_window = std::mem::take(&mut self.rows_by_window);
+        rows_by_window.clear();
+        let windows = ends.iter().zip(starts).map(|(&end_ms, &start_ms)| WindowId { end_ms, start_ms });
+        rows_by_window.extend(windows.zip(0u32..));
+        rows_by_window.sort_unstable();
+
+        for window_rows in rows_by_window.chunk_by(|(window, _), (next_window, _)| window == next_window) {
+            let (window, _) = window_rows[0];
+            let row_indexes = UInt32Array::from_iter_values(window_rows.iter().map(|(_, row)| *row));
+            let rows = take_record_batch(batch, &row_indexes)
+                .internal(|| "cannot split a join's input rows by window".into())?;
+            self.buffer_rows(window, input, rows)?;
+        }
+
+        self.rows_by_window = rows_by_window;
+        Ok(())
+    }
+
     fn buffer_rows(&mut self, window: WindowId, input: usize, batch: RecordBatch) -> Result<()> {
         // The watermark has passed the window's last millisecond, so the rows are late.
         if window.has_ended_by(self.fired_until_local_ms) {
@@ -145,6 +171,36 @@ impl WindowJoinOperator {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// A memory store needs all rows at every checkpoint, so they never count as written.
+    fn write_all_rows(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut sequence = 0;
+        for (window, sides) in &self.windows {
+            for (side, codec) in sides.iter().zip(&mut self.codecs) {
+                for batch in &side.unwritten_batches {
+                    codec.write_chunks(batch, *window, &mut sequence, store, |_, _| {})?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the watermark, and the time up to which windows have fired, from the blobs of the checkpointed subtasks.
+    fn restore_event_time(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
+        let mut watermarks = Vec::new();
+        for blob in blobs {
+            watermarks.push(decode_watermark(blob)?);
+        }
+
+        // While the input is idle, each subtask fires only the windows for which it has rows, so the subtasks' times
+        // can differ. Take the highest, so that no window is joined a second time.
+        self.fired_until_local_ms = watermarks.iter().copied().max().unwrap_or(NO_WATERMARK);
+        self.input_watermark = match watermarks.into_iter().min() {
+            None | Some(NO_WATERMARK) => NO_WATERMARK,
+            Some(lowest) => self.time_zone.local_to_instant(lowest),
+        };
         Ok(())
     }
 
@@ -193,13 +249,7 @@ impl WindowJoinOperator {
                 self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
             }
 
-            for (side, codec) in sides.iter().zip(&self.codecs) {
-                self.pending_deletes.extend(
-                    side.stored_chunks
-                        .iter()
-                        .map(|(key_group, sequence)| codec.encode_store_key(*key_group, window, *sequence)),
-                );
-            }
+            self.schedule_chunk_deletes(window, &sides);
         }
         Ok(())
     }
@@ -231,6 +281,16 @@ impl WindowJoinOperator {
         }
         Ok(())
     }
+
+    fn schedule_chunk_deletes(&mut self, window: WindowId, sides: &[WindowJoinSide; 2]) {
+        for (side, codec) in sides.iter().zip(&self.codecs) {
+            self.pending_deletes.extend(
+                side.stored_chunks
+                    .iter()
+                    .map(|(key_group, sequence)| codec.encode_store_key(*key_group, window, *sequence)),
+            );
+        }
+    }
 }
 
 impl StreamOperator for WindowJoinOperator {
@@ -251,22 +311,7 @@ impl StreamOperator for WindowJoinOperator {
             return self.buffer_rows(first_window, input, batch);
         }
 
-        let mut rows_by_window = std::mem::take(&mut self.rows_by_window);
-        rows_by_window.clear();
-        let windows = ends.iter().zip(starts).map(|(&end_ms, &start_ms)| WindowId { end_ms, start_ms });
-        rows_by_window.extend(windows.zip(0u32..));
-        rows_by_window.sort_unstable();
-
-        for window_rows in rows_by_window.chunk_by(|(window, _), (next_window, _)| window == next_window) {
-            let (window, _) = window_rows[0];
-            let row_indexes = UInt32Array::from_iter_values(window_rows.iter().map(|(_, row)| *row));
-            let rows = take_record_batch(&batch, &row_indexes)
-                .internal(|| "cannot split a join's input rows by window".into())?;
-            self.buffer_rows(window, input, rows)?;
-        }
-
-        self.rows_by_window = rows_by_window;
-        Ok(())
+        self.split_by_window_and_buffer(input, &batch, starts, ends)
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
@@ -322,36 +367,14 @@ impl StreamOperator for WindowJoinOperator {
                 let should_evict = false;
                 self.write_to_store(store, should_evict)?;
             }
-            // A memory store needs all rows at every checkpoint, so they never count as written.
-            StateStoreKind::Memory => {
-                let mut sequence = 0;
-                for (window, sides) in &self.windows {
-                    for (side, codec) in sides.iter().zip(&mut self.codecs) {
-                        for batch in &side.unwritten_batches {
-                            codec.write_chunks(batch, *window, &mut sequence, store, |_, _| {})?;
-                        }
-                    }
-                }
-            }
+            StateStoreKind::Memory => self.write_all_rows(store)?,
         }
         Ok(self.fired_until_local_ms.to_le_bytes().to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.store_kind = store.kind();
-        let mut watermarks = Vec::new();
-        for blob in blobs {
-            watermarks.push(decode_watermark(blob)?);
-        }
-
-        // While the input is idle, each subtask fires only the windows for which it has rows, so the subtasks' times
-        // can differ. Take the highest, so that no window is joined a second time.
-        self.fired_until_local_ms = watermarks.iter().copied().max().unwrap_or(NO_WATERMARK);
-        self.input_watermark = match watermarks.into_iter().min() {
-            None | Some(NO_WATERMARK) => NO_WATERMARK,
-            Some(lowest) => self.time_zone.local_to_instant(lowest),
-        };
-
+        self.restore_event_time(blobs)?;
         self.restore_windows(store)?;
         store.forget_restored();
         Ok(())

@@ -90,12 +90,7 @@ impl IntervalJoinOperator {
         }
 
         let mut columns = self.build_pair_columns(input, candidates)?;
-        let mut selected: Vec<u32> = (0..candidates.len() as u32).collect();
-        if let Some(filter) = &mut self.filter {
-            let result = filter.evaluate_columns(&columns, candidates.len(), &EvalContext::at(context.now_ms))?;
-            let passes = result.as_boolean();
-            selected.retain(|index| passes.is_valid(*index as usize) && passes.value(*index as usize));
-        }
+        let mut selected = self.find_passing_pairs(&columns, candidates.len(), context.now_ms)?;
 
         // Record every match, but keep only those that yield an output row.
         selected.retain(|index| self.record_match(1 - input.side, candidates[*index as usize], has_matched));
@@ -135,30 +130,45 @@ impl IntervalJoinOperator {
         Ok(left_and_right.concat())
     }
 
+    /// Returns the indexes of the pairs that satisfy the rest of the join condition.
+    fn find_passing_pairs(&mut self, columns: &[ArrayRef], pair_count: usize, now_ms: i64) -> Result<Vec<u32>> {
+        let mut selected: Vec<u32> = (0..pair_count as u32).collect();
+        if let Some(filter) = &mut self.filter {
+            let result = filter.evaluate_columns(columns, pair_count, &EvalContext::at(now_ms))?;
+            let passes = result.as_boolean();
+            selected.retain(|index| passes.is_valid(*index as usize) && passes.value(*index as usize));
+        }
+        Ok(selected)
+    }
+
     /// Marks both rows of a pair as matched, and returns whether the pair yields an output row.
     #[inline]
     fn record_match(&mut self, buffered_side: usize, pair: CandidateMatch, has_matched: &mut [bool]) -> bool {
-        let mut is_first_match = !std::mem::replace(&mut has_matched[pair.batch_row as usize], true);
+        let batch_row_had_matched = std::mem::replace(&mut has_matched[pair.batch_row as usize], true);
 
         // Updating the buffered row changes the state, so do it only if its flag will be read.
-        if self.emits_unmatched_rows(buffered_side) || (self.kind == JoinKind::Semi && buffered_side == LEFT) {
-            let row = pair.buffered_row as usize;
-            let had_matched = self.state.entry(pair.slot).sides[buffered_side][row].has_matched;
-            if !had_matched {
-                self.state.update_entry(pair.slot, |rows| rows.sides[buffered_side][row].has_matched = true);
-            }
-            if self.is_semi_or_anti() {
-                // What counts is the left row's first match, and here the left row is the buffered one.
-                is_first_match = !had_matched;
-            }
+        if self.emits_unmatched_rows(buffered_side) {
+            self.mark_buffered_row_matched(buffered_side, pair);
         }
 
         match self.kind {
             JoinKind::Anti => false,
             // A semi join emits a left row only on its first match.
-            JoinKind::Semi => is_first_match,
+            JoinKind::Semi if buffered_side == LEFT => self.mark_buffered_row_matched(LEFT, pair),
+            JoinKind::Semi => !batch_row_had_matched,
             _ => true,
         }
+    }
+
+    /// Returns whether this is the buffered row's first match.
+    #[inline]
+    fn mark_buffered_row_matched(&mut self, side: usize, pair: CandidateMatch) -> bool {
+        let row = pair.buffered_row as usize;
+        let is_first_match = !self.state.entry(pair.slot).sides[side][row].has_matched;
+        if is_first_match {
+            self.state.update_entry(pair.slot, |rows| rows.sides[side][row].has_matched = true);
+        }
+        is_first_match
     }
 
     /// Stores the output rows of these matches until their horizon has passed.

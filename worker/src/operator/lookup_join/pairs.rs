@@ -6,7 +6,7 @@ use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
-use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{ArrowError, Schema as ArrowSchema, SchemaRef};
 use ef_columns::select::take;
@@ -121,15 +121,7 @@ impl LookupOutputBuilder {
             table_rows.extend(rows.iter().map(AsRef::as_ref));
         }
 
-        let values = match &self.value_converter {
-            None => vec![],
-            Some(converter) => {
-                let parser = converter.parser();
-                let rows = table_rows.iter().map(|row| parser.parse(row));
-                converter.convert_rows(rows).internal(|| "cannot decode the results of a lookup".into())?
-            }
-        };
-
+        let values = self.decode_table_rows(&table_rows)?;
         let sources = LookupJoinColumns { batch, keys, values: &values };
         let mut pairs: Vec<RowPair> = Vec::with_capacity(key_index_of_row.len().min(BATCH_ROWS));
         for (row, key) in key_index_of_row.iter().enumerate() {
@@ -147,6 +139,14 @@ impl LookupOutputBuilder {
             }
         }
         self.flush_pairs(&sources, &mut pairs, context)
+    }
+
+    /// Returns the non-key columns of these rows.
+    fn decode_table_rows(&self, table_rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
+        let Some(converter) = &self.value_converter else { return Ok(Vec::new()) };
+        let parser = converter.parser();
+        let rows = table_rows.iter().map(|row| parser.parse(row));
+        converter.convert_rows(rows).internal(|| "cannot decode the results of a lookup".into())
     }
 
     fn flush_pairs(
@@ -180,6 +180,12 @@ impl LookupOutputBuilder {
             .internal(|| "cannot build the row pairs for a lookup join's condition".into())?;
         let Some(filter) = &mut self.filter else { return Ok(()) };
         let passes = filter.passes(&batch, &EvalContext::at(now_ms))?;
+        self.retain_passing_pairs(pairs, &passes);
+        Ok(())
+    }
+
+    /// Keeps the pairs that pass. In an outer join, an input row with none left gets NULL padding.
+    fn retain_passing_pairs(&self, pairs: &mut Vec<RowPair>, passes: &BooleanArray) {
         let mut passes = passes.values().iter();
         let unfiltered = std::mem::take(pairs);
 
@@ -195,7 +201,6 @@ impl LookupOutputBuilder {
                 pairs.push(RowPair { input_row: row_pairs[0].input_row, table_row: None });
             }
         }
-        Ok(())
     }
 
     fn build_output_columns(&self, sources: &LookupJoinColumns<'_>, pairs: &[RowPair]) -> Result<Vec<ArrayRef>> {

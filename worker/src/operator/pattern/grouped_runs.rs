@@ -95,12 +95,27 @@ impl GroupedPartialMatches {
         completed: &mut BTreeMap<u64, MatchEnd>,
     ) {
         let mut successors = Vec::new();
+        self.advance_groups(automaton, row_number, variable_mask, &mut successors, completed);
+        self.start_run(automaton, row_number, variable_mask, successors, completed);
+        self.merge_equal_groups();
+    }
+
+    /// Moves each group to its next positions, and removes those that complete or fail. `successors` is a buffer.
+    #[inline]
+    fn advance_groups(
+        &mut self,
+        automaton: &PatternAutomaton,
+        row_number: u64,
+        variable_mask: u64,
+        successors: &mut Vec<PatternPosition>,
+        completed: &mut BTreeMap<u64, MatchEnd>,
+    ) {
         self.groups.retain_mut(|(positions, starts)| {
             let mut ended_before_row = false;
             successors.clear();
             for position in positions.iter() {
                 let previous_len = successors.len();
-                automaton.append_successors(Some(*position), variable_mask, &mut successors);
+                automaton.append_successors(Some(*position), variable_mask, successors);
                 // A waiting position without a successor means that the match ended with the previous row.
                 ended_before_row |= position.stage == MatchStage::Waiting && successors.len() == previous_len;
             }
@@ -109,20 +124,30 @@ impl GroupedPartialMatches {
             if ended_before_row {
                 let end = MatchEnd { last_row: row_number - 1, cause: MatchEndCause::NextRow };
                 completed.extend(starts.iter().map(|start| (start, end)));
-            } else if has_position_in_stage(&successors, MatchStage::Complete) {
+            } else if has_position_in_stage(successors, MatchStage::Complete) {
                 let end = MatchEnd { last_row: row_number, cause: MatchEndCause::LastRow };
                 completed.extend(starts.iter().map(|start| (start, end)));
             } else if !successors.is_empty() {
                 successors.sort_unstable();
                 successors.dedup();
                 // The group stays, at its new positions. In all other cases it has completed or failed.
-                std::mem::swap(positions, &mut successors);
+                std::mem::swap(positions, successors);
                 return true;
             }
             false
         });
+    }
 
-        // The row may also start a new partial match.
+    /// Starts a partial match with the row, if the pattern allows it. `successors` is a buffer to reuse.
+    #[inline]
+    fn start_run(
+        &mut self,
+        automaton: &PatternAutomaton,
+        row_number: u64,
+        variable_mask: u64,
+        mut successors: Vec<PatternPosition>,
+        completed: &mut BTreeMap<u64, MatchEnd>,
+    ) {
         successors.clear();
         automaton.append_successors(None, variable_mask, &mut successors);
         if has_position_in_stage(&successors, MatchStage::Complete) {
@@ -132,8 +157,6 @@ impl GroupedPartialMatches {
             successors.dedup();
             self.groups.push((successors, RunStartRows::new(row_number)));
         }
-
-        self.merge_equal_groups();
     }
 
     /// Merges the groups that have reached the same positions.

@@ -128,17 +128,21 @@ impl<'a> MatchPathFinder<'a> {
             return None;
         }
 
-        // This is the match's last row, so the path must end for the same reason as the match did. `Waiting` means
-        // complete unless the next row extends it.
-        let is_end = match self.match_end.cause {
+        let is_end = self.ends_match(row, position);
+        let continuation = if is_end { PathContinuation::SameVariable } else { PathContinuation::DeadEnd };
+        self.memo.insert((row, position), continuation);
+        Some((position, continuation))
+    }
+
+    /// Whether a path at this position in the match's last row ends for the same reason as the match did.
+    fn ends_match(&self, row: u64, position: PatternPosition) -> bool {
+        // `Waiting` means complete unless the next row extends it.
+        match self.match_end.cause {
             MatchEndCause::LastRow => position.stage == MatchStage::Complete,
             MatchEndCause::NextRow => {
                 position.stage == MatchStage::Waiting && self.successor_positions(row + 1, Some(position)).is_empty()
             }
             MatchEndCause::Timeout => position.stage == MatchStage::Waiting,
-        };
-        let continuation = if is_end { PathContinuation::SameVariable } else { PathContinuation::DeadEnd };
-        self.memo.insert((row, position), continuation);
-        Some((position, continuation))
+        }
     }
 }

@@ -144,19 +144,7 @@ impl WindowHashJoin {
         }
 
         self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
-        match self.kind {
-            JoinKind::Inner => Ok(()),
-            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out),
-            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out),
-            JoinKind::Full => {
-                self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out)?;
-                self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out)
-            }
-            JoinKind::Semi | JoinKind::Anti => {
-                let wants_matched = self.kind == JoinKind::Semi;
-                emit_rows_by_match_status(left, &has_matched[LEFT], wants_matched, out)
-            }
-        }
+        self.emit_unpaired_rows(left, right, &has_matched, out)
     }
 
     /// Filters the candidate pairs, marks the matched rows and emits the pairs.
@@ -202,6 +190,29 @@ impl WindowHashJoin {
             return Ok(());
         }
         out.emit(pairs)
+    }
+
+    /// Emits the results that are not pairs: an outer join's unmatched rows, or a semi or anti join's left rows.
+    fn emit_unpaired_rows(
+        &self,
+        left: &RecordBatch,
+        right: &RecordBatch,
+        has_matched: &[Vec<bool>; 2],
+        out: &mut dyn OutputCollector,
+    ) -> Result<()> {
+        match self.kind {
+            JoinKind::Inner => Ok(()),
+            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out),
+            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out),
+            JoinKind::Full => {
+                self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out)?;
+                self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out)
+            }
+            JoinKind::Semi | JoinKind::Anti => {
+                let wants_matched = self.kind == JoinKind::Semi;
+                emit_rows_by_match_status(left, &has_matched[LEFT], wants_matched, out)
+            }
+        }
     }
 
     /// Emits the unmatched rows of one side, padded with NULLs for the other.
