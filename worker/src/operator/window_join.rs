@@ -187,7 +187,7 @@ impl WindowJoinOperator {
         Ok(())
     }
 
-    /// Restores the watermark, and the time up to which windows have fired, from the blobs of the checkpointed subtasks.
+    /// Restores the watermark, and the time up to which windows have fired, from all subtasks' blobs.
     fn restore_event_time(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         let mut watermarks = Vec::new();
         for blob in blobs {

@@ -46,16 +46,7 @@ impl KeyedStateEntry for PatternKeyState {
         out.extend_from_slice(&[VERSION, kind, u8::from(self.has_held_match)]);
         out.extend_from_slice(&self.within_ms.map_or(-1, |ms| ms as i64).to_le_bytes());
 
-        out.extend_from_slice(&self.rows.first.to_le_bytes());
-        out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
-        for BufferedPatternRow { time_ms, variable_mask, bytes } in self.rows.iter() {
-            out.extend_from_slice(&time_ms.to_le_bytes());
-            put_bytes(bytes, out);
-            if kind == ROWS_ONLY_KIND {
-                out.extend_from_slice(&variable_mask.to_le_bytes());
-            }
-        }
-
+        encode_rows(&self.rows, kind, out);
         if let PartialMatchStorage::Individual(runs, completed) | PartialMatchStorage::Version1(runs, completed) =
             &self.storage
         {
@@ -81,36 +72,14 @@ impl KeyedStateEntry for PatternKeyState {
 
         let has_held_match = take_byte(bytes)? != 0;
         let within_ms = u64::try_from(take_i64(bytes)?).ok();
-        let mut rows = PatternRowBuffer::starting_at(take_i64(bytes)? as u64);
-        for _ in 0..take_u32(bytes)? {
-            let time_ms = take_i64(bytes)?;
-            let row = take_slice(bytes)?.into();
-            rows.push(BufferedPatternRow {
-                time_ms,
-                variable_mask: if kind == ROWS_ONLY_KIND { take_i64(bytes)? as u64 } else { 0 },
-                bytes: row,
-            });
-        }
+        let rows = decode_rows(kind, bytes)?;
 
         if kind == ROWS_ONLY_KIND {
             return Ok(PatternKeyState { rows, storage: PartialMatchStorage::RowsOnly, within_ms, has_held_match });
         }
 
-        let mut runs = VecDeque::new();
-        let mut completed = BTreeMap::new();
-        for _ in 0..take_u32(bytes)? {
-            let is_waiting = take_byte(bytes)? != 0;
-            let path = decode_path(bytes)?;
-            let aggregate_states = decode_aggregate_states(bytes)?;
-            runs.push_back(PartialMatch::new(path, aggregate_states, is_waiting));
-        }
-
-        for _ in 0..take_u32(bytes)? {
-            let path = decode_path(bytes)?;
-            completed.insert(path.start, path);
-        }
-
-        let runs = IndividualPartialMatches::new(runs);
+        let runs = decode_runs(bytes)?;
+        let completed = decode_completed_matches(bytes)?;
         let storage = if kind == INDIVIDUAL_KIND {
             PartialMatchStorage::Individual(runs, completed)
         } else {
@@ -147,6 +116,52 @@ fn encode_runs(runs: &IndividualPartialMatches, out: &mut Vec<u8>) {
             put_bytes(state, out);
         }
     }
+}
+
+fn encode_rows(rows: &PatternRowBuffer, kind: u8, out: &mut Vec<u8>) {
+    out.extend_from_slice(&rows.first.to_le_bytes());
+    out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
+    for BufferedPatternRow { time_ms, variable_mask, bytes } in rows.iter() {
+        out.extend_from_slice(&time_ms.to_le_bytes());
+        put_bytes(bytes, out);
+        if kind == ROWS_ONLY_KIND {
+            out.extend_from_slice(&variable_mask.to_le_bytes());
+        }
+    }
+}
+
+fn decode_rows(kind: u8, bytes: &mut &[u8]) -> Result<PatternRowBuffer> {
+    let mut rows = PatternRowBuffer::starting_at(take_i64(bytes)? as u64);
+    for _ in 0..take_u32(bytes)? {
+        let time_ms = take_i64(bytes)?;
+        let row = take_slice(bytes)?.into();
+        rows.push(BufferedPatternRow {
+            time_ms,
+            variable_mask: if kind == ROWS_ONLY_KIND { take_i64(bytes)? as u64 } else { 0 },
+            bytes: row,
+        });
+    }
+    Ok(rows)
+}
+
+fn decode_runs(bytes: &mut &[u8]) -> Result<IndividualPartialMatches> {
+    let mut runs = VecDeque::new();
+    for _ in 0..take_u32(bytes)? {
+        let is_waiting = take_byte(bytes)? != 0;
+        let path = decode_path(bytes)?;
+        let aggregate_states = decode_aggregate_states(bytes)?;
+        runs.push_back(PartialMatch::new(path, aggregate_states, is_waiting));
+    }
+    Ok(IndividualPartialMatches::new(runs))
+}
+
+fn decode_completed_matches(bytes: &mut &[u8]) -> Result<BTreeMap<u64, MatchPath>> {
+    let mut completed = BTreeMap::new();
+    for _ in 0..take_u32(bytes)? {
+        let path = decode_path(bytes)?;
+        completed.insert(path.start, path);
+    }
+    Ok(completed)
 }
 
 fn decode_aggregate_states(bytes: &mut &[u8]) -> Result<RunAggregateStates> {

@@ -36,6 +36,25 @@ impl StoreSweep {
             self.next_scan_ms = now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
+        self.cursor = self.sweep_from_cursor(store, is_expired)?;
+        let is_scan_complete = self.cursor.is_empty();
+        if is_scan_complete {
+            self.next_step_ms = self.next_scan_ms;
+        } else {
+            // Resume at the smallest key after the last one.
+            self.cursor.push(0);
+            self.next_step_ms = now_ms.saturating_add(1000);
+        }
+        Ok(())
+    }
+
+    /// Deletes the expired ones among the next [`STEP_ENTRIES`] entries. Returns the last key that it read, or an empty
+    /// one at the end of the store.
+    fn sweep_from_cursor(
+        &self,
+        store: &mut dyn KeyedStateStore,
+        is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<Vec<u8>> {
         let mut entries_read = 0;
         let mut last_key = Vec::new();
         let mut expired_keys = Vec::new();
@@ -53,16 +72,6 @@ impl StoreSweep {
         for key in &expired_keys {
             store.delete(key)?;
         }
-
-        // There is no last key if the scan has reached the end of the store.
-        self.cursor = last_key;
-        if self.cursor.is_empty() {
-            self.next_step_ms = self.next_scan_ms;
-        } else {
-            // Resume at the smallest key after the last one.
-            self.cursor.push(0);
-            self.next_step_ms = now_ms.saturating_add(1000);
-        }
-        Ok(())
+        Ok(last_key)
     }
 }

@@ -72,13 +72,7 @@ pub(super) fn append_all_transitions(
     // For each partial match, the variable to try next and its row count for that variable.
     let mut cursors: Vec<(usize, u32)> = runs.iter().map(|run| last_variable_and_count(&run.path)).collect();
     for variable in 0..automaton.variable_count() {
-        // Evaluate the condition only for the partial matches for which it makes a difference.
-        let mut tested_indexes = Vec::new();
-        for (run, &(next_variable, count)) in cursors.iter().enumerate() {
-            if next_variable == variable && (automaton.can_repeat(variable, count) || automaton.is_greedy(variable)) {
-                tested_indexes.push(run);
-            }
-        }
+        let tested_indexes = select_runs_to_test(automaton, &cursors, variable);
         let tested_runs: Vec<&PartialMatch> = tested_indexes.iter().map(|run| &runs[*run]).collect();
         let results =
             if tested_runs.is_empty() { vec![] } else { evaluator.evaluate_condition(variable, rows, &tested_runs)? };
@@ -102,6 +96,18 @@ pub(super) fn append_all_transitions(
 
     transitions.sort_by_key(|transition| transition.run);
     Ok(())
+}
+
+/// Returns the indexes of the runs for which this variable's condition makes a difference.
+#[inline]
+fn select_runs_to_test(automaton: &PatternAutomaton, cursors: &[(usize, u32)], variable: usize) -> Vec<usize> {
+    let mut tested_indexes = Vec::new();
+    for (run, &(next_variable, count)) in cursors.iter().enumerate() {
+        if next_variable == variable && (automaton.can_repeat(variable, count) || automaton.is_greedy(variable)) {
+            tested_indexes.push(run);
+        }
+    }
+    tested_indexes
 }
 
 /// Computes the aggregate states of each partial match after the current row has extended it. Empty if no condition

@@ -20,6 +20,7 @@ use arrow_select::interleave::interleave;
 use ef_columns::select::take;
 use ef_proto::plan::{PatternItem, PatternItemKind};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// The values that a FIRST or LAST item reads for several matches.
 struct ItemRead {
@@ -115,13 +116,7 @@ impl PatternExpressions {
         let cache = rows.decoded_columns.take().filter(|cache| cache.end >= first);
 
         let first_new_row = cache.as_ref().map_or(first, |cache| cache.end);
-        let mut new_columns = self.decode_rows((first_new_row..end).map(|row| rows.get(row)))?;
-        // Columns that no condition reads stay empty.
-        for (index, column) in new_columns.iter_mut().enumerate() {
-            if !self.navigated_columns.contains(&index) {
-                *column = column.slice(0, 0);
-            }
-        }
+        let new_columns = self.decode_navigated_columns(rows, first_new_row..end)?;
 
         let Some(mut cache) = cache else {
             let recent = empty_columns_like(&new_columns);
@@ -132,17 +127,20 @@ impl PatternExpressions {
         cache.end = end;
 
         if end - cache.recent_start > RECENT_ROWS_MAX {
-            // Move the recent values to the older ones, and drop those before the first retained row.
-            cache.older = concat_columns(&cache.older, &cache.recent)?;
-            for column in &mut cache.older {
-                let dropped = ((first - cache.start) as usize).min(column.len());
-                *column = column.slice(dropped, column.len() - dropped);
-            }
-            cache.recent = empty_columns_like(&cache.recent);
-            cache.start = first;
-            cache.recent_start = end;
+            compact_column_cache(&mut cache, first)?;
         }
         Ok(rows.decoded_columns.insert(cache))
+    }
+
+    fn decode_navigated_columns(&self, rows: &PatternRowBuffer, row_numbers: Range<u64>) -> Result<Vec<ArrayRef>> {
+        let mut columns = self.decode_rows(row_numbers.map(|row| rows.get(row)))?;
+        // Columns that no condition reads stay empty.
+        for (index, column) in columns.iter_mut().enumerate() {
+            if !self.navigated_columns.contains(&index) {
+                *column = column.slice(0, 0);
+            }
+        }
+        Ok(columns)
     }
 
     /// Encodes everything that conditions can read from each partial match. Partial matches with equal encodings behave
@@ -202,6 +200,19 @@ fn concat_columns(front: &[ArrayRef], back: &[ArrayRef]) -> Result<Vec<ArrayRef>
             concat(&[&**front, &**back]).internal(|| "cannot read the rows of a MATCH_RECOGNIZE pattern".into())
         })
         .collect()
+}
+
+/// Moves the recent values to the older ones, and drops those before the first retained row.
+fn compact_column_cache(cache: &mut DecodedPatternColumns, first_retained_row: u64) -> Result<()> {
+    cache.older = concat_columns(&cache.older, &cache.recent)?;
+    for column in &mut cache.older {
+        let dropped = ((first_retained_row - cache.start) as usize).min(column.len());
+        *column = column.slice(dropped, column.len() - dropped);
+    }
+    cache.recent = empty_columns_like(&cache.recent);
+    cache.start = first_retained_row;
+    cache.recent_start = cache.end;
+    Ok(())
 }
 
 fn empty_columns_like(columns: &[ArrayRef]) -> Vec<ArrayRef> {
