@@ -38,26 +38,18 @@ impl RelationLowering<'_> {
 
         let schema = aggregate.input.schema();
         let output_fields = convert_fields(&aggregate.schema);
-        if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
-            return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", first_column_span(set))
-                .hint("accepted: GROUP BY with columns and expressions"));
-        }
+        reject_grouping_sets(aggregate)?;
 
         // With a time-series aggregate, do not precompute expensive columns in a Calc. That would also create a
         // separate operator for the window TVF, but these aggregates must assign rows to windows themselves.
         if has_time_series {
-            relation.drop_needless_row_kind(&mut self.graph)?
-        } else {
-            self.precompute_reused_costly_columns(&mut relation, aggregate, schema)?
-        }
-
-        let mut keys = Vec::with_capacity(aggregate.group_expr.len());
-        for (key, field) in aggregate.group_expr.iter().zip(&output_fields) {
-            keys.push((relation.inline_projection(expr::lower_expr(key, schema)?), field.clone()));
-        }
-        if has_time_series {
+            relation.drop_needless_row_kind(&mut self.graph)?;
+            let keys = lower_grouping_keys(aggregate, &relation, &output_fields)?;
             return self.lower_time_series_aggregate(relation, keys, aggregate);
         }
+
+        self.precompute_reused_costly_columns(&mut relation, aggregate, schema)?;
+        let keys = lower_grouping_keys(aggregate, &relation, &output_fields)?;
 
         let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());
         for (call, field) in aggregate.aggr_expr.iter().zip(&output_fields[keys.len()..]) {
@@ -80,29 +72,11 @@ impl RelationLowering<'_> {
         aggregate: &DfAggregate,
         schema: &DFSchema,
     ) -> Result<(), PlannerError> {
-        let mut use_counts = vec![0; relation.columns.len()];
-        for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
-            for (column, count) in expr.column_refs_counts() {
-                if let Some(index) = schema.maybe_index_of_column(column) {
-                    use_counts[index] += count;
-                }
-            }
-        }
-        let reuses_costly_column = use_counts
-            .iter()
-            .zip(&relation.columns)
-            .any(|(count, column)| *count > 1 && !expr::is_cheap_to_evaluate(column));
-        if !reuses_costly_column {
+        if !reuses_costly_column(relation, aggregate, schema) {
             return Ok(());
         }
 
-        let key_roles: Vec<ColumnTimeRole> = aggregate
-            .group_expr
-            .iter()
-            .filter_map(|key| schema.maybe_index_of_column(key.try_as_col()?))
-            .map(|index| relation.column_time_role(index))
-            .collect();
-        let groups_by_window = key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End);
+        let groups_by_window = groups_by_window_bounds(relation, aggregate, schema);
         // Compute the columns before the window if possible, so that it can still be fused.
         if groups_by_window && relation.can_compute_before_windowing() && is_edition_at_least(PlannerEdition::Fourth) {
             relation.move_costly_columns_to_pending_calc();
@@ -238,6 +212,50 @@ impl RelationLowering<'_> {
         output.names = list_output_fields(keys, calls);
         Ok(output)
     }
+}
+
+fn reject_grouping_sets(aggregate: &DfAggregate) -> Result<(), PlannerError> {
+    if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
+        return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", first_column_span(set))
+            .hint("accepted: GROUP BY with columns and expressions"));
+    }
+    Ok(())
+}
+
+fn lower_grouping_keys(
+    aggregate: &DfAggregate,
+    relation: &PendingRelation,
+    output_fields: &[Field],
+) -> Result<Vec<(Expr, Field)>, PlannerError> {
+    let schema = aggregate.input.schema();
+    let mut keys = Vec::with_capacity(aggregate.group_expr.len());
+    for (key, field) in aggregate.group_expr.iter().zip(output_fields) {
+        keys.push((relation.inline_projection(expr::lower_expr(key, schema)?), field.clone()));
+    }
+    Ok(keys)
+}
+
+fn reuses_costly_column(relation: &PendingRelation, aggregate: &DfAggregate, schema: &DFSchema) -> bool {
+    let mut use_counts = vec![0; relation.columns.len()];
+    for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
+        for (column, count) in expr.column_refs_counts() {
+            if let Some(index) = schema.maybe_index_of_column(column) {
+                use_counts[index] += count;
+            }
+        }
+    }
+
+    use_counts.iter().zip(&relation.columns).any(|(count, column)| *count > 1 && !expr::is_cheap_to_evaluate(column))
+}
+
+fn groups_by_window_bounds(relation: &PendingRelation, aggregate: &DfAggregate, schema: &DFSchema) -> bool {
+    let key_roles: Vec<ColumnTimeRole> = aggregate
+        .group_expr
+        .iter()
+        .filter_map(|key| schema.maybe_index_of_column(key.try_as_col()?))
+        .map(|index| relation.column_time_role(index))
+        .collect();
+    key_roles.contains(&ColumnTimeRole::Start) && key_roles.contains(&ColumnTimeRole::End)
 }
 
 impl PendingRelation {

@@ -63,6 +63,19 @@ impl RelationLowering<'_> {
         input.stop_forwarding_late_row_columns();
         input.materialize(&mut self.graph)?;
 
+        self.lower_over_calls(window, &calls, input, value_sort, span)
+    }
+
+    /// The calls share one PARTITION BY and ORDER BY. `value_sort` is None if they are ordered by time.
+    fn lower_over_calls(
+        &mut self,
+        window: &Window,
+        calls: &[&WindowFunction],
+        mut input: PendingRelation,
+        value_sort: Option<&SortExpr>,
+        span: SqlSpan,
+    ) -> Result<PendingRelation, PlannerError> {
+        let first_call = calls[0];
         let schema = window.input.schema();
         let mut projection = ProjectionBuilder::from_relation(&input);
         let order = match value_sort {
@@ -166,11 +179,7 @@ impl RelationLowering<'_> {
         let visible_count = relation.columns.len();
         let names = relation.names.clone();
         let mut projection = ProjectionBuilder::from_relation(&relation);
-        let mut ties = Vec::with_capacity(sort.expr.len() - 1);
-        for key in &sort.expr[1..] {
-            let column = projection.get_or_add_column(expr::lower_expr(&key.expr, sort.input.schema())?, ARGUMENT);
-            ties.push(SortColumn { column, descending: !key.asc, nulls_first: key.nulls_first });
-        }
+        let ties = lower_tie_break_columns(sort, &mut projection)?;
 
         if !ties.is_empty() {
             relation.apply_projection(projection.exprs, projection.names, &mut self.graph)?;
@@ -193,6 +202,16 @@ impl RelationLowering<'_> {
             relation.base.clone(),
         )];
     }
+}
+
+/// The ORDER BY keys after the first, which is the time.
+fn lower_tie_break_columns(sort: &Sort, projection: &mut ProjectionBuilder) -> Result<Vec<SortColumn>, PlannerError> {
+    let mut ties = Vec::with_capacity(sort.expr.len() - 1);
+    for key in &sort.expr[1..] {
+        let column = projection.get_or_add_column(expr::lower_expr(&key.expr, sort.input.schema())?, ARGUMENT);
+        ties.push(SortColumn { column, descending: !key.asc, nulls_first: key.nulls_first });
+    }
+    Ok(ties)
 }
 
 fn as_window_function(expr: &DfExpr) -> Option<&WindowFunction> {

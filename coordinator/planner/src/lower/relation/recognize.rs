@@ -37,18 +37,10 @@ impl RelationLowering<'_> {
             items.push(lower_pattern_item(node, item, field, &input, &mut projection)?);
         }
 
-        // The further ORDER BY columns order rows with equal times.
-        let mut ties = Vec::with_capacity(node.ties.len());
-        for TieBreakColumn { column, descending, nulls_first } in &node.ties {
-            ties.push(SortColumn {
-                column: input_column_index(node, column)?,
-                descending: *descending,
-                nulls_first: *nulls_first,
-            });
-        }
+        let ties = lower_tie_break_columns(node)?;
 
         input.materialize_projection(projection, &mut self.graph)?;
-        let mut ports = input.ports;
+        let mut ports = input.ports.clone();
         if time != TimeDomain::Processing {
             // An OVER operator without functions emits each key's rows in time order. `sorts` is only for a query's
             // ORDER BY.
@@ -59,17 +51,9 @@ impl RelationLowering<'_> {
 
         let variables = lower_pattern_variables(node)?;
         let output_fields = convert_fields(&node.schema);
-        let mut measures = Vec::with_capacity(node.pattern.measures.len());
-        for (measure, field) in node.pattern.measures.iter().zip(&output_fields[key_count..]) {
-            measures.push(lower_pattern_expr(node, measure, &field.ty)?);
-        }
+        let measures = lower_measures(node, &output_fields[key_count..])?;
 
-        // The output has the partition keys, then the measures.
-        let types =
-            keys.iter().map(|key| &input.base.fields[*key].ty).chain(measures.iter().map(|measure| &measure.ty));
-        let schema = Schema::new(
-            output_fields.iter().zip(types).map(|(field, ty)| Field::new(&field.name, ty.clone(), true)).collect(),
-        );
+        let schema = build_output_schema(&input, &keys, &measures, &output_fields);
         let kind = OperatorKind::Match(Match {
             keys,
             time,
@@ -93,6 +77,33 @@ impl RelationLowering<'_> {
         }
         Ok(output)
     }
+}
+
+/// The further ORDER BY columns order rows with equal times.
+fn lower_tie_break_columns(node: &MatchNode) -> Result<Vec<SortColumn>, PlannerError> {
+    let mut ties = Vec::with_capacity(node.ties.len());
+    for TieBreakColumn { column, descending, nulls_first } in &node.ties {
+        ties.push(SortColumn {
+            column: input_column_index(node, column)?,
+            descending: *descending,
+            nulls_first: *nulls_first,
+        });
+    }
+    Ok(ties)
+}
+
+fn lower_measures(node: &MatchNode, fields: &[Field]) -> Result<Vec<Expr>, PlannerError> {
+    let mut measures = Vec::with_capacity(node.pattern.measures.len());
+    for (measure, field) in node.pattern.measures.iter().zip(fields) {
+        measures.push(lower_pattern_expr(node, measure, &field.ty)?);
+    }
+    Ok(measures)
+}
+
+/// The output has the partition keys, then the measures.
+fn build_output_schema(input: &PendingRelation, keys: &[usize], measures: &[Expr], output_fields: &[Field]) -> Schema {
+    let types = keys.iter().map(|key| &input.base.fields[*key].ty).chain(measures.iter().map(|measure| &measure.ty));
+    Schema::new(output_fields.iter().zip(types).map(|(field, ty)| Field::new(&field.name, ty.clone(), true)).collect())
 }
 
 fn input_column_index(node: &MatchNode, column: &Column) -> Result<usize, PlannerError> {

@@ -325,18 +325,7 @@ impl PendingRelation {
         let schema = projection_schema(&columns, &self.names);
         if self.filter.is_some() || columns != select_all_columns(&self.base) || drops_row_kind {
             self.is_changelog &= !drops_row_kind;
-            let mut project = columns;
-            if self.is_changelog {
-                // Forward the row kind, which follows the columns of `base`.
-                project.push(Expr::column(self.base.len(), DataType::Int8));
-            }
-            let calc = Calc { filter: self.filter.take(), project };
-            self.ports = vec![graph.get_or_add_node(
-                OperatorKind::Calc(calc),
-                vec![self.ports.clone()],
-                schema.clone(),
-                self.is_changelog,
-            )];
+            self.add_calc_node(columns, &schema, graph);
         }
 
         self.columns = select_all_columns(&schema);
@@ -345,6 +334,20 @@ impl PendingRelation {
         self.roles = roles;
         self.base = schema;
         Ok(())
+    }
+
+    fn add_calc_node(&mut self, mut project: Vec<Expr>, schema: &Schema, graph: &mut OperatorGraph) {
+        if self.is_changelog {
+            // Forward the row kind, which follows the columns of `base`.
+            project.push(Expr::column(self.base.len(), DataType::Int8));
+        }
+        let calc = Calc { filter: self.filter.take(), project };
+        self.ports = vec![graph.get_or_add_node(
+            OperatorKind::Calc(calc),
+            vec![self.ports.clone()],
+            schema.clone(),
+            self.is_changelog,
+        )];
     }
 
     /// Creates a Calc for expensive column expressions, so that they are computed once. A session window TVF gets no
@@ -372,14 +375,7 @@ impl PendingRelation {
                 || exprs.iter().all(|(expr, _)| reads_only_columns_before(expr, self.upstream_column_count()))
         );
         self.discard_pending_window(graph)?;
-        let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| as_column_index(expr)).collect();
-        if let Some(late_columns) = &self.late_row_columns {
-            forwarded.extend(&late_columns.columns);
-        }
-        if forwarded.is_empty() && exprs.is_empty() && !self.base.is_empty() {
-            // Keep at least one column, so that rows can be counted.
-            forwarded.insert(0);
-        }
+        let forwarded = self.list_forwarded_columns(exprs);
 
         let names = forwarded.iter().map(|index| self.base.fields[*index].clone()).collect();
         let mut projection =
@@ -398,6 +394,19 @@ impl PendingRelation {
             positions,
             late_row_columns: self.late_row_columns,
         })
+    }
+
+    /// The input columns that the Calc for `exprs` passes on unchanged.
+    fn list_forwarded_columns(&self, exprs: &[(Expr, Field)]) -> BTreeSet<usize> {
+        let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| as_column_index(expr)).collect();
+        if let Some(late_columns) = &self.late_row_columns {
+            forwarded.extend(&late_columns.columns);
+        }
+        if forwarded.is_empty() && exprs.is_empty() && !self.base.is_empty() {
+            // Keep at least one column, so that rows can be counted.
+            forwarded.insert(0);
+        }
+        forwarded
     }
 }
 

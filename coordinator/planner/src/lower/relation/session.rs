@@ -30,8 +30,21 @@ impl PendingRelation {
         // While the window is pending, its three columns are the last ones of `base`.
         let upstream_count = self.base.len() - WINDOW_ROLES.len();
         let window_fields = self.base.fields.split_off(upstream_count);
-        let key_count = assign.partition_by.len();
 
+        let rows = self.collect_and_unnest_sessions(assign, needed_columns, window_fields, graph)?;
+
+        self.replace_base_with_session_rows(rows, needed_columns, upstream_count);
+        Ok(())
+    }
+
+    fn collect_and_unnest_sessions(
+        &mut self,
+        assign: PendingWindowAssign,
+        needed_columns: &[usize],
+        window_fields: Vec<Field>,
+        graph: &mut OperatorGraph,
+    ) -> Result<PendingRelation, PlannerError> {
+        let key_count = assign.partition_by.len();
         let row = self.pack_columns_into_row(needed_columns);
         let row_type = row.ty.clone();
         let rows_field = Field::new("rows", DataType::Array(Box::new(row_type.clone())), true);
@@ -66,8 +79,15 @@ impl PendingRelation {
         session_fields.extend(window_fields);
         let session_schema = Schema::new(session_fields);
         let sessions = graph.get_or_add_insert_only_node(kind, vec![input.ports], session_schema.clone());
-        let rows = unnest_session_rows(sessions, &session_schema, key_count, graph);
+        Ok(unnest_session_rows(sessions, &session_schema, key_count, graph))
+    }
 
+    fn replace_base_with_session_rows(
+        &mut self,
+        rows: PendingRelation,
+        needed_columns: &[usize],
+        upstream_count: usize,
+    ) {
         // Rows are emitted only when their session closes, so their own event times are behind the watermark. Only
         // `window_time` remains a time attribute.
         self.roles = vec![ColumnTimeRole::Plain; rows.base.len()];
@@ -79,7 +99,6 @@ impl PendingRelation {
             Ok(position) => WINDOW_ROLES.len() + position,
             Err(_) => index - upstream_count,
         });
-        Ok(())
     }
 
     fn pack_columns_into_row(&self, columns: &[usize]) -> Expr {

@@ -57,37 +57,34 @@ impl RelationLowering<'_> {
             }
         }
 
-        group_by.check_windows_are_supported(&relation)?;
-        group_by.check_time_arguments(&relation)?;
+        self.check_time_series_group_by(&group_by, &relation)?;
+
+        // Count the query's own calls before the sums of the partial values are appended to them.
+        let regular_count = group_by.regular_calls.len();
+        let partial_values = self.add_time_series_operator(relation, &mut group_by)?;
+        let mut output = self.add_aggregate(partial_values, group_by.keys, group_by.regular_calls)?;
+
+        let results = build_results_in_query_order(aggregate, &output, key_count, regular_count);
+
+        output.apply_projection(results, output_fields, &mut self.graph)?;
+        Ok(output)
+    }
+
+    fn check_time_series_group_by(
+        &self,
+        group_by: &TimeSeriesGroupBy,
+        relation: &PendingRelation,
+    ) -> Result<(), PlannerError> {
+        group_by.check_windows_are_supported(relation)?;
+        group_by.check_time_arguments(relation)?;
         // Jobs with state from an older edition of the planner's rules are exempt from this check.
         if is_edition_at_least(PlannerEdition::Third) {
-            let series_keys = group_by.list_non_window_keys(&relation);
+            let series_keys = group_by.list_non_window_keys(relation);
             for call in &group_by.series_calls {
                 grouping::check_time_series_keys(&self.graph, &relation.ports, &series_keys, call)?;
             }
         }
-
-        // The aggregate's output has the keys, the results of the regular calls, and the sums of the partial values.
-        let mut next_regular = key_count;
-        let mut next_sum = key_count + group_by.regular_calls.len();
-        let partial_values = self.add_time_series_operator(relation, &mut group_by)?;
-        let mut output = self.add_aggregate(partial_values, group_by.keys, group_by.regular_calls)?;
-
-        let columns = ProjectionBuilder::from_relation(&output).exprs;
-        let mut results = columns[..key_count].to_vec();
-        for call in &aggregate.aggr_expr {
-            if let Some((spec, _)) = as_time_series_call(call) {
-                let sum_count = spec.measure.parts().len();
-                results.push(build_result_from_sums(&columns[next_sum..next_sum + sum_count]));
-                next_sum += sum_count;
-            } else {
-                results.push(columns[next_regular].clone());
-                next_regular += 1;
-            }
-        }
-
-        output.apply_projection(results, output_fields, &mut self.graph)?;
-        Ok(output)
+        Ok(())
     }
 
     /// Adds the operator that computes the per-row partial values of time-series aggregates, and returns its output.
@@ -134,25 +131,13 @@ impl RelationLowering<'_> {
         schema.fields.push(Field::new("is_row", DataType::Boolean, true));
 
         // Regular calls, such as COUNT(*), must not see the extra rows that only carry partial values.
-        for call in &mut group_by.regular_calls {
-            call.arg = call.arg.as_ref().map(|arg| find_materialized_column(arg, &input_exprs, &input));
-            call.filter = Some(match &call.filter {
-                Some(filter) => is_input_row.clone().and(find_materialized_column(filter, &input_exprs, &input)),
-                None => is_input_row.clone(),
-            });
-        }
+        restrict_calls_to_input_rows(&mut group_by.regular_calls, &is_input_row, &input_exprs, &input);
         group_by.append_partial_value_sums(&mut schema, has_slices);
 
         // Point the keys at the operator's output. The window columns, which are still pending, follow all of its
         // columns.
         let first_window_column = schema.len();
-        for (key, _) in &mut group_by.keys {
-            *key = if reads_only_columns_before(key, upstream_count) {
-                find_materialized_column(key, &input_exprs, &input)
-            } else {
-                key.clone().map_columns(&|index| index + first_window_column - upstream_count)
-            };
-        }
+        remap_keys(&mut group_by.keys, &input_exprs, &input, upstream_count, first_window_column);
 
         let port =
             self.graph.get_or_add_insert_only_node(OperatorKind::Figures(operator), vec![input.ports], schema.clone());
@@ -175,6 +160,64 @@ impl RelationLowering<'_> {
         }
         Ok(output)
     }
+}
+
+/// Points the calls at the columns of `input`, and adds `is_input_row` to their filters.
+fn restrict_calls_to_input_rows(
+    calls: &mut [LoweredAggregateCall],
+    is_input_row: &Expr,
+    input_exprs: &[(Expr, Field)],
+    input: &MaterializedInput,
+) {
+    for call in calls {
+        call.arg = call.arg.as_ref().map(|arg| find_materialized_column(arg, input_exprs, input));
+        call.filter = Some(match &call.filter {
+            Some(filter) => is_input_row.clone().and(find_materialized_column(filter, input_exprs, input)),
+            None => is_input_row.clone(),
+        });
+    }
+}
+
+/// The window columns move from `upstream_count` to `first_window_column`.
+fn remap_keys(
+    keys: &mut [(Expr, Field)],
+    input_exprs: &[(Expr, Field)],
+    input: &MaterializedInput,
+    upstream_count: usize,
+    first_window_column: usize,
+) {
+    for (key, _) in keys {
+        *key = if reads_only_columns_before(key, upstream_count) {
+            find_materialized_column(key, input_exprs, input)
+        } else {
+            key.clone().map_columns(&|index| index + first_window_column - upstream_count)
+        };
+    }
+}
+
+/// `output` has the keys, the results of the regular calls, and the sums of the partial values.
+fn build_results_in_query_order(
+    aggregate: &DfAggregate,
+    output: &PendingRelation,
+    key_count: usize,
+    regular_count: usize,
+) -> Vec<Expr> {
+    let mut next_regular = key_count;
+    let mut next_sum = key_count + regular_count;
+
+    let columns = ProjectionBuilder::from_relation(output).exprs;
+    let mut results = columns[..key_count].to_vec();
+    for call in &aggregate.aggr_expr {
+        if let Some((spec, _)) = as_time_series_call(call) {
+            let sum_count = spec.measure.parts().len();
+            results.push(build_result_from_sums(&columns[next_sum..next_sum + sum_count]));
+            next_sum += sum_count;
+        } else {
+            results.push(columns[next_regular].clone());
+            next_regular += 1;
+        }
+    }
+    results
 }
 
 /// The column of `input` that holds `expr`, which is one of `input_exprs`.

@@ -104,10 +104,7 @@ impl RelationLowering<'_> {
         }
 
         if offset > 0 {
-            let number = Expr::column(relation.base.len() - 1, DataType::Int64);
-            let last_skipped =
-                Expr::literal(LiteralValue::Int(i64::try_from(offset).unwrap_or(i64::MAX)), DataType::Int64);
-            relation.filter = Some(Expr::binary(BinaryOp::Gt, number, last_skipped, DataType::Boolean));
+            relation.filter = Some(build_offset_filter(&relation, offset));
         }
         Ok(relation)
     }
@@ -128,16 +125,7 @@ impl RelationLowering<'_> {
             keys.push(projection.get_or_add_column(expr::lower_expr(key, schema)?, "order"));
         }
 
-        let mut order = Vec::with_capacity(order_by.len());
-        for sort in order_by {
-            let column = projection.get_or_add_column(expr::lower_expr(&sort.expr, schema)?, "order");
-            order.push(SortColumn { column, descending: !sort.asc, nulls_first: sort.nulls_first });
-        }
-        if order_by.is_empty() {
-            // Order by a constant, so that rows keep their arrival order.
-            let column = projection.get_or_add_column(Expr::literal(LiteralValue::Int(0), DataType::Int32), "order");
-            order.push(SortColumn { column, descending: false, nulls_first: true });
-        }
+        let order = lower_sort_columns(order_by, schema, &mut projection)?;
 
         relation.stop_forwarding_late_row_columns();
         relation.materialize_projection(projection, &mut self.graph)?;
@@ -159,19 +147,48 @@ impl RelationLowering<'_> {
             span,
         };
 
-        // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
-        if numbering.window.is_none() {
-            let has_event_time = relation.windowing.as_ref().is_none_or(|windowing| !windowing.is_processing_time);
-            relation.retain_time_attributes(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
-        }
-
-        relation.pending_row_number = Some(numbering);
-        // Assume updates until the operator is chosen.
-        relation.mark_as_updating();
-        relation.base.fields.push(Field::new("number", DataType::Int64, false));
-        relation.roles.push(ColumnTimeRole::Plain);
+        append_row_number(&mut relation, numbering);
         Ok(relation)
     }
+}
+
+fn append_row_number(relation: &mut PendingRelation, numbering: PendingRowNumber) {
+    // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
+    if numbering.window.is_none() {
+        let has_event_time = relation.windowing.as_ref().is_none_or(|windowing| !windowing.is_processing_time);
+        relation.retain_time_attributes(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
+    }
+
+    relation.pending_row_number = Some(numbering);
+    // Assume updates until the operator is chosen.
+    relation.mark_as_updating();
+    relation.base.fields.push(Field::new("number", DataType::Int64, false));
+    relation.roles.push(ColumnTimeRole::Plain);
+}
+
+/// `row_number > offset`. The row number is the last column of `base`.
+fn build_offset_filter(relation: &PendingRelation, offset: u64) -> Expr {
+    let number = Expr::column(relation.base.len() - 1, DataType::Int64);
+    let last_skipped = Expr::literal(LiteralValue::Int(i64::try_from(offset).unwrap_or(i64::MAX)), DataType::Int64);
+    Expr::binary(BinaryOp::Gt, number, last_skipped, DataType::Boolean)
+}
+
+fn lower_sort_columns(
+    order_by: &[Sort],
+    schema: &DFSchema,
+    projection: &mut ProjectionBuilder,
+) -> Result<Vec<SortColumn>, PlannerError> {
+    let mut order = Vec::with_capacity(order_by.len());
+    for sort in order_by {
+        let column = projection.get_or_add_column(expr::lower_expr(&sort.expr, schema)?, "order");
+        order.push(SortColumn { column, descending: !sort.asc, nulls_first: sort.nulls_first });
+    }
+    if order_by.is_empty() {
+        // Order by a constant, so that rows keep their arrival order.
+        let column = projection.get_or_add_column(Expr::literal(LiteralValue::Int(0), DataType::Int32), "order");
+        order.push(SortColumn { column, descending: false, nulls_first: true });
+    }
+    Ok(order)
 }
 
 /// The time attribute by which rows are ordered, if the order is descending.
@@ -229,30 +246,22 @@ impl PendingRelation {
     pub fn materialize_row_number(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(numbering) = self.pending_row_number.take() else { return Ok(()) };
 
-        match numbering.limit {
-            Some(limit) => self.add_top_n(numbering, limit, graph),
-            None => self.add_unlimited_row_number(numbering, graph),
+        if let Some(limit) = numbering.limit {
+            return self.add_top_n(numbering, limit, graph);
         }
+        if let Some(time) = numbering.ascending_time {
+            self.add_row_number_by_time(numbering, time, graph);
+            return Ok(());
+        }
+        self.add_row_number_by_value(numbering, graph)
     }
 
-    fn add_unlimited_row_number(
+    fn add_row_number_by_value(
         &mut self,
         numbering: PendingRowNumber,
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
         let PendingRowNumber { keys, order, retracting, ttl_ms, span, .. } = numbering;
-
-        if let Some(time) = numbering.ascending_time {
-            let over = Over { keys, time, calls: vec![build_row_number_call()], ttl_ms, ties: vec![], sorts: false };
-            self.ports = vec![graph.get_or_add_insert_only_node(
-                OperatorKind::Over(over),
-                vec![self.ports.clone()],
-                self.base.clone(),
-            )];
-            self.is_changelog = false;
-            self.retain_time_attributes(|_, column| time == TimeDomain::Event { column });
-            return Ok(());
-        }
 
         // Without a limit such as `rn <= 3`, only one ascending sort column is supported, as in Flink.
         let is_supported =
@@ -284,6 +293,19 @@ impl PendingRelation {
         Ok(())
     }
 
+    /// Rows in time order never change their number, so the output is insert-only.
+    fn add_row_number_by_time(&mut self, numbering: PendingRowNumber, time: TimeDomain, graph: &mut OperatorGraph) {
+        let PendingRowNumber { keys, ttl_ms, .. } = numbering;
+        let over = Over { keys, time, calls: vec![build_row_number_call()], ttl_ms, ties: vec![], sorts: false };
+        self.ports = vec![graph.get_or_add_insert_only_node(
+            OperatorKind::Over(over),
+            vec![self.ports.clone()],
+            self.base.clone(),
+        )];
+        self.is_changelog = false;
+        self.retain_time_attributes(|_, column| time == TimeDomain::Event { column });
+    }
+
     fn add_top_n(
         &mut self,
         numbering: PendingRowNumber,
@@ -294,8 +316,7 @@ impl PendingRelation {
         let reads_row_number =
             !self.columns.iter().chain(&self.filter).all(|expr| reads_only_columns_before(expr, row_number_column));
         if !reads_row_number {
-            self.base.fields.pop();
-            self.roles.pop();
+            self.remove_row_number_column();
         }
 
         // With a limit of 1 and an order by time, the Top-N is a deduplication that keeps the first or the last row.
@@ -344,5 +365,11 @@ impl PendingRelation {
             self.drop_needless_row_kind(graph)?;
         }
         Ok(())
+    }
+
+    /// The result of a ROW_NUMBER() without an operator is the last column of `base`.
+    pub fn remove_row_number_column(&mut self) {
+        self.base.fields.pop();
+        self.roles.pop();
     }
 }

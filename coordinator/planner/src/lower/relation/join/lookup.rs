@@ -86,9 +86,7 @@ impl RelationLowering<'_> {
         let keys = self.materialize_lookup_keys(&mut left, &condition.keys, &physical)?;
 
         if kind == JoinKind::Left {
-            let first_key = physical.column(condition.keys[0].column);
-            right.columns = right.columns.into_iter().map(|column| null_unless_matched(column, &first_key)).collect();
-            physical.fields.iter_mut().chain(&mut right.names).for_each(|field| field.nullable = true);
+            allow_unmatched_rows(&mut right, &mut physical, &condition);
         }
 
         // The operator's output has the left input's columns, including the computed keys, then the fetched columns.
@@ -99,13 +97,8 @@ impl RelationLowering<'_> {
         let output_index =
             |table_column: usize| input_width + fetched_columns.binary_search(&table_column).expect("used");
 
-        let LookupCondition { residual, left_width, .. } = condition;
-        let filter = residual
-            .into_iter()
-            .map(|expr| {
-                expr.map_columns(&|index| if index < left_width { index } else { output_index(index - left_width) })
-            })
-            .reduce(Expr::and);
+        let left_width = condition.left_width;
+        let filter = build_residual_filter(condition, &output_index);
 
         let operator = OperatorKind::LookupJoin(LookupJoin {
             table: right.table.name.clone(),
@@ -156,6 +149,25 @@ impl RelationLowering<'_> {
         left.materialize_projection(projection, &mut self.graph)?;
         Ok(keys)
     }
+}
+
+/// `output_index` maps a physical column of the table to its position in the operator's output.
+fn build_residual_filter(condition: LookupCondition, output_index: &dyn Fn(usize) -> usize) -> Option<Expr> {
+    let LookupCondition { residual, left_width, .. } = condition;
+    residual
+        .into_iter()
+        .map(|expr| {
+            expr.map_columns(&|index| if index < left_width { index } else { output_index(index - left_width) })
+        })
+        .reduce(Expr::and)
+}
+
+/// Makes all of the table's columns NULL for a left row without a match.
+fn allow_unmatched_rows(right: &mut LookupSide, physical: &mut Schema, condition: &LookupCondition) {
+    let first_key = physical.column(condition.keys[0].column);
+    right.columns =
+        std::mem::take(&mut right.columns).into_iter().map(|column| null_unless_matched(column, &first_key)).collect();
+    physical.fields.iter_mut().chain(&mut right.names).for_each(|field| field.nullable = true);
 }
 
 /// Checks that the connector and the format can return the columns outside the key.

@@ -68,14 +68,7 @@ impl RelationLowering<'_> {
         self.materialize_if_costly(&mut left)?;
         self.materialize_if_costly(&mut right)?;
 
-        let mut equalities = Vec::with_capacity(join.on.len());
-        for (first, second) in &join.on {
-            let (left_key, right_key) = if is_swapped { (second, first) } else { (first, second) };
-            equalities.push((
-                expr::lower_expr(left_key, plans[0].schema())?,
-                expr::lower_expr(right_key, plans[1].schema())?,
-            ));
-        }
+        let equalities = lower_equi_join_keys(join, plans, is_swapped)?;
 
         let inputs = JoinInputs { join, kind, plans, left, right, equalities };
         if let Some(areas_input) = self.find_spatial_areas_input(&inputs) {
@@ -96,6 +89,20 @@ impl RelationLowering<'_> {
         }
         Ok(())
     }
+}
+
+fn lower_equi_join_keys(
+    join: &Join,
+    plans: [&LogicalPlan; 2],
+    is_swapped: bool,
+) -> Result<Vec<(Expr, Expr)>, PlannerError> {
+    let mut equalities = Vec::with_capacity(join.on.len());
+    for (first, second) in &join.on {
+        let (left_key, right_key) = if is_swapped { (second, first) } else { (first, second) };
+        equalities
+            .push((expr::lower_expr(left_key, plans[0].schema())?, expr::lower_expr(right_key, plans[1].schema())?));
+    }
+    Ok(equalities)
 }
 
 /// The join kind, and whether the inputs are swapped.
@@ -171,12 +178,7 @@ impl JoinInputs<'_> {
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
         // excludes the left row.
         if let Some(positions) = not_in_positions {
-            let (left, right) = materialized.resolve_column_pair(positions);
-            let equality = build_equality(
-                materialized.column_expr(left),
-                materialized.column_expr(materialized.left_width() + right),
-            );
-            let may_be_equal = Expr::unary(UnaryOp::IsNotFalse, equality, DataType::Boolean);
+            let may_be_equal = build_may_be_equal(&materialized, positions);
             filter = filter.into_iter().chain([may_be_equal]).reduce(Expr::and);
         }
 
@@ -190,6 +192,14 @@ impl JoinInputs<'_> {
             filter,
         })
     }
+}
+
+/// `(left = right) IS NOT FALSE`, over the joined row.
+fn build_may_be_equal(materialized: &MaterializedJoinInputs, positions: (usize, usize)) -> Expr {
+    let (left, right) = materialized.resolve_column_pair(positions);
+    let equality =
+        build_equality(materialized.column_expr(left), materialized.column_expr(materialized.left_width() + right));
+    Expr::unary(UnaryOp::IsNotFalse, equality, DataType::Boolean)
 }
 
 /// The join's non-equi condition, over the columns of both inputs.

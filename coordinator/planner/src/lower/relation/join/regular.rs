@@ -66,10 +66,7 @@ impl RelationLowering<'_> {
         };
         // An interval join needs no TTL, because watermarks expire its state.
         if interval.is_none() {
-            operator.ttl_ms = left_ttl_ms;
-            if right_ttl_ms != left_ttl_ms {
-                operator.right_ttl_ms = Some(right_ttl_ms.unwrap_or(NEVER_EXPIRES));
-            }
+            set_state_ttls(&mut operator, left_ttl_ms, right_ttl_ms);
         }
 
         // The output can have a row kind column and yet never retract, as with an inner join of two such inputs.
@@ -83,12 +80,7 @@ impl RelationLowering<'_> {
         // After an interval join, a time column remains a time attribute only if its values cannot be behind the join's
         // output watermark.
         if let Some(interval) = interval {
-            if matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
-                output.roles[interval.left_time] = ColumnTimeRole::Rowtime;
-            }
-            if matches!(kind, JoinKind::Inner | JoinKind::Right) {
-                output.roles[materialized.left_width() + interval.right_time] = ColumnTimeRole::Rowtime;
-            }
+            mark_interval_time_attributes(&mut output, kind, interval, materialized.left_width());
         }
         Ok(output)
     }
@@ -106,27 +98,57 @@ impl RelationLowering<'_> {
         equalities: Vec<(Expr, Expr)>,
         filter: Option<&Expr>,
     ) -> Option<JoinInterval> {
-        let (left_positions, right_positions) = materialized.visible.split_at(materialized.left_visible_count);
-        let mut conditions = Vec::new();
-        for (left, right) in equalities {
-            conditions.push(build_equality(
-                left.map_columns(&|column| left_positions[column]),
-                right.map_columns(&|column| right_positions[column]),
-            ));
-        }
+        let mut conditions = build_equalities_over_joined_row(materialized, equalities);
         conditions.extend(filter.cloned());
 
-        let time_columns: Vec<usize> = materialized
-            .visible
-            .iter()
-            .zip(&materialized.roles)
-            .filter(|(_, role)| role.is_time_attribute())
-            .map(|(position, _)| *position)
-            .collect();
+        let time_columns = list_time_attribute_columns(materialized);
         let bounds = derive_join_interval(&conditions, &time_columns, materialized.left_width())?;
         // If the join attaches labels for training or judging a model, it holds each row until its time bound (horizon)
         // has passed. Jobs that keep an older edition of the planner's rules emit rows at once.
         Some(JoinInterval { awaits_horizon: self.needs_labels && is_edition_at_least(PlannerEdition::Third), ..bounds })
+    }
+}
+
+fn build_equalities_over_joined_row(materialized: &MaterializedJoinInputs, equalities: Vec<(Expr, Expr)>) -> Vec<Expr> {
+    let (left_positions, right_positions) = materialized.visible.split_at(materialized.left_visible_count);
+    let mut conditions = Vec::new();
+    for (left, right) in equalities {
+        conditions.push(build_equality(
+            left.map_columns(&|column| left_positions[column]),
+            right.map_columns(&|column| right_positions[column]),
+        ));
+    }
+    conditions
+}
+
+fn list_time_attribute_columns(materialized: &MaterializedJoinInputs) -> Vec<usize> {
+    materialized
+        .visible
+        .iter()
+        .zip(&materialized.roles)
+        .filter(|(_, role)| role.is_time_attribute())
+        .map(|(position, _)| *position)
+        .collect()
+}
+
+fn set_state_ttls(operator: &mut Join, left_ttl_ms: Option<u64>, right_ttl_ms: Option<u64>) {
+    operator.ttl_ms = left_ttl_ms;
+    if right_ttl_ms != left_ttl_ms {
+        operator.right_ttl_ms = Some(right_ttl_ms.unwrap_or(NEVER_EXPIRES));
+    }
+}
+
+fn mark_interval_time_attributes(
+    output: &mut PendingRelation,
+    kind: JoinKind,
+    interval: JoinInterval,
+    left_width: usize,
+) {
+    if matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
+        output.roles[interval.left_time] = ColumnTimeRole::Rowtime;
+    }
+    if matches!(kind, JoinKind::Inner | JoinKind::Right) {
+        output.roles[left_width + interval.right_time] = ColumnTimeRole::Rowtime;
     }
 }
 

@@ -36,32 +36,47 @@ pub fn uses_geometries(plan: &LogicalPlan) -> bool {
 impl RelationLowering<'_> {
     /// The input that is the table of areas. None if the join is not to be lowered as a spatial join.
     pub fn find_spatial_areas_input(&self, inputs: &JoinInputs) -> Option<usize> {
-        let JoinInputs { join, kind, left, right, .. } = inputs;
-        // A join without an equality also counts if the statement uses geometries elsewhere.
-        let is_spatial =
-            join.filter.as_ref().is_some_and(calls_geo_function) || (self.uses_geometries && join.on.is_empty());
-        if !is_spatial || left.is_changelog || right.is_changelog {
+        let JoinInputs { left, right, .. } = inputs;
+        if !self.has_spatial_condition(inputs) {
             return None;
         }
-
+        // Only a regular join can retract its results.
+        if left.is_changelog || right.is_changelog {
+            return None;
+        }
         // The positions wait until the areas have been read, so the two must not come from the same source.
+        if self.have_common_ancestor(left, right) {
+            return None;
+        }
+        self.choose_static_input(inputs)
+    }
+
+    /// A join without an equality also counts if the statement uses geometries elsewhere.
+    fn has_spatial_condition(&self, inputs: &JoinInputs) -> bool {
+        let join = inputs.join;
+        join.filter.as_ref().is_some_and(calls_geo_function) || (self.uses_geometries && join.on.is_empty())
+    }
+
+    fn have_common_ancestor(&self, left: &PendingRelation, right: &PendingRelation) -> bool {
         let left_ancestors = self.graph.list_ancestors(left.ports.iter().map(|port| port.node));
         let right_ancestors = self.graph.list_ancestors(right.ports.iter().map(|port| port.node));
-        if !left_ancestors.is_disjoint(&right_ancestors) {
-            return None;
-        }
+        !left_ancestors.is_disjoint(&right_ancestors)
+    }
 
+    fn choose_static_input(&self, inputs: &JoinInputs) -> Option<usize> {
+        let is_left_static = self.is_bounded_without_event_time(&inputs.left);
+        let is_right_static = self.is_bounded_without_event_time(&inputs.right);
         // With an equality, a regular join of two static tables is efficient too, and takes tables of any size.
-        let is_left_static = self.is_bounded_without_event_time(left);
-        let is_right_static = self.is_bounded_without_event_time(right);
-        if is_left_static && is_right_static && !join.on.is_empty() {
+        if is_left_static && is_right_static && !inputs.join.on.is_empty() {
             return None;
         }
 
-        match kind {
-            JoinKind::Inner if is_left_static && (!is_right_static || has_st_contains_with_left_area(inputs)) => {
-                Some(LEFT_INPUT)
+        match inputs.kind {
+            // Either input would do, so the condition decides.
+            JoinKind::Inner if is_left_static && is_right_static => {
+                Some(if has_st_contains_with_left_area(inputs) { LEFT_INPUT } else { RIGHT_INPUT })
             }
+            JoinKind::Inner if is_left_static => Some(LEFT_INPUT),
             JoinKind::Inner | JoinKind::Left if is_right_static => Some(RIGHT_INPUT),
             _ => None,
         }

@@ -53,17 +53,7 @@ impl RelationLowering<'_> {
 
         let mut right = self.lower_plan(&node.right)?;
         let key_exprs = lower_temporal_keys(node, &left, &right)?;
-        let version_time_column = match right.pending_row_number.take() {
-            Some(row_number) => {
-                // The join keeps the versions itself, so the view's deduplication gets no operator. Drop its ROW_NUMBER
-                // column, which is always 1.
-                right.base.fields.pop();
-                right.roles.pop();
-                right.is_changelog = false;
-                find_version_time_of_view(&row_number, &key_exprs, node.span)?
-            }
-            None => find_version_time_of_table(node, &right)?,
-        };
+        let version_time_column = prepare_versioned_side(node, &mut right, &key_exprs)?;
         let version_time = right.base.column(version_time_column);
 
         // In a temporal join, apply the right side's filter only after the row version is chosen: a version that fails
@@ -153,6 +143,23 @@ impl RelationLowering<'_> {
         }
         output
     }
+}
+
+/// Returns the column of `right` that holds the time of each version.
+fn prepare_versioned_side(
+    node: &TemporalNode,
+    right: &mut PendingRelation,
+    key_exprs: &[(Expr, Expr)],
+) -> Result<usize, PlannerError> {
+    let Some(row_number) = right.pending_row_number.take() else {
+        return find_version_time_of_table(node, right);
+    };
+
+    // The join keeps the versions itself, so the view's deduplication gets no operator. Drop its ROW_NUMBER
+    // column, which is always 1.
+    right.remove_row_number_column();
+    right.is_changelog = false;
+    find_version_time_of_view(&row_number, key_exprs, node.span)
 }
 
 /// The equi-join keys, as expressions over the columns of each side's upstream operator.

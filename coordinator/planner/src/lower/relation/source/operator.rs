@@ -47,11 +47,29 @@ impl SourceTableUsage {
         self.has_deletion_marker = connector.deletes(&primary_key.unwrap_or_default(), needs_deletions);
         deferred.changelog = needs_deletions;
 
+        let mut source = self.build_unpruned_source(connector, format, site)?;
+
+        prune_unread_columns(&mut source, &mut deferred, table);
+
+        let output = self.finish_output_columns(&mut source, is_changelog);
+
+        let port = graph.get_or_add_node(OperatorKind::Source(source), vec![], output, is_changelog);
+        graph.record_deferred_options(port, deferred);
+        Ok(port)
+    }
+
+    fn build_unpruned_source(
+        &self,
+        connector: SourceConnector,
+        format: Option<TableFormat>,
+        site: &str,
+    ) -> Result<Source, PlannerError> {
+        let table = &*self.table;
         let readable = ReadableColumns::new(table, site)?;
         let project =
             self.columns.iter().map(|index| readable.lower_column(&table.columns[*index])).collect::<Result<_, _>>()?;
         let watermark = self.lower_watermark(&readable, &connector)?;
-        let mut source = Source {
+        Ok(Source {
             table: table.name.clone(),
             connector,
             format,
@@ -59,27 +77,21 @@ impl SourceTableUsage {
             metadata: Vec::new(),
             project,
             watermark,
-        };
+        })
+    }
 
-        // Prune the columns that nothing reads.
-        let read_columns = list_columns_to_read(&source, &physical);
-        deferred.keep = read_columns.iter().copied().filter(|column| *column < physical.len()).collect();
-        source.connector.prune(&deferred.keep);
-        source.metadata = locate_metadata_keys(table, &read_columns);
-        retain_read_columns(&mut source, &read_columns);
-
+    /// Appends the deletion marker or the row kind to `source`. Returns the output's schema, without the row kind.
+    fn finish_output_columns(&self, source: &mut Source, is_changelog: bool) -> Schema {
+        let table = &self.table;
         let mut output = Schema::new(self.columns.iter().map(|index| table.columns[*index].field.clone()).collect());
         if self.has_deletion_marker {
-            append_deletion_marker_column(&mut source, &mut output, &table.primary_key);
+            append_deletion_marker_column(source, &mut output, &table.primary_key);
         }
         if is_changelog {
             source.project.push(Expr::column(source.physical.len(), DataType::Int8));
             source.physical = source.physical.with_op();
         }
-
-        let port = graph.get_or_add_node(OperatorKind::Source(source), vec![], output, is_changelog);
-        graph.record_deferred_options(port, deferred);
-        Ok(port)
+        output
     }
 
     fn parse_connector_and_format(
@@ -132,6 +144,15 @@ impl SourceTableUsage {
             progress,
         }))
     }
+}
+
+fn prune_unread_columns(source: &mut Source, deferred: &mut DeferredOptions, table: &CatalogTable) {
+    let physical = table.physical_schema();
+    let read_columns = list_columns_to_read(source, &physical);
+    deferred.keep = read_columns.iter().copied().filter(|column| *column < physical.len()).collect();
+    source.connector.prune(&deferred.keep);
+    source.metadata = locate_metadata_keys(table, &read_columns);
+    retain_read_columns(source, &read_columns);
 }
 
 /// The columns that a table's computed columns and watermark may read: physical columns, then metadata columns.

@@ -3,10 +3,7 @@
 //!
 //! A temporal join can usually read the *raw changes* instead, because it applies them by key itself. A *deferred*
 //! column is a computed column that is evaluated after the normalizer, which restores the values that Debezium omits.
-//!
-//! Column lists hold indices into the declared table: *scanned* columns are those that this scan selects, and
-//! *available* ones those that the source or normalizer emits. A job with state from an older planner *edition* keeps
-//! that edition's translation.
+//! Column lists hold indices into the declared table.
 
 use super::usage::SourceTableUsage;
 use super::{ScanUsage, SourceLowering, scanned_catalog_table};
@@ -28,6 +25,19 @@ use ef_proto::plan::{OperatorKind, SortColumn, TimeDomain, TopN};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
+/// The operator that a scan reads: the table's source, or a normalizer after it.
+struct ScanInput {
+    port: OutputPort,
+    /// The columns that the operator emits, as indices into the declared table.
+    available_columns: Vec<usize>,
+}
+
+impl ScanInput {
+    fn with_all_source_columns(port: OutputPort, table_usage: &SourceTableUsage) -> ScanInput {
+        ScanInput { port, available_columns: table_usage.columns.iter().copied().collect() }
+    }
+}
+
 impl SourceLowering {
     /// Translates a table scan to a selection of columns from the table's one source operator.
     pub fn lower_scan(
@@ -41,56 +51,97 @@ impl SourceLowering {
             return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
         }
 
-        let table_usage = self.tables.get_mut(name).expect("every scan has been seen");
-        let source = match table_usage.port {
-            Some(port) => port,
-            None => table_usage.add_source_operator(graph, &self.site)?,
-        };
-        table_usage.port = Some(source);
-
+        let source = self.get_or_add_source(name, graph)?;
+        let table_usage = &self.tables[name];
         let all_columns: Vec<usize> = (0..table_usage.table.columns.len()).collect();
         let scanned_columns = scan.projection.as_ref().unwrap_or(&all_columns);
-        let reads_raw_changes = table_usage.can_skip_normalizer(scan_usage, scanned_columns);
-        let primary_key = &table_usage.table.primary_key;
 
-        let mut available_columns: Vec<usize> = table_usage.columns.iter().copied().collect();
-        let port = if !reads_raw_changes && table_usage.is_upsert() {
-            table_usage.add_upsert_normalizer(source, self.ttl_ms, graph)
-        } else if !reads_raw_changes && table_usage.is_keyed_cdc() {
-            // The state has only this scan's columns, so that it does not depend on other queries.
-            available_columns.retain(|column| table_usage.is_column_needed_by_scan(*column, scanned_columns));
-            // The source emits its columns in the table's order, so a column's position is the number of those before
-            // it.
-            let positions: Vec<usize> =
-                available_columns.iter().map(|column| table_usage.columns.range(..column).count()).collect();
-
-            // A temporal join needs the time of a deletion, not that of the deleted row.
-            let keeps_delete_time = matches!(scan_usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
-            let time = table_usage.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
-            let version_time = if keeps_delete_time { time } else { None };
-            add_changelog_normalizer(
-                graph,
-                source,
-                &positions,
-                primary_key,
-                self.ttl_ms,
-                self.events_duplicate,
-                version_time,
-            )
-        } else if self.events_duplicate && graph.nodes[source.node.0].changelog && !primary_key.is_empty() {
-            table_usage.add_event_deduplication(source, self.ttl_ms, graph)
-        } else {
-            source
-        };
-        if port != source {
-            self.normalizers.insert(port.node);
+        let input = self.add_normalizer_if_needed(table_usage, source, scan_usage, scanned_columns, graph);
+        if input.port != source {
+            self.normalizers.insert(input.port.node);
         }
 
-        let mut relation = table_usage.build_relation(port, reads_raw_changes, graph);
-        relation.columns = table_usage.lower_scanned_columns(scanned_columns, &available_columns, &relation.base)?;
+        let reads_raw_changes = table_usage.can_skip_normalizer(scan_usage, scanned_columns);
+        let mut relation = table_usage.build_relation(input.port, reads_raw_changes, graph);
+        relation.columns =
+            table_usage.lower_scanned_columns(scanned_columns, &input.available_columns, &relation.base)?;
         relation.names =
             scanned_columns.iter().map(|column| table_usage.table.columns[*column].field.clone()).collect();
         Ok(relation)
+    }
+
+    fn get_or_add_source(&mut self, table_name: &str, graph: &mut OperatorGraph) -> Result<OutputPort, PlannerError> {
+        let table_usage = self.tables.get_mut(table_name).expect("every scan has been seen");
+        if let Some(port) = table_usage.port {
+            return Ok(port);
+        }
+
+        let port = table_usage.add_source_operator(graph, &self.site)?;
+        table_usage.port = Some(port);
+        Ok(port)
+    }
+
+    fn add_normalizer_if_needed(
+        &self,
+        table_usage: &SourceTableUsage,
+        source: OutputPort,
+        scan_usage: ScanUsage,
+        scanned_columns: &[usize],
+        graph: &mut OperatorGraph,
+    ) -> ScanInput {
+        let needs_whole_rows = !table_usage.can_skip_normalizer(scan_usage, scanned_columns);
+        if needs_whole_rows && table_usage.is_upsert() {
+            let port = table_usage.add_upsert_normalizer(source, self.ttl_ms, graph);
+            return ScanInput::with_all_source_columns(port, table_usage);
+        }
+        if needs_whole_rows && table_usage.is_keyed_cdc() {
+            return self.add_cdc_normalizer(table_usage, source, scan_usage, scanned_columns, graph);
+        }
+
+        let is_keyed_changelog = graph.nodes[source.node.0].changelog && !table_usage.table.primary_key.is_empty();
+        if self.events_duplicate && is_keyed_changelog {
+            let port = table_usage.add_event_deduplication(source, self.ttl_ms, graph);
+            return ScanInput::with_all_source_columns(port, table_usage);
+        }
+        ScanInput::with_all_source_columns(source, table_usage)
+    }
+
+    /// The normalizer stores only this scan's columns, so that its state does not depend on other queries.
+    fn add_cdc_normalizer(
+        &self,
+        table_usage: &SourceTableUsage,
+        source: OutputPort,
+        scan_usage: ScanUsage,
+        scanned_columns: &[usize],
+        graph: &mut OperatorGraph,
+    ) -> ScanInput {
+        let mut available_columns = Vec::new();
+        let mut positions_in_source = Vec::new();
+        for (position, column) in table_usage.columns.iter().enumerate() {
+            if table_usage.is_column_needed_by_scan(*column, scanned_columns) {
+                available_columns.push(*column);
+                positions_in_source.push(position);
+            }
+        }
+
+        // A temporal join needs the time of a deletion, not that of the deleted row.
+        let table = &table_usage.table;
+        let version_time = match scan_usage {
+            ScanUsage::Versions | ScanUsage::ComputedVersions => {
+                table.watermark.as_ref().map(|watermark| watermark.column.as_str())
+            }
+            ScanUsage::Rows | ScanUsage::FilteredCopy => None,
+        };
+        let port = add_changelog_normalizer(
+            graph,
+            source,
+            &positions_in_source,
+            &table.primary_key,
+            self.ttl_ms,
+            self.events_duplicate,
+            version_time,
+        );
+        ScanInput { port, available_columns }
     }
 }
 
@@ -101,9 +152,11 @@ impl SourceTableUsage {
             ScanUsage::Rows => false,
             ScanUsage::Versions => !scanned_columns.iter().any(|column| self.deferred_columns.contains_key(column)),
             ScanUsage::ComputedVersions => !self.is_keyed_cdc(),
-            ScanUsage::FilteredCopy => {
-                !(self.is_keyed_cdc() || (self.is_upsert() && is_edition_at_least(PlannerEdition::Fourth)))
-            }
+            // An update that fails the filter must still retract the old row.
+            ScanUsage::FilteredCopy if self.is_keyed_cdc() => false,
+            // The same holds for upserts, but jobs with state from an older planner edition keep their plan.
+            ScanUsage::FilteredCopy if self.is_upsert() => !is_edition_at_least(PlannerEdition::Fourth),
+            ScanUsage::FilteredCopy => true,
         }
     }
 
@@ -117,25 +170,7 @@ impl SourceTableUsage {
 
     /// The rows of `port`, which is the table's source or a normalizer after it.
     fn build_relation(&self, port: OutputPort, reads_raw_changes: bool, graph: &OperatorGraph) -> PendingRelation {
-        let node = &graph.nodes[port.node.0];
-        let mut schema = node.schema.clone();
-        let mut is_changelog = node.changelog;
-        // A relation's schema excludes the row kind, which is the last column.
-        if is_changelog {
-            schema.fields.pop();
-        }
-
-        // The column that marks deleted rows either serves as the row kind, or filters them out.
-        let mut filter = None;
-        if self.has_deletion_marker && reads_raw_changes {
-            schema.fields.pop();
-            is_changelog = true;
-        } else if self.has_deletion_marker {
-            filter = Some(build_not_deleted_filter(&schema));
-        }
-
-        let mut relation = PendingRelation::new(vec![port], schema, is_changelog);
-        relation.filter = filter;
+        let mut relation = self.build_relation_with_deletions(port, reads_raw_changes, graph);
         if let Some(watermark) = &self.table.watermark
             && let Some(time_column) = relation.base.index_of(&watermark.column)
         {
@@ -143,9 +178,29 @@ impl SourceTableUsage {
         }
 
         // Windows do not accept changelogs, so a changelog has no late rows.
-        if self.common.late_table.is_some() && !is_changelog {
+        if self.common.late_table.is_some() && !relation.is_changelog {
             relation.late_row_columns =
                 Some(LateRowColumns { table: self.table.name.clone(), columns: (0..self.columns.len()).collect() });
+        }
+        relation
+    }
+
+    /// A last column that marks deleted rows either serves as the row kind, or filters them out.
+    fn build_relation_with_deletions(
+        &self,
+        port: OutputPort,
+        reads_raw_changes: bool,
+        graph: &OperatorGraph,
+    ) -> PendingRelation {
+        let node = &graph.nodes[port.node.0];
+        let schema = if node.changelog { without_row_kind(&node.schema) } else { node.schema.clone() };
+        if self.has_deletion_marker && reads_raw_changes {
+            return PendingRelation::new_changelog(vec![port], without_row_kind(&schema));
+        }
+
+        let mut relation = PendingRelation::new(vec![port], schema, node.changelog);
+        if self.has_deletion_marker {
+            relation.filter = Some(build_not_deleted_filter(&relation.base));
         }
         relation
     }
@@ -192,11 +247,16 @@ impl SourceTableUsage {
         ttl_ms: Option<u64>,
         graph: &mut OperatorGraph,
     ) -> OutputPort {
-        let mut schema = graph.nodes[source.node.0].schema.clone();
-        // Remove the row kind column, which the graph adds again.
-        schema.fields.pop();
+        let schema = without_row_kind(&graph.nodes[source.node.0].schema);
         let keys: Vec<usize> = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
         let last = TopN { replaces: true, ..keep_last_row_per_key(&keys, ttl_ms) };
         graph.get_or_add_changelog_node(OperatorKind::TopN(last), vec![vec![source]], schema)
     }
+}
+
+/// The row kind is a changelog's last column. Relations and new nodes are described without it.
+fn without_row_kind(changelog_schema: &Schema) -> Schema {
+    let mut schema = changelog_schema.clone();
+    schema.fields.pop();
+    schema
 }
