@@ -52,6 +52,12 @@ struct ResolvedSink {
     deferred: Option<DeferredOptions>,
 }
 
+/// The rows that `table` rejects are written to `error_table`.
+struct ErrorTableLink<'a> {
+    table: &'a CatalogTable,
+    error_table: &'a CatalogTable,
+}
+
 impl SinkLowering {
     pub fn add_insert(
         &mut self,
@@ -103,18 +109,14 @@ impl SinkLowering {
         let mut unconnected_error_tables = self.register_error_tables(catalog)?;
         let mut sinks = Vec::with_capacity(self.targets.len());
         // Create each sink only once no other sink still has to connect its rejected rows to it.
-        while let Some(index) = self
-            .targets
-            .iter()
-            .position(|sink| !unconnected_error_tables.iter().any(|(_, error_table)| sink.writes_table(error_table)))
-        {
+        while let Some(index) = self.find_sink_with_all_inputs(&unconnected_error_tables) {
             let sink = self.targets.remove(index);
             let link = unconnected_error_tables
                 .iter()
-                .position(|(table, _)| sink.writes_table(table))
+                .position(|link| sink.writes_table(link.table))
                 .map(|index| unconnected_error_tables.remove(index));
             let (node, common) = sink.add_to_graph(catalog, settings, graph)?;
-            if let Some((table, error_table)) = link {
+            if let Some(ErrorTableLink { table, error_table }) = link {
                 self.add_side_output(
                     error_table,
                     side_table::project_errors_onto_table(node, table, error_table, "rejected rows", graph)?,
@@ -125,18 +127,19 @@ impl SinkLowering {
         }
 
         // Any pairs that remain are waiting for each other.
-        let Some((table, error_table)) = unconnected_error_tables.first() else { return Ok(sinks) };
+        let Some(ErrorTableLink { table, error_table }) = unconnected_error_tables.first() else { return Ok(sinks) };
         let message =
             format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", table.name, error_table.name);
         Err(PlannerError::new(message, table.option_span(ERROR_TABLE))
             .hint("accepted: an error table whose own 'error.table' does not lead back to this table"))
     }
 
+    fn find_sink_with_all_inputs(&self, unconnected: &[ErrorTableLink]) -> Option<usize> {
+        self.targets.iter().position(|sink| !unconnected.iter().any(|link| sink.writes_table(link.error_table)))
+    }
+
     /// Pairs each written table that has an error table with that table, which becomes a written table too.
-    fn register_error_tables<'a>(
-        &mut self,
-        catalog: &'a SqlCatalog,
-    ) -> Result<Vec<(&'a CatalogTable, &'a CatalogTable)>, PlannerError> {
+    fn register_error_tables<'a>(&mut self, catalog: &'a SqlCatalog) -> Result<Vec<ErrorTableLink<'a>>, PlannerError> {
         let mut links = Vec::new();
         // The list grows during the loop, because an error table may have an error table of its own.
         let mut next = 0;
@@ -154,7 +157,7 @@ impl SinkLowering {
             };
 
             self.get_or_add_sink(InsertTarget::Table(error_table.name.clone()), table.span);
-            links.push((table.as_ref(), error_table.as_ref()));
+            links.push(ErrorTableLink { table: table.as_ref(), error_table: error_table.as_ref() });
         }
         Ok(links)
     }
@@ -218,25 +221,12 @@ impl PendingSink {
         settings: &PlannerSettings,
         graph: &mut OperatorGraph,
     ) -> Result<(NodeId, CommonTableOptions), PlannerError> {
-        let is_changelog = self.inputs.iter().any(|input| input.changelog);
-        let has_updates = self.inputs.iter().any(|input| input.changelog && !input.is_insert_only_changelog);
-        let resolved = match self.resolve_connector(is_changelog, catalog, graph) {
-            // A changelog without updates can also be written to an append-only table.
-            Err(_) if is_changelog && !has_updates => self.resolve_connector(false, catalog, graph)?,
-            resolved => resolved?,
-        };
+        let resolved = self.resolve_sink_for_inputs(catalog, graph)?;
         let ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred } = resolved;
 
         let mut ports = Vec::new();
         for (input, needs_deduplication) in self.inputs.into_iter().zip(deduplicated_inputs) {
-            let input_types = input.schema.fields.iter().map(|field| &field.ty);
-            if input_types.ne(schema.fields.iter().map(|field| &field.ty)) {
-                let message = format!(
-                    "internal error of the planner: sink `{}` gets input with the wrong schema {:?}",
-                    sink.table, input.schema
-                );
-                return Err(PlannerError::new(message, self.span));
-            }
+            check_input_types(&input, &sink, &schema, self.span)?;
 
             ports.extend(if takes_row_kind && !input.changelog {
                 graph.add_insert_row_kind(input.ports, &input.schema)
@@ -251,10 +241,7 @@ impl PendingSink {
         // The rows for a 'model-guard' table are consumed by an operator that counts a model's mistakes.
         if let Some(table) = catalog.tables.get(&sink.table).filter(|table| table.connector_name() == Guard::CONNECTOR)
         {
-            let awaits_labels = labels::mark_nodes_after_horizon_joins(graph);
-            let guard = build_model_guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
-            ports =
-                vec![graph.get_or_add_node(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind)];
+            ports = vec![add_model_guard(table, ports, &schema, takes_row_kind, graph)?];
         }
 
         let schema = if takes_row_kind { schema.with_op() } else { schema };
@@ -265,6 +252,20 @@ impl PendingSink {
         Ok((port.node, common))
     }
 
+    fn resolve_sink_for_inputs(
+        &self,
+        catalog: &SqlCatalog,
+        graph: &OperatorGraph,
+    ) -> Result<ResolvedSink, PlannerError> {
+        let is_changelog = self.inputs.iter().any(|input| input.changelog);
+        let has_updates = self.inputs.iter().any(|input| input.changelog && !input.is_insert_only_changelog);
+        match self.resolve_connector(is_changelog, catalog, graph) {
+            // A changelog without updates can also be written to an append-only table.
+            Err(_) if is_changelog && !has_updates => self.resolve_connector(false, catalog, graph),
+            resolved => resolved,
+        }
+    }
+
     /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
     fn resolve_connector(
         &self,
@@ -272,37 +273,33 @@ impl PendingSink {
         catalog: &SqlCatalog,
         graph: &OperatorGraph,
     ) -> Result<ResolvedSink, PlannerError> {
-        let name = match &self.target {
-            InsertTarget::Stdout => {
-                let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
-                let connector = SinkConnector::Stdout;
-                let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
-                let common = CommonTableOptions::default();
-                let deduplicated_inputs = vec![false; self.inputs.len()];
-                return Ok(ResolvedSink {
-                    sink,
-                    schema,
-                    takes_row_kind: changelog,
-                    common,
-                    deduplicated_inputs,
-                    deferred: None,
-                });
-            }
-            InsertTarget::Table(name) => name,
-        };
+        match &self.target {
+            InsertTarget::Stdout => Ok(self.resolve_stdout_sink(changelog)),
+            InsertTarget::Table(name) => self.resolve_table_sink(name, changelog, catalog, graph),
+        }
+    }
 
+    fn resolve_stdout_sink(&self, changelog: bool) -> ResolvedSink {
+        let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();
+        let connector = SinkConnector::Stdout;
+        let sink = Sink { table: "stdout".into(), connector, format: None, changelog, keys: vec![] };
+        let common = CommonTableOptions::default();
+        let deduplicated_inputs = vec![false; self.inputs.len()];
+        ResolvedSink { sink, schema, takes_row_kind: changelog, common, deduplicated_inputs, deferred: None }
+    }
+
+    fn resolve_table_sink(
+        &self,
+        name: &str,
+        changelog: bool,
+        catalog: &SqlCatalog,
+        graph: &OperatorGraph,
+    ) -> Result<ResolvedSink, PlannerError> {
         let Some(table) = catalog.tables.get(name) else {
             return Err(PlannerError::new(format!("table `{name}` is not declared"), self.span));
         };
 
-        let unwritable =
-            table.columns.iter().find(|column| matches!(column.kind, ColumnKind::Metadata { virtual_: false, .. }));
-        if let Some(column) = unwritable {
-            let message = format!("table `{name}`: METADATA column `{}` cannot be written", column.field.name);
-            return Err(
-                PlannerError::new(message, table.span).hint("accepted: METADATA … VIRTUAL, which an INSERT leaves out")
-            );
-        }
+        check_columns_are_writable(name, table)?;
 
         let schema = table.sink_schema();
         let mut deferred = collect_sink_options(name, table, catalog);
@@ -332,7 +329,7 @@ impl PendingSink {
         } else {
             vec![false; self.inputs.len()]
         };
-        let sink = Sink { table: name.clone(), connector, format, changelog: takes_row_kind, keys };
+        let sink = Sink { table: name.to_owned(), connector, format, changelog: takes_row_kind, keys };
         Ok(ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred: Some(deferred) })
     }
 
@@ -398,4 +395,45 @@ impl PendingSink {
             "accepted: a PRIMARY KEY with all columns of the GROUP BY, or of the key of the changelog that is read";
         PlannerError::new(message, self.span).hint(hint)
     }
+}
+
+fn check_columns_are_writable(name: &str, table: &CatalogTable) -> Result<(), PlannerError> {
+    let unwritable =
+        table.columns.iter().find(|column| matches!(column.kind, ColumnKind::Metadata { virtual_: false, .. }));
+    if let Some(column) = unwritable {
+        let message = format!("table `{name}`: METADATA column `{}` cannot be written", column.field.name);
+        return Err(
+            PlannerError::new(message, table.span).hint("accepted: METADATA … VIRTUAL, which an INSERT leaves out")
+        );
+    }
+    Ok(())
+}
+
+fn check_input_types(
+    input: &PendingSinkInput,
+    sink: &Sink,
+    schema: &Schema,
+    span: SqlSpan,
+) -> Result<(), PlannerError> {
+    let input_types = input.schema.fields.iter().map(|field| &field.ty);
+    if input_types.ne(schema.fields.iter().map(|field| &field.ty)) {
+        let message = format!(
+            "internal error of the planner: sink `{}` gets input with the wrong schema {:?}",
+            sink.table, input.schema
+        );
+        return Err(PlannerError::new(message, span));
+    }
+    Ok(())
+}
+
+fn add_model_guard(
+    table: &CatalogTable,
+    ports: Vec<OutputPort>,
+    schema: &Schema,
+    takes_row_kind: bool,
+    graph: &mut OperatorGraph,
+) -> Result<OutputPort, PlannerError> {
+    let awaits_labels = labels::mark_nodes_after_horizon_joins(graph);
+    let guard = build_model_guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
+    Ok(graph.get_or_add_node(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind))
 }

@@ -34,19 +34,35 @@ impl RelationLowering<'_> {
             // A retraction finds the window of its row only by event time, and cannot split a session that the row has
             // merged.
             let is_session = matches!(tvf.window, WindowKind::Session { .. });
-            if !accepts_updates || uses_processing_time || !role.is_time_attribute() || is_session {
+            let uses_event_time = role.is_time_attribute() && !uses_processing_time;
+            let can_retract = uses_event_time && !is_session;
+            if !accepts_updates || !can_retract {
                 return Err(updating_input_error(name, tvf.span));
             }
             self.replace_row_kind_with_sign(&mut relation)?;
         }
 
         if !uses_processing_time && !role.is_time_attribute() {
-            let message = format!("{name}: `{}` is not a time attribute here", tvf.time.column().name);
-            let hint = "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the \
-                        table or window";
-            return Err(PlannerError::new(message, tvf.span).hint(hint));
+            return Err(not_a_time_attribute_error(tvf));
         }
 
+        self.record_pending_window(&mut relation, tvf, time_column, uses_processing_time)?;
+
+        if is_updating {
+            // Report the changelog to the GROUP BY, which checks that its calls support one.
+            self.updating_window = UpdatingWindow::Found;
+            return self.drop_retracted_rows_per_window(relation);
+        }
+        Ok(relation)
+    }
+
+    fn record_pending_window(
+        &mut self,
+        relation: &mut PendingRelation,
+        tvf: &WindowTvf,
+        time_column: usize,
+        uses_processing_time: bool,
+    ) -> Result<(), PlannerError> {
         // Compute the window's time column and PARTITION BY keys now if they are still expressions, because the window
         // operator needs column indices.
         let keys = tvf.partition_indices().map_err(to_planner_error)?;
@@ -59,18 +75,20 @@ impl RelationLowering<'_> {
         let time = if uses_processing_time {
             TimeDomain::Processing
         } else {
-            TimeDomain::Event { column: base_column_index(&relation, time_column) }
+            TimeDomain::Event { column: base_column_index(relation, time_column) }
         };
-        let partition_by = keys.into_iter().map(|key| base_column_index(&relation, key)).collect();
-        attach_pending_window(&mut relation, tvf, time, partition_by);
-
-        if is_updating {
-            // Report the changelog to the GROUP BY, which checks that its calls support one.
-            self.updating_window = UpdatingWindow::Found;
-            return self.drop_retracted_rows_per_window(relation);
-        }
-        Ok(relation)
+        let partition_by = keys.into_iter().map(|key| base_column_index(relation, key)).collect();
+        attach_pending_window(relation, tvf, time, partition_by);
+        Ok(())
     }
+}
+
+fn not_a_time_attribute_error(tvf: &WindowTvf) -> PlannerError {
+    let name = tvf.window.name();
+    let message = format!("{name}: `{}` is not a time attribute here", tvf.time.column().name);
+    let hint = "accepted: the column that WATERMARK FOR names, or window_time, passed on unchanged from the \
+                        table or window";
+    PlannerError::new(message, tvf.span).hint(hint)
 }
 
 fn base_column_index(relation: &PendingRelation, output_column: usize) -> usize {

@@ -30,8 +30,8 @@ impl RelationLowering<'_> {
 
         let windowing = left.windowing.clone();
         let is_right_changelog = right.is_changelog;
-        let is_single_row = is_right_changelog && primary_key.is_empty() && subquery::has_at_most_one_row(&node.right);
-        if is_right_changelog && primary_key.is_empty() && !is_single_row {
+        let updates_without_key = is_right_changelog && primary_key.is_empty();
+        if updates_without_key && !subquery::has_at_most_one_row(&node.right) {
             let message = "FOR SYSTEM_TIME AS OF a table whose rows are updated needs its key: declare a primary key \
                            on that table";
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
@@ -52,7 +52,7 @@ impl RelationLowering<'_> {
 
         // A single updating row, such as a global aggregate, gets a constant key, so that each version replaces the
         // last.
-        if is_single_row {
+        if updates_without_key {
             primary_key_positions.push(sides[1].get_or_add_expr(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
         }
 
