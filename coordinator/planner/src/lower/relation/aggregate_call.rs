@@ -104,14 +104,7 @@ pub fn lower_aggregate_call(
         .map(|arg| cast_aggregate_argument(function, arg, &output_field.ty));
     let filter = params.filter.as_deref().map(|filter| lower_filter_clause(filter, relation, schema)).transpose()?;
 
-    let arg_sql = match (&arg, params.args.first()) {
-        (None, _) | (_, None) => "*".to_string(),
-        (_, Some(DfExpr::Column(column))) => column.name.clone(),
-        (_, Some(arg)) => arg.schema_name().to_string(),
-    };
-    let distinct_sql = if params.distinct { "DISTINCT " } else { "" };
-    let filter_sql = if filter.is_some() { " FILTER" } else { "" };
-    let name = format!("{}({distinct_sql}{arg_sql}){filter_sql}", function.sql());
+    let name = format_result_name(function, params, arg.as_ref());
 
     let ignores_duplicates = function.is(ONCE);
     let distinct = params.distinct && !ignores_duplicates;
@@ -123,6 +116,18 @@ pub fn lower_aggregate_call(
         distinct,
         output_field: Field { name, ..output_field.clone() },
     })
+}
+
+/// For example, `COUNT(DISTINCT x) FILTER`.
+fn format_result_name(function: AggregateFunction, params: &AggregateFunctionParams, arg: Option<&Expr>) -> String {
+    let arg_sql = match (arg, params.args.first()) {
+        (None, _) | (_, None) => "*".to_string(),
+        (_, Some(DfExpr::Column(column))) => column.name.clone(),
+        (_, Some(arg)) => arg.schema_name().to_string(),
+    };
+    let distinct_sql = if params.distinct { "DISTINCT " } else { "" };
+    let filter_sql = if params.filter.is_some() { " FILTER" } else { "" };
+    format!("{}({distinct_sql}{arg_sql}){filter_sql}", function.sql())
 }
 
 /// Finds the function, and rejects the ORDER BY and DISTINCT that it does not support.
@@ -224,6 +229,29 @@ fn lower_user_aggregate_call(
     span: SqlSpan,
 ) -> Result<LoweredAggregateCall, PlannerError> {
     let name = &function.name;
+    check_user_aggregate_is_supported(function, params, relation, span)?;
+
+    let row = pack_arguments_into_row(function, params, schema)?;
+
+    let args_sql: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
+    let filter_sql = if params.filter.is_some() { " FILTER" } else { "" };
+    Ok(LoweredAggregateCall {
+        function: AggregateFunction::Own,
+        user_function: Some(function.reference.clone()),
+        arg: if params.args.is_empty() { None } else { Some(relation.inline_projection(row)) },
+        filter: params.filter.as_deref().map(|filter| lower_filter_clause(filter, relation, schema)).transpose()?,
+        distinct: false,
+        output_field: Field { name: format!("{name}({}){filter_sql}", args_sql.join(", ")), ..output_field.clone() },
+    })
+}
+
+fn check_user_aggregate_is_supported(
+    function: &udf::CatalogFunction,
+    params: &AggregateFunctionParams,
+    relation: &PendingRelation,
+    span: SqlSpan,
+) -> Result<(), PlannerError> {
+    let name = &function.name;
     if params.distinct || !params.order_by.is_empty() {
         return Err(PlannerError::new(format!("{name} with DISTINCT or ORDER BY is not supported"), span)
             .hint("accepted: a subquery with SELECT DISTINCT as its input"));
@@ -237,7 +265,14 @@ fn lower_user_aggregate_call(
         );
         return Err(PlannerError::new(message, span).hint(hint));
     }
+    Ok(())
+}
 
+fn pack_arguments_into_row(
+    function: &udf::CatalogFunction,
+    params: &AggregateFunctionParams,
+    schema: &DFSchema,
+) -> Result<Expr, PlannerError> {
     let mut args = Vec::new();
     for (arg, ty) in params.args.iter().zip(&function.arguments) {
         args.push(cast_to(expr::lower_expr(arg, schema)?, ty));
@@ -245,18 +280,7 @@ fn lower_user_aggregate_call(
 
     let row_fields =
         args.iter().enumerate().map(|(index, arg)| Field::new(format!("f{index}"), arg.ty.clone(), true)).collect();
-    let row = Expr::call(Builtin::MakeRow.name(), args, DataType::Row(row_fields));
-
-    let args_sql: Vec<String> = params.args.iter().map(|arg| arg.schema_name().to_string()).collect();
-    let filter_sql = if params.filter.is_some() { " FILTER" } else { "" };
-    Ok(LoweredAggregateCall {
-        function: AggregateFunction::Own,
-        user_function: Some(function.reference.clone()),
-        arg: if params.args.is_empty() { None } else { Some(relation.inline_projection(row)) },
-        filter: params.filter.as_deref().map(|filter| lower_filter_clause(filter, relation, schema)).transpose()?,
-        distinct: false,
-        output_field: Field { name: format!("{name}({}){filter_sql}", args_sql.join(", ")), ..output_field.clone() },
-    })
+    Ok(Expr::call(Builtin::MakeRow.name(), args, DataType::Row(row_fields)))
 }
 
 /// Undoes DataFusion's cast of integers to DOUBLE for AVG, so that the sum is exact.

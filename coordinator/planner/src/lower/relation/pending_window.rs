@@ -31,12 +31,7 @@ impl PendingRelation {
     /// that they are computed once.
     pub fn move_costly_columns_to_pending_calc(&mut self) {
         let upstream_count = self.upstream_column_count();
-        let mut costly = ProjectionBuilder { exprs: Vec::new(), names: Vec::new() };
-        for (column, field) in self.named_columns() {
-            if !is_cheap_to_evaluate(&column) && reads_only_columns_before(&column, upstream_count) {
-                costly.get_or_add_field(column, field);
-            }
-        }
+        let costly = self.collect_costly_upstream_exprs(upstream_count);
 
         // The Calc forwards the upstream columns and appends the costly ones. It takes over the filter, unless that
         // reads a window column. Its input ports are set when it is created.
@@ -57,13 +52,27 @@ impl PendingRelation {
             assign.pending_calcs.push(calc);
         }
 
-        // Replace each costly expression by its new column, and shift the references to the window columns.
+        self.replace_costly_exprs_with_columns(&costly.exprs, upstream_count);
+    }
+
+    fn collect_costly_upstream_exprs(&self, upstream_count: usize) -> ProjectionBuilder {
+        let mut costly = ProjectionBuilder { exprs: Vec::new(), names: Vec::new() };
+        for (column, field) in self.named_columns() {
+            if !is_cheap_to_evaluate(&column) && reads_only_columns_before(&column, upstream_count) {
+                costly.get_or_add_field(column, field);
+            }
+        }
+        costly
+    }
+
+    /// The new columns follow the upstream ones, so references to the window columns shift.
+    fn replace_costly_exprs_with_columns(&mut self, costly: &[Expr], upstream_count: usize) {
         for expr in self.columns.iter_mut().chain(&mut self.filter) {
-            *expr = match costly.exprs.iter().position(|column| column == expr) {
+            *expr = match costly.iter().position(|column| column == expr) {
                 Some(position) => Expr::column(upstream_count + position, expr.ty.clone()),
                 None => expr
                     .clone()
-                    .map_columns(&|column| if column < upstream_count { column } else { column + costly.exprs.len() }),
+                    .map_columns(&|column| if column < upstream_count { column } else { column + costly.len() }),
             };
         }
     }
@@ -150,18 +159,7 @@ impl PendingRelation {
         input.names = needed_columns.iter().map(|index| self.base.fields[*index].clone()).collect();
         input.materialize(graph)?;
 
-        // Maps an input column to its position after unused columns are removed. The three window columns stay last.
-        let new_index = |column: usize| match needed_columns.binary_search(&column) {
-            Ok(position) => position,
-            Err(_) => column + needed_columns.len() - upstream_count,
-        };
-        self.remap_column_indices(&new_index);
-        if let TimeDomain::Event { column } = &mut assign.time {
-            *column = new_index(*column);
-        }
-        if let Some(late_columns) = &mut self.late_row_columns {
-            late_columns.columns.iter_mut().for_each(|column| *column = new_index(*column));
-        }
+        self.renumber_after_pruning(&mut assign, needed_columns, upstream_count);
 
         let mut fields = input.base.fields;
         fields.extend_from_slice(&self.base.fields[upstream_count..]);
@@ -175,6 +173,26 @@ impl PendingRelation {
             OperatorKind::WindowAssign(WindowAssign { window: assign.window, time: assign.time, zone: assign.zone });
         self.ports = vec![graph.get_or_add_insert_only_node(kind, vec![input.ports], self.base.clone())];
         Ok(())
+    }
+
+    fn renumber_after_pruning(
+        &mut self,
+        assign: &mut PendingWindowAssign,
+        needed_columns: &[usize],
+        upstream_count: usize,
+    ) {
+        // Maps an input column to its position after unused columns are removed. The three window columns stay last.
+        let new_index = |column: usize| match needed_columns.binary_search(&column) {
+            Ok(position) => position,
+            Err(_) => column + needed_columns.len() - upstream_count,
+        };
+        self.remap_column_indices(&new_index);
+        if let TimeDomain::Event { column } = &mut assign.time {
+            *column = new_index(*column);
+        }
+        if let Some(late_columns) = &mut self.late_row_columns {
+            late_columns.columns.iter_mut().for_each(|column| *column = new_index(*column));
+        }
     }
 
     /// Removes the pending window TVF, because the following aggregate assigns rows to windows itself.

@@ -24,12 +24,7 @@ impl RelationLowering<'_> {
             // This table function assigns a new event time. Rows that are late by the new time do not belong in the
             // source's `'late.table'`, so stop forwarding the source columns for that output.
             input.stop_forwarding_late_row_columns();
-            if !self.graph.has_event_time(&input.ports) {
-                let message =
-                    format!("{}: an input table is unbounded and has no watermark", node.operator.function_name());
-                return Err(PlannerError::new(message, node.span)
-                    .hint("accepted: a WATERMARK FOR the time column of the input table"));
-            }
+            self.check_input_has_event_time(node, &input)?;
         }
 
         let visible_count = input.columns.len();
@@ -48,10 +43,39 @@ impl RelationLowering<'_> {
             input.windowing = None;
         }
 
+        let kind = self.prepare_table_function_operator(node, &mut input, arg_columns);
+
+        let port = self.graph.get_or_add_insert_only_node(kind, vec![input.ports.clone()], schema.clone());
+        let result_columns = input.base.len()..schema.len();
+        let mut output = PendingRelation::new_insert_only(vec![port], schema);
+        output.inherit_time_attributes(&input);
+        output.select_base_columns((0..visible_count).chain(result_columns));
+        output.names = output_fields;
+        output.late_row_columns = input.late_row_columns;
+        Ok(output)
+    }
+
+    fn check_input_has_event_time(&self, node: &OperatorNode, input: &PendingRelation) -> Result<(), PlannerError> {
+        if !self.graph.has_event_time(&input.ports) {
+            let message =
+                format!("{}: an input table is unbounded and has no watermark", node.operator.function_name());
+            return Err(PlannerError::new(message, node.span)
+                .hint("accepted: a WATERMARK FOR the time column of the input table"));
+        }
+        Ok(())
+    }
+
+    /// Returns the function's operator, after adding the other operators that a learner needs.
+    fn prepare_table_function_operator(
+        &mut self,
+        node: &OperatorNode,
+        input: &mut PendingRelation,
+        arg_columns: Vec<usize>,
+    ) -> OperatorKind {
         // A federated learner, which trains at the edge sites, becomes a branch of its own. The query's rows are only
         // scored with the model's newest version.
         let federated_scoring = node.operator.build_federated_scoring_operator(&arg_columns);
-        let kind = match (federated_scoring, node.operator.build_operator(arg_columns, self.state_ttl_ms(&input))) {
+        let kind = match (federated_scoring, node.operator.build_operator(arg_columns, self.state_ttl_ms(input))) {
             (Some(score), OperatorKind::Learn(learn)) => {
                 federated::add_federated_learner(&mut self.graph, learn, input.ports.clone(), &self.sources.site);
                 OperatorKind::Score(score)
@@ -65,17 +89,9 @@ impl RelationLowering<'_> {
             && let Some(column) = learn.time
             && is_edition_at_least(PlannerEdition::Fourth)
         {
-            self.add_time_sort(&mut input, column, Vec::new());
+            self.add_time_sort(input, column, Vec::new());
         }
-
-        let port = self.graph.get_or_add_insert_only_node(kind, vec![input.ports.clone()], schema.clone());
-        let result_columns = input.base.len()..schema.len();
-        let mut output = PendingRelation::new_insert_only(vec![port], schema);
-        output.inherit_time_attributes(&input);
-        output.select_base_columns((0..visible_count).chain(result_columns));
-        output.names = output_fields;
-        output.late_row_columns = input.late_row_columns;
-        Ok(output)
+        kind
     }
 
     /// Lowers the input, with `needs_labels` set if interval joins in it must hold each row until its label is final.

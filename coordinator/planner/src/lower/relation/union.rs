@@ -11,35 +11,32 @@ use ef_proto::schema::Field;
 impl RelationLowering<'_> {
     /// Lowers UNION ALL. It needs no operator: the inputs become several edges into the next one.
     pub fn lower_union(&mut self, union: &Union) -> Result<PendingRelation, PlannerError> {
-        // The union's schema was computed before subqueries were rewritten to outer joins, which can make columns
-        // nullable.
-        let mut output_fields = convert_fields(&union.schema);
-        for input in &union.inputs {
-            for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
-                field.nullable |= input_field.is_nullable();
-            }
-        }
+        let output_fields = derive_output_fields(union);
 
         let mut branches = Vec::with_capacity(union.inputs.len());
         for input in &union.inputs {
             branches.push(self.lower_union_branch(input, &output_fields)?);
         }
 
+        self.align_row_kind_columns(&mut branches);
+
+        branches
+            .into_iter()
+            .reduce(merge_union_branches)
+            .ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
+    }
+
+    fn align_row_kind_columns(&mut self, branches: &mut [PendingRelation]) {
         // If one branch has a row kind column, all need one.
         let is_changelog = branches.iter().any(|branch| branch.is_changelog);
         let is_insert_only = branches.iter().all(|branch| branch.is_insert_only_changelog || !branch.is_changelog);
-        for branch in &mut branches {
+        for branch in branches {
             if is_changelog && !branch.is_changelog {
                 branch.ports = self.graph.add_insert_row_kind(std::mem::take(&mut branch.ports), &branch.base);
                 branch.is_changelog = true;
             }
             branch.is_insert_only_changelog = is_insert_only;
         }
-
-        branches
-            .into_iter()
-            .reduce(merge_union_branches)
-            .ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
     }
 
     /// Lowers one input, and casts its columns to the types of the union.
@@ -66,6 +63,18 @@ impl RelationLowering<'_> {
         }
         Ok(branch)
     }
+}
+
+fn derive_output_fields(union: &Union) -> Vec<Field> {
+    // The union's schema was computed before subqueries were rewritten to outer joins, which can make columns
+    // nullable.
+    let mut output_fields = convert_fields(&union.schema);
+    for input in &union.inputs {
+        for (field, input_field) in output_fields.iter_mut().zip(input.schema().fields()) {
+            field.nullable |= input_field.is_nullable();
+        }
+    }
+    output_fields
 }
 
 /// Keeps only the time attributes, windows and late-row columns on which both branches agree.
