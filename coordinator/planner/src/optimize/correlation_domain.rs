@@ -7,11 +7,11 @@
 //! `SELECT MAX(v), d.x FROM u JOIN d ON u.x < d.x GROUP BY d.x`, and `t` is left joined with that on `x`.
 
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, not_impl_err};
+use datafusion_common::{Column, DFSchema, JoinType, NullEquality, Result, ScalarValue, not_impl_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::{
-    Aggregate, Distinct, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, ident, lit,
-    when,
+    Aggregate, Distinct, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, Union, binary_expr,
+    ident, lit, when,
 };
 
 /// The distinct values of the outer query's columns that a correlated subquery reads. The subquery is evaluated once
@@ -174,26 +174,9 @@ impl CorrelationDomain {
             LogicalPlan::Distinct(Distinct::All(input)) => {
                 LogicalPlanBuilder::from(self.decorrelate_keeping_all_rows(input)?).distinct()?.build()
             }
-            LogicalPlan::Union(union) => {
-                let mut inputs = union.inputs.iter().map(|input| self.decorrelate_keeping_all_rows(input));
-                let Some(first) = inputs.next() else {
-                    return not_impl_err!("a UNION in a correlated subquery has no inputs");
-                };
-                inputs.try_fold(first?, |all, input| LogicalPlanBuilder::from(all).union(input?)?.build())
-            }
+            LogicalPlan::Union(union) => self.decorrelate_union(union),
             LogicalPlan::Join(join) => self.decorrelate_join(join, plan),
-            LogicalPlan::Aggregate(aggregate) => {
-                let input = self.decorrelate_keeping_all_rows(&aggregate.input)?;
-                let mut groups = self.find_domain_columns(input.schema())?;
-                groups.extend(self.resolve_keeping_names(&aggregate.group_expr, plan, input.schema())?);
-                let calls = self.resolve_keeping_names(&aggregate.aggr_expr, plan, input.schema())?;
-
-                let grouped = LogicalPlanBuilder::from(input).aggregate(groups, calls)?.build()?;
-                if aggregate.group_expr.is_empty() {
-                    return self.decorrelate_global_aggregate(grouped, aggregate, may_omit_null_row);
-                }
-                self.move_domain_columns_last(grouped, plan)
-            }
+            LogicalPlan::Aggregate(aggregate) => self.decorrelate_aggregate(aggregate, plan, may_omit_null_row),
             other => {
                 not_impl_err!(
                     "a correlated subquery is not supported when its reference to the outer query is in the \
@@ -204,6 +187,33 @@ impl CorrelationDomain {
         }
     }
 
+    fn decorrelate_union(&self, union: &Union) -> Result<LogicalPlan> {
+        let mut inputs = union.inputs.iter().map(|input| self.decorrelate_keeping_all_rows(input));
+        let Some(first) = inputs.next() else {
+            return not_impl_err!("a UNION in a correlated subquery has no inputs");
+        };
+        inputs.try_fold(first?, |all, input| LogicalPlanBuilder::from(all).union(input?)?.build())
+    }
+
+    /// Adds the domain's columns to the grouping keys. `plan` is the aggregate's own node.
+    fn decorrelate_aggregate(
+        &self,
+        aggregate: &Aggregate,
+        plan: &LogicalPlan,
+        may_omit_null_row: bool,
+    ) -> Result<LogicalPlan> {
+        let input = self.decorrelate_keeping_all_rows(&aggregate.input)?;
+        let mut groups = self.find_domain_columns(input.schema())?;
+        groups.extend(self.resolve_keeping_names(&aggregate.group_expr, plan, input.schema())?);
+        let calls = self.resolve_keeping_names(&aggregate.aggr_expr, plan, input.schema())?;
+
+        let grouped = LogicalPlanBuilder::from(input).aggregate(groups, calls)?.build()?;
+        if aggregate.group_expr.is_empty() {
+            return self.decorrelate_global_aggregate(grouped, aggregate, may_omit_null_row);
+        }
+        self.move_domain_columns_last(grouped, plan)
+    }
+
     /// Decorrelates an aggregate without keys, which must have a row for each combination of outer values even if there
     /// is nothing to aggregate.
     fn decorrelate_global_aggregate(
@@ -212,14 +222,7 @@ impl CorrelationDomain {
         aggregate: &Aggregate,
         may_omit_null_row: bool,
     ) -> Result<LogicalPlan> {
-        let mut empty_results = Vec::new();
-        for expr in &aggregate.aggr_expr {
-            let Expr::AggregateFunction(call) = expr.clone().unalias() else {
-                return not_impl_err!("this form of aggregate in a correlated subquery is not supported");
-            };
-            empty_results.push(call.func.default_value(&expr.get_type(aggregate.input.schema().as_ref())?)?);
-        }
-
+        let empty_results = results_for_empty_input(aggregate)?;
         let mut results: Vec<Expr> = aggregate.schema.columns().into_iter().map(Expr::Column).collect();
         if may_omit_null_row && empty_results.iter().all(|value| value.is_null()) {
             results.extend(self.find_domain_columns(grouped.schema())?);
@@ -234,18 +237,7 @@ impl CorrelationDomain {
             self.columns.iter().map(|(_, name)| null_safe_equal(ident(name), ident(format!("{name}_found"))));
         let joined = LogicalPlanBuilder::from(self.plan.clone()).join_on(right, JoinType::Left, conditions)?.build()?;
 
-        let mut outputs = Vec::new();
-        for (column, empty_result) in aggregate.schema.columns().into_iter().zip(empty_results) {
-            let value = Expr::Column(column.clone());
-            if empty_result.is_null() {
-                outputs.push(value);
-            } else {
-                // An aggregate like COUNT is never NULL itself, so a NULL from the decorrelating outer join means that
-                // its input was empty.
-                let defaulted = when(value.clone().is_null(), lit(empty_result)).otherwise(value)?;
-                outputs.push(defaulted.alias_qualified(column.relation, column.name));
-            }
-        }
+        let mut outputs = fill_in_empty_results(aggregate, empty_results)?;
         outputs.extend(self.find_domain_columns(joined.schema())?);
         LogicalPlanBuilder::from(joined).project(outputs)?.build()
     }
@@ -330,6 +322,35 @@ pub(super) fn project_first_column_as(plan: LogicalPlan, name: &str, mut others:
     };
     others.insert(0, Expr::Column(value).alias(name));
     LogicalPlanBuilder::from(plan).project(others)?.build()
+}
+
+fn results_for_empty_input(aggregate: &Aggregate) -> Result<Vec<ScalarValue>> {
+    let mut empty_results = Vec::new();
+    for expr in &aggregate.aggr_expr {
+        let Expr::AggregateFunction(call) = expr.clone().unalias() else {
+            return not_impl_err!("this form of aggregate in a correlated subquery is not supported");
+        };
+        empty_results.push(call.func.default_value(&expr.get_type(aggregate.input.schema().as_ref())?)?);
+    }
+
+    Ok(empty_results)
+}
+
+/// The aggregate's columns after a left join, with `empty_results` in place of a missing row.
+fn fill_in_empty_results(aggregate: &Aggregate, empty_results: Vec<ScalarValue>) -> Result<Vec<Expr>> {
+    let mut outputs = Vec::new();
+    for (column, empty_result) in aggregate.schema.columns().into_iter().zip(empty_results) {
+        let value = Expr::Column(column.clone());
+        if empty_result.is_null() {
+            outputs.push(value);
+        } else {
+            // An aggregate like COUNT is never NULL itself, so a NULL from the decorrelating outer join means that
+            // its input was empty.
+            let defaulted = when(value.clone().is_null(), lit(empty_result)).otherwise(value)?;
+            outputs.push(defaulted.alias_qualified(column.relation, column.name));
+        }
+    }
+    Ok(outputs)
 }
 
 fn null_safe_equal(left: Expr, right: Expr) -> Expr {

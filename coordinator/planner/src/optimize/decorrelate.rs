@@ -33,18 +33,10 @@ pub fn decorrelate_subqueries(plan: LogicalPlan, includes_semi_joins: bool) -> R
             LogicalPlan::Aggregate(aggregate) => aggregate.input.clone(),
             LogicalPlan::Join(join) => {
                 subquery_number += 1;
-                // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a
-                // table there has the same name.
-                if is_lateral(&join.right)
-                    && let Some(domain) =
-                        CorrelationDomain::from_outer_references(&join.right, &join.left, subquery_number)?
-                {
-                    return domain
-                        .decorrelate_lateral_join(join)
-                        .and_then(require_within_size_limits)
-                        .map(Transformed::yes);
-                }
-                return Ok(Transformed::no(node));
+                return Ok(match decorrelate_if_lateral(join, subquery_number)? {
+                    Some(decorrelated) => Transformed::yes(decorrelated),
+                    None => Transformed::no(node),
+                });
             }
             _ => return Ok(Transformed::no(node)),
         };
@@ -65,6 +57,19 @@ pub fn decorrelate_subqueries(plan: LogicalPlan, includes_semi_joins: bool) -> R
             .map(Transformed::yes)
     })?;
     Ok(replaced.data)
+}
+
+/// None if the join's right side does not read its left side.
+fn decorrelate_if_lateral(join: &Join, subquery_number: usize) -> Result<Option<LogicalPlan>> {
+    // Only LATERAL reads the left side. Other outer references belong to the enclosing query, even if a table there has
+    // the same name.
+    if !is_lateral(&join.right) {
+        return Ok(None);
+    }
+    let Some(domain) = CorrelationDomain::from_outer_references(&join.right, &join.left, subquery_number)? else {
+        return Ok(None);
+    };
+    domain.decorrelate_lateral_join(join).and_then(require_within_size_limits).map(Some)
 }
 
 /// Replaces the subqueries in the expressions of one filter, projection or aggregate.
@@ -186,25 +191,27 @@ pub fn is_fully_decorrelated(before: &LogicalPlan, after: &LogicalPlan) -> Resul
     let has_correlated_not_in = any_expression_matches(before, subquery_predicates::is_correlated_not_in)?;
     let mut is_decorrelated = true;
     after.apply_with_subqueries(|node| {
-        is_decorrelated &= match node {
-            LogicalPlan::Join(join) => {
-                // A mark join, which appends whether each row has a match, has no streaming operator.
-                let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-                // DataFusion plans NOT IN as a null-aware anti join. That considers all rows of the subquery, whereas a
-                // correlated NOT IN must consider only those for the current outer row.
-                let is_wrong_not_in = join.null_aware
-                    && has_correlated_not_in
-                    && !joins_windowed_inputs(join)
-                    && is_edition_at_least(PlannerEdition::Second);
-                !is_mark_join && !is_wrong_not_in
-            }
-            _ => true,
-        };
+        if let LogicalPlan::Join(join) = node {
+            is_decorrelated &= is_usable_join(join, has_correlated_not_in);
+        }
         is_decorrelated &= !node.expressions().iter().any(subquery_predicates::has_subquery_or_outer_reference)
             && reads_only_input_columns(node);
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(is_decorrelated)
+}
+
+/// Whether a join that DataFusion's rules have produced can run on a stream and gives the right rows.
+fn is_usable_join(join: &Join, has_correlated_not_in: bool) -> bool {
+    // A mark join, which appends whether each row has a match, has no streaming operator.
+    let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
+    // DataFusion plans NOT IN as a null-aware anti join. That considers all rows of the subquery, whereas a
+    // correlated NOT IN must consider only those for the current outer row.
+    let is_wrong_not_in = join.null_aware
+        && has_correlated_not_in
+        && !joins_windowed_inputs(join)
+        && is_edition_at_least(PlannerEdition::Second);
+    !is_mark_join && !is_wrong_not_in
 }
 
 /// Whether this is a NOT IN between windowed inputs, whose keys are the two window bounds and the compared value. It

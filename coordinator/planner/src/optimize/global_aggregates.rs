@@ -60,8 +60,6 @@ fn join_aggregates_with_prefix(plan: LogicalPlan, prefix: &str) -> Result<Transf
         }
 
         let schema = merge_schema(&node.inputs());
-        let names = NamePreserver::new(&node);
-        let columns = node.schema().columns();
         let mut outer = OuterQuery {
             schema,
             prefix,
@@ -69,28 +67,16 @@ fn join_aggregates_with_prefix(plan: LogicalPlan, prefix: &str) -> Result<Transf
             aggregates: Vec::new(),
             count_columns: &mut count_columns,
         };
-        let replaced = node.map_expressions(|expr| {
-            let name = names.save(&expr);
-            let replaced = outer.replace_subqueries(expr)?;
-            Ok(if replaced.transformed { replaced.update_data(|expr| name.restore(expr)) } else { replaced })
-        })?;
+        let output_columns = node.schema().columns();
+        let replaced = outer.replace_subqueries_in_node(node)?;
         if !replaced.transformed {
             return Ok(replaced);
         }
 
         aggregate_count += outer.aggregates.len();
-        // The aggregates are joined with the node's first input.
-        let node = replaced
-            .data
-            .map_children(|input| outer.join_pending_aggregates(input).map(Transformed::yes))?
-            .data
-            .recompute_schema()?;
-        // Filters and joins forward all input columns, so only they need a projection that drops the joined ones.
-        if !matches!(node, Filter(_) | Join(_)) {
-            return Ok(Transformed::yes(node));
-        }
-        LogicalPlanBuilder::from(node).project(columns.into_iter().map(Expr::Column))?.build().map(Transformed::yes)
+        outer.join_aggregates_below_node(replaced.data, output_columns).map(Transformed::yes)
     })?;
+
     if count_columns.is_empty() {
         Ok(joined)
     } else {
@@ -130,13 +116,7 @@ impl GlobalSubquery {
 
         // Walk from the subquery's output to the aggregate, and restate `value` and `condition` over each node's input.
         for node in chain {
-            let exprs = match node {
-                LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
-                LogicalPlan::Aggregate(only_row) => {
-                    subquery::only_row_aggregate_argument(only_row).into_iter().cloned().collect()
-                }
-                _ => node.inputs()[0].schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
-            };
+            let exprs = output_exprs_over_input(node);
             value = substitute_columns(value, node.schema(), &exprs)?;
             condition = condition.map(|condition| substitute_columns(condition, node.schema(), &exprs)).transpose()?;
             if let LogicalPlan::Filter(filter) = node {
@@ -173,6 +153,17 @@ impl GlobalSubquery {
         let columns = self.aggregate.schema.columns().into_iter().zip(self.results_for_empty_input()?);
         let null_columns = columns.filter(|(_, default)| default.is_null()).map(|(column, _)| column).collect();
         Ok(is_null_given_null_columns(&self.value, &null_columns))
+    }
+}
+
+/// The output columns of a node that keeps a single row, as expressions over its input.
+fn output_exprs_over_input(node: &LogicalPlan) -> Vec<Expr> {
+    match node {
+        LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
+        LogicalPlan::Aggregate(only_row) => {
+            subquery::only_row_aggregate_argument(only_row).into_iter().cloned().collect()
+        }
+        _ => node.inputs()[0].schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
     }
 }
 
@@ -265,6 +256,15 @@ struct OuterQuery<'a> {
 }
 
 impl OuterQuery<'_> {
+    fn replace_subqueries_in_node(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let names = NamePreserver::new(&node);
+        node.map_expressions(|expr| {
+            let name = names.save(&expr);
+            let replaced = self.replace_subqueries(expr)?;
+            Ok(if replaced.transformed { replaced.update_data(|expr| name.restore(expr)) } else { replaced })
+        })
+    }
+
     /// Replaces the subqueries of an expression by expressions over the joined aggregates.
     fn replace_subqueries(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
@@ -285,24 +285,7 @@ impl OuterQuery<'_> {
             let has_row = condition
                 .map(|condition| self.move_expr_to_outer_query(condition, &aggregate, &columns))
                 .transpose()?;
-            let and_has_row = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
-
-            Ok(Transformed::yes(match expr {
-                Expr::Exists(Exists { negated, .. }) => negate_if(negated, and_has_row(lit(true))),
-                Expr::InSubquery(InSubquery { expr, negated, .. }) => {
-                    negate_if(negated, and_has_row((*expr).eq(value)))
-                }
-                Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
-                    // ALL is true unless there is a row that fails the comparison.
-                    let is_all = quantifier == SetQuantifier::All;
-                    negate_if(is_all, and_has_row(negate_if(is_all, binary_expr(*expr, op, value))))
-                }
-                // A scalar subquery is NULL if its HAVING removes the row.
-                _ => match &has_row {
-                    Some(has_row) => when(has_row.clone(), value).end()?,
-                    None => value,
-                },
-            }))
+            build_single_row_result(expr, value, has_row).map(Transformed::yes)
         })
     }
 
@@ -344,6 +327,17 @@ impl OuterQuery<'_> {
         Ok(self.replace_subqueries(moved.data)?.data)
     }
 
+    /// Joins the queued aggregates with the node's first input. The result still has only `output_columns`.
+    fn join_aggregates_below_node(&mut self, node: LogicalPlan, output_columns: Vec<Column>) -> Result<LogicalPlan> {
+        let joined = node.map_children(|input| self.join_pending_aggregates(input).map(Transformed::yes))?;
+        let node = joined.data.recompute_schema()?;
+        // Filters and joins forward all input columns, so only they need a projection that drops the joined ones.
+        if !matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_)) {
+            return Ok(node);
+        }
+        LogicalPlanBuilder::from(node).project(output_columns.into_iter().map(Expr::Column))?.build()
+    }
+
     /// Joins an input with the aggregates that have not been joined yet.
     fn join_pending_aggregates(&mut self, mut input: LogicalPlan) -> Result<LogicalPlan> {
         for (index, aggregate) in std::mem::take(&mut self.aggregates).into_iter().enumerate() {
@@ -355,4 +349,25 @@ impl OuterQuery<'_> {
         }
         Ok(input)
     }
+}
+
+/// The result of the subquery expression `expr`, if the subquery has at most the one row `value`. `has_row` is the
+/// condition under which that row exists, or None if it always does.
+fn build_single_row_result(expr: Expr, value: Expr, has_row: Option<Expr>) -> Result<Expr> {
+    let and_has_row = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
+
+    Ok(match expr {
+        Expr::Exists(Exists { negated, .. }) => negate_if(negated, and_has_row(lit(true))),
+        Expr::InSubquery(InSubquery { expr, negated, .. }) => negate_if(negated, and_has_row((*expr).eq(value))),
+        Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
+            // ALL is true unless there is a row that fails the comparison.
+            let is_all = quantifier == SetQuantifier::All;
+            negate_if(is_all, and_has_row(negate_if(is_all, binary_expr(*expr, op, value))))
+        }
+        // A scalar subquery is NULL if its HAVING removes the row.
+        _ => match &has_row {
+            Some(has_row) => when(has_row.clone(), value).end()?,
+            None => value,
+        },
+    })
 }

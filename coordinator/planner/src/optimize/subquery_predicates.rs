@@ -89,39 +89,45 @@ fn rewrite_subqueries_in_operand(expr: Expr, outer: &DFSchema, is_conjunct: bool
             }
             other => rewrite_to_scalar_subqueries(not(other), outer),
         },
-        // DataFusion handles an EXISTS or IN subquery itself if it is a top-level conjunct.
-        supported @ (Expr::Exists(_) | Expr::InSubquery(_))
-            if is_conjunct
-                && !is_predicate_over_correlated_aggregate(&supported)
-                && !is_correlated_not_in(&supported) =>
-        {
-            Ok(supported)
-        }
-        // NULL acts like FALSE here, so one test is enough: IN needs an equal item, and NOT IN fails on any item whose
-        // comparison is TRUE or NULL.
-        Expr::InSubquery(InSubquery { expr, subquery, negated }) if is_conjunct || !negated => {
-            let items = alias_subquery_as_items(&subquery.subquery)?;
-            let comparison = compare_with_subquery_item(&expr, Operator::Eq, outer)?;
-            let rows = filter_subquery(&items, if negated { comparison.is_not_false() } else { comparison })?;
-            let predicate = build_has_rows_test(&rows.subquery)?;
-            Ok(negate_if(negated, predicate))
-        }
-        Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) if is_conjunct => {
-            let items = alias_subquery_as_items(&subquery.subquery)?;
-            let comparison = compare_with_subquery_item(&expr, op, outer)?;
-            // ANY needs an item that passes the comparison. ALL needs the absence of items that do not pass it.
-            let is_all = quantifier == SetQuantifier::All;
-            let rows = filter_subquery(&items, if is_all { comparison.is_not_true() } else { comparison })?;
-            // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
-            // inside an aliased subquery.
-            if subquery.subquery.all_out_ref_exprs().is_empty() {
-                return Ok(Expr::Exists(Exists::new(rows, is_all)));
-            }
-            let predicate = build_has_rows_test(&rows.subquery)?;
-            Ok(negate_if(is_all, predicate))
-        }
+        supported if is_conjunct && can_become_semi_or_anti_join(&supported) => Ok(supported),
+        Expr::InSubquery(predicate) if is_conjunct || !predicate.negated => rewrite_in_condition(predicate, outer),
+        Expr::SetComparison(predicate) if is_conjunct => rewrite_any_or_all_condition(predicate, outer),
         other => rewrite_to_scalar_subqueries(other, outer),
     }
+}
+
+/// Whether DataFusion handles this top-level conjunct correctly itself.
+fn can_become_semi_or_anti_join(conjunct: &Expr) -> bool {
+    matches!(conjunct, Expr::Exists(_) | Expr::InSubquery(_))
+        && !is_predicate_over_correlated_aggregate(conjunct)
+        && !is_correlated_not_in(conjunct)
+}
+
+/// NULL acts like FALSE in a condition, so one test is enough: IN needs an equal item, and NOT IN fails on any item
+/// whose comparison is TRUE or NULL.
+fn rewrite_in_condition(predicate: InSubquery, outer: &DFSchema) -> Result<Expr> {
+    let InSubquery { expr, subquery, negated } = predicate;
+    let items = alias_subquery_as_items(&subquery.subquery)?;
+    let comparison = compare_with_subquery_item(&expr, Operator::Eq, outer)?;
+    let rows = filter_subquery(&items, if negated { comparison.is_not_false() } else { comparison })?;
+    let predicate = build_has_rows_test(&rows.subquery)?;
+    Ok(negate_if(negated, predicate))
+}
+
+fn rewrite_any_or_all_condition(predicate: SetComparison, outer: &DFSchema) -> Result<Expr> {
+    let SetComparison { expr, subquery, op, quantifier } = predicate;
+    let items = alias_subquery_as_items(&subquery.subquery)?;
+    let comparison = compare_with_subquery_item(&expr, op, outer)?;
+    // ANY needs an item that passes the comparison. ALL needs the absence of items that do not pass it.
+    let is_all = quantifier == SetQuantifier::All;
+    let rows = filter_subquery(&items, if is_all { comparison.is_not_true() } else { comparison })?;
+    // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
+    // inside an aliased subquery.
+    if subquery.subquery.all_out_ref_exprs().is_empty() {
+        return Ok(Expr::Exists(Exists::new(rows, is_all)));
+    }
+    let predicate = build_has_rows_test(&rows.subquery)?;
+    Ok(negate_if(is_all, predicate))
 }
 
 /// Rewrites all subqueries of an expression to scalar ones.

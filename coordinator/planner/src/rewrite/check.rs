@@ -11,7 +11,7 @@ use crate::text::error::PlannerError;
 use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
     Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByKind,
-    Query, Select, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
+    Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
 };
 
 /// Checks a query. `is_top_level` is true for a top-level query, false for a subquery.
@@ -105,6 +105,12 @@ pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
         return Err(unsupported("QUALIFY", qualify.span(), OVER_HINT));
     }
 
+    reject_clauses_of_other_dialects(select)?;
+    check_from_supported(select)
+}
+
+fn reject_clauses_of_other_dialects(select: &Select) -> Result<(), PlannerError> {
+    let span = select.select_token.0.span;
     let foreign_clauses = [
         ("TOP", select.top.is_some()),
         ("SELECT INTO", select.into.is_some()),
@@ -119,6 +125,11 @@ pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
     if let Some((construct, _)) = foreign_clauses.iter().find(|(_, is_present)| *is_present) {
         return Err(unsupported(construct, span, ""));
     }
+    Ok(())
+}
+
+fn check_from_supported(select: &Select) -> Result<(), PlannerError> {
+    let span = select.select_token.0.span;
     if select.from.len() > FROM_MAX {
         return Err(unsupported(format!("a FROM with more than {FROM_MAX} tables"), span, ""));
     }
@@ -139,6 +150,21 @@ pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
     Ok(())
 }
 
+/// Rejects a string literal after a selected expression, as in `SELECT a 'b'`. sqlparser reads it as an alias and
+/// loses its position.
+pub(super) fn reject_string_aliases(select: &Select) -> Result<(), PlannerError> {
+    for item in &select.projection {
+        if let SelectItem::ExprWithAlias { expr, alias } = item
+            && alias.quote_style == Some('\'')
+        {
+            let error =
+                PlannerError::new(format!("unexpected `{alias}` after this expression"), to_sql_span(expr.span()));
+            return Err(error.hint(format!("accepted: AS `{0}` for a name, || '{0}' to join strings", alias.value)));
+        }
+    }
+    Ok(())
+}
+
 /// Maximum number of tables in a FROM, because each adds a level of nested cross joins.
 const FROM_MAX: usize = 100;
 /// Functions that need an OVER.
@@ -151,21 +177,7 @@ const OVER_HINT: &str =
 pub fn check_call_supported(function: &Function, scalar_only: bool, is_user_defined: bool) -> Result<(), PlannerError> {
     let span = function.span();
     let name = function.name.to_string().to_uppercase();
-    match &function.over {
-        Some(WindowType::WindowSpec(WindowSpec { window_name: None, .. })) if supports_over_clause(&name) => {}
-        // All defined windows have been inlined, so a remaining name is unknown.
-        Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
-            return Err(unknown_window_error(name));
-        }
-        Some(WindowType::WindowSpec(_)) => {
-            return Err(unsupported(format!("the OVER window of {name}"), span, OVER_HINT));
-        }
-        None if WINDOWED.contains(&name.as_str()) => {
-            let hint = "accepted: … OVER (PARTITION BY k ORDER BY ts)";
-            return Err(unsupported(format!("{name} without OVER"), span, hint));
-        }
-        None => {}
-    }
+    check_over_clause(function, &name)?;
 
     if TABLE_FUNCTIONS.contains(&name.as_str()) && !is_user_defined {
         let hint = "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), …))";
@@ -194,6 +206,22 @@ pub fn check_call_supported(function: &Function, scalar_only: bool, is_user_defi
         return Err(PlannerError::new(message, to_sql_span(span)));
     }
     Ok(())
+}
+
+fn check_over_clause(function: &Function, name: &str) -> Result<(), PlannerError> {
+    match &function.over {
+        // All defined windows have been inlined, so a remaining name is unknown.
+        Some(WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. }) | WindowType::NamedWindow(name)) => {
+            Err(unknown_window_error(name))
+        }
+        Some(_) if supports_over_clause(name) => Ok(()),
+        Some(_) => Err(unsupported(format!("the OVER window of {name}"), function.span(), OVER_HINT)),
+        None if WINDOWED.contains(&name) => {
+            let hint = "accepted: … OVER (PARTITION BY k ORDER BY ts)";
+            Err(unsupported(format!("{name} without OVER"), function.span(), hint))
+        }
+        None => Ok(()),
+    }
 }
 
 fn supports_over_clause(name: &str) -> bool {

@@ -15,33 +15,13 @@ use crate::text::error::PlannerError;
 use crate::text::name;
 use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectNamePart, Select, Spanned,
-    TableAlias, TableFactor,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, ObjectNamePart, Select,
+    Spanned, TableAlias, TableFactor,
 };
+use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::function::module;
 
 impl QueryRewriter<'_> {
-    /// Replaces a call of a user-defined table function by an UNNEST of its rows. Returns whether `factor` was one.
-    fn unnest_user_table_function(&self, factor: &mut TableFactor) -> Result<bool, PlannerError> {
-        let (user_call, alias) = match factor {
-            TableFactor::TableFunction { expr, alias } => (self.as_user_table_function_call(expr)?, alias),
-            TableFactor::Function { name, args, alias, .. } => match args.as_slice() {
-                [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))]
-                    if name.to_string().eq_ignore_ascii_case("TABLE") =>
-                {
-                    (self.as_user_table_function_call(expr)?, alias)
-                }
-                _ => return Ok(false),
-            },
-            _ => return Ok(false),
-        };
-
-        let Some(user_call) = user_call else { return Ok(false) };
-        let with_ordinality = false;
-        *factor = build_unnest(vec![user_call], alias.take(), with_ordinality);
-        Ok(true)
-    }
-
     pub(super) fn rewrite_table_factor(&mut self, factor: &mut TableFactor) -> Result<(), PlannerError> {
         let span = factor.span();
         if self.unnest_user_table_function(factor)? {
@@ -54,23 +34,7 @@ impl QueryRewriter<'_> {
                     return Err(unsupported("TABLESAMPLE or a table hint", span, ""));
                 }
 
-                if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
-                    self.name_spans.tables.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
-                    // An OPTIONS hint replaces a table by a renamed copy. Alias the copy with the original name, so
-                    // that `t.column` still resolves.
-                    if let Some(original_name) = name::strip_options_hint(&ident.value)
-                        && alias.is_none()
-                    {
-                        let name = Ident::with_quote('`', original_name);
-                        *alias = Some(TableAlias { explicit: false, name, columns: vec![], at: None });
-                    }
-                }
-
-                // Reject a user-written table name that looks like the internal placeholder of a table function call.
-                if TableCall::index_from_placeholder_name(name).is_some() && alias.is_none() && self.calls.is_empty() {
-                    return Err(PlannerError::new(format!("table `{name}` does not exist"), to_sql_span(span)));
-                }
-                Ok(())
+                self.rewrite_named_table(name, alias, span)
             }
             TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. }
                 if name.to_string().eq_ignore_ascii_case("UNNEST") =>
@@ -80,19 +44,8 @@ impl QueryRewriter<'_> {
                 Ok(())
             }
             TableFactor::Table { name, args: Some(args), alias, .. } => {
-                if !TABLE_FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known)) {
-                    let accepted =
-                        format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
-                    return Err(PlannerError::new(format!("`{name}(…)` in FROM"), to_sql_span(span)).hint(accepted));
-                }
-
                 // `FROM HOP(…)` means `FROM TABLE(HOP(…))`.
-                let function = name.0.last().and_then(ObjectNamePart::as_ident).cloned();
-                let mut expr = build_call(function.unwrap_or_else(|| Ident::new(name.to_string())), vec![]);
-                if let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = &mut expr {
-                    list.args = std::mem::take(&mut args.args);
-                }
-
+                let expr = build_table_function_call(name, std::mem::take(&mut args.args), span)?;
                 let call = self.parse_table_call(&expr)?;
                 let alias = alias.take();
                 *factor = self.register_table_call(call, alias);
@@ -106,13 +59,7 @@ impl QueryRewriter<'_> {
             }
             TableFactor::Derived { sample: None, .. } | TableFactor::NestedJoin { .. } => Ok(()),
             TableFactor::Function { name, args, .. } => {
-                // `LATERAL TABLE(f(x))` is parsed as a call of TABLE, and `LATERAL f(x)` as a call of f.
-                let list: Vec<String> = args.iter().map(ToString::to_string).collect();
-                let construct = if name.to_string().eq_ignore_ascii_case("TABLE") {
-                    format!("LATERAL TABLE({})", list.join(", "))
-                } else {
-                    format!("LATERAL {name}({})", list.join(", "))
-                };
+                let construct = format_lateral_call(name, args);
                 Err(unsupported(construct, span, "table functions in joins are not supported yet"))
             }
             TableFactor::UNNEST { .. } => Ok(()),
@@ -130,6 +77,31 @@ impl QueryRewriter<'_> {
                 Err(unsupported("this kind of table", span, "accepted: a table, a view, (SELECT …), TABLE(TUMBLE(…))"))
             }
         }
+    }
+
+    fn rewrite_named_table(
+        &mut self,
+        name: &ObjectName,
+        alias: &mut Option<TableAlias>,
+        span: TokenSpan,
+    ) -> Result<(), PlannerError> {
+        if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
+            self.name_spans.tables.entry(ident.value.clone()).or_insert(to_sql_span(ident.span));
+            // An OPTIONS hint replaces a table by a renamed copy. Alias the copy with the original name, so
+            // that `t.column` still resolves.
+            if let Some(original_name) = name::strip_options_hint(&ident.value)
+                && alias.is_none()
+            {
+                let name = Ident::with_quote('`', original_name);
+                *alias = Some(TableAlias { explicit: false, name, columns: vec![], at: None });
+            }
+        }
+
+        // Reject a user-written table name that looks like the internal placeholder of a table function call.
+        if TableCall::index_from_placeholder_name(name).is_some() && alias.is_none() && self.calls.is_empty() {
+            return Err(PlannerError::new(format!("table `{name}` does not exist"), to_sql_span(span)));
+        }
+        Ok(())
     }
 
     /// Applies the STATE_TTL hints of a SELECT to the inputs that they name.
@@ -161,6 +133,27 @@ impl QueryRewriter<'_> {
         Ok(())
     }
 
+    /// Replaces a call of a user-defined table function by an UNNEST of its rows. Returns whether `factor` was one.
+    fn unnest_user_table_function(&self, factor: &mut TableFactor) -> Result<bool, PlannerError> {
+        let (user_call, alias) = match factor {
+            TableFactor::TableFunction { expr, alias } => (self.as_user_table_function_call(expr)?, alias),
+            TableFactor::Function { name, args, alias, .. } => match args.as_slice() {
+                [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))]
+                    if name.to_string().eq_ignore_ascii_case("TABLE") =>
+                {
+                    (self.as_user_table_function_call(expr)?, alias)
+                }
+                _ => return Ok(false),
+            },
+            _ => return Ok(false),
+        };
+
+        let Some(user_call) = user_call else { return Ok(false) };
+        let with_ordinality = false;
+        *factor = build_unnest(vec![user_call], alias.take(), with_ordinality);
+        Ok(true)
+    }
+
     /// If `expr` calls a user-defined table function, returns the call under its internal name, which is valid only in
     /// FROM.
     fn as_user_table_function_call(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
@@ -173,6 +166,31 @@ impl QueryRewriter<'_> {
         }
         let name = Ident::with_quote('`', udf::to_internal_name(&user_function.name)).into();
         Ok(Some(Expr::Function(Function { name, ..function.clone() })))
+    }
+}
+
+fn build_table_function_call(name: &ObjectName, args: Vec<FunctionArg>, span: TokenSpan) -> Result<Expr, PlannerError> {
+    if !TABLE_FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known)) {
+        let accepted = format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
+        return Err(PlannerError::new(format!("`{name}(…)` in FROM"), to_sql_span(span)).hint(accepted));
+    }
+
+    let function = name.0.last().and_then(ObjectNamePart::as_ident).cloned();
+    let mut expr = build_call(function.unwrap_or_else(|| Ident::new(name.to_string())), vec![]);
+    if let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = &mut expr {
+        list.args = args;
+    }
+
+    Ok(expr)
+}
+
+fn format_lateral_call(name: &ObjectName, args: &[FunctionArg]) -> String {
+    // `LATERAL TABLE(f(x))` is parsed as a call of TABLE, and `LATERAL f(x)` as a call of f.
+    let list: Vec<String> = args.iter().map(ToString::to_string).collect();
+    if name.to_string().eq_ignore_ascii_case("TABLE") {
+        format!("LATERAL TABLE({})", list.join(", "))
+    } else {
+        format!("LATERAL {name}({})", list.join(", "))
     }
 }
 

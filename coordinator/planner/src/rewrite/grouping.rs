@@ -123,20 +123,7 @@ fn build_select_for_set(
 ) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
-    // Alias each selected column, so that it keeps its name in grouping sets that replace it by NULL.
-    for item in &mut select.projection {
-        let name = match item {
-            SelectItem::UnnamedExpr(Expr::Identifier(name)) => name.value.clone(),
-            SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) => match parts.last() {
-                Some(name) => name.value.clone(),
-                None => continue,
-            },
-            _ => continue,
-        };
-        if let SelectItem::UnnamedExpr(expr) = item {
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::with_quote('`', name) };
-        }
-    }
+    select.projection.iter_mut().for_each(alias_column_with_own_name);
 
     let keys_of_this_set = set.iter().map(|expr| normalizer.normalize(expr)).collect();
     let keys_as_written: HashSet<&Expr> = set.iter().collect();
@@ -156,16 +143,24 @@ fn build_select_for_set(
 
     let _ = select.projection.visit(&mut visitor);
     let _ = select.having.visit(&mut visitor);
-    // Earlier planner editions mistook an aggregate in a subquery for one of this SELECT.
-    if set.is_empty()
-        && !visitor.has_aggregate
-        && (!visitor.has_subquery_aggregate || is_edition_at_least(PlannerEdition::Third))
-    {
+    if set.is_empty() && !visitor.select_has_aggregate() {
         // The empty grouping set must give one row. Without an aggregate the SELECT would emit one per input row, so
         // make it DISTINCT.
         select.distinct = Some(Distinct::Distinct);
     }
     SetExpr::Select(Box::new(select))
+}
+
+/// Aliases a selected column, so that it keeps its name in grouping sets that replace it by NULL.
+fn alias_column_with_own_name(item: &mut SelectItem) {
+    let SelectItem::UnnamedExpr(expr) = &*item else { return };
+    let name = match expr {
+        Expr::Identifier(name) => Some(name),
+        Expr::CompoundIdentifier(parts) => parts.last(),
+        _ => None,
+    };
+    let Some(name) = name else { return };
+    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::with_quote('`', name.value.clone()) };
 }
 
 /// A syntax tree visitor that builds the SELECT for one grouping set: it replaces the expressions that only other sets
@@ -213,32 +208,29 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
         ControlFlow::Continue(())
     }
 
-    /// Returning early leaves the expression's children open to replacement. Reaching the end protects them.
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match classify_call(expr) {
-            // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own
-            // sets.
-            Some(call) if self.subquery_depth > 0 && self.protected_depth == 0 => {
-                let is_aggregate = matches!(call, ProtectedCall::Aggregate);
-                self.has_subquery_aggregate |= is_aggregate;
-                if (is_aggregate || !self.reads_only_outer_columns(expr)) && is_edition_at_least(PlannerEdition::Third)
-                {
-                    return ControlFlow::Continue(());
-                }
-                if !is_aggregate {
-                    *expr = bigint_literal(self.evaluate_grouping_call(expr));
-                }
+        let protects_children = match classify_call(expr) {
+            Some(call) if self.subquery_depth > 0 && self.protected_depth == 0 => self.visit_subquery_call(call, expr),
+            Some(ProtectedCall::Aggregate) => {
+                self.has_aggregate = true;
+                true
             }
-            Some(ProtectedCall::Aggregate) => self.has_aggregate = true,
-            Some(ProtectedCall::Grouping) => *expr = bigint_literal(self.evaluate_grouping_call(expr)),
+            Some(ProtectedCall::Grouping) => {
+                *expr = bigint_literal(self.evaluate_grouping_call(expr));
+                true
+            }
             // Each level inside a protected expression is counted, because `post_visit_expr` subtracts one for each.
-            None if self.protected_depth > 0 => {}
-            None if self.is_grouped_only_by_other_sets(expr) => *expr = Expr::Value(Value::Null.with_empty_span()),
-            None if self.keys_of_this_set.contains(&self.normalizer.normalize(expr)) => {}
-            None => return ControlFlow::Continue(()),
-        }
+            None if self.protected_depth > 0 => true,
+            None if self.is_grouped_only_by_other_sets(expr) => {
+                *expr = Expr::Value(Value::Null.with_empty_span());
+                true
+            }
+            None => self.keys_of_this_set.contains(&self.normalizer.normalize(expr)),
+        };
 
-        self.protected_depth += 1;
+        if protects_children {
+            self.protected_depth += 1;
+        }
         ControlFlow::Continue(())
     }
 
@@ -250,6 +242,33 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
 }
 
 impl UngroupedToNull<'_, '_> {
+    /// Handles an aggregate or GROUPING in a subquery. Returns whether its arguments are protected from becoming NULL.
+    fn visit_subquery_call(&mut self, call: ProtectedCall, expr: &mut Expr) -> bool {
+        match call {
+            // The aggregate may read the outer query's grouping columns, which must become NULL there too.
+            ProtectedCall::Aggregate => {
+                self.has_subquery_aggregate = true;
+                !is_edition_at_least(PlannerEdition::Third)
+            }
+            ProtectedCall::Grouping => {
+                let refers_to_subquery_sets = !self.reads_only_outer_columns(expr);
+                if refers_to_subquery_sets && is_edition_at_least(PlannerEdition::Third) {
+                    return false;
+                }
+                *expr = bigint_literal(self.evaluate_grouping_call(expr));
+                true
+            }
+        }
+    }
+
+    fn select_has_aggregate(&self) -> bool {
+        if self.has_aggregate {
+            return true;
+        }
+        // Earlier planner editions mistook an aggregate in a subquery for one of this SELECT.
+        self.has_subquery_aggregate && !is_edition_at_least(PlannerEdition::Third)
+    }
+
     fn is_grouped_only_by_other_sets(&self, expr: &Expr) -> bool {
         let normalized = self.normalizer.normalize(expr);
         let is_missing = self.keys_of_all_sets.contains(&normalized) && !self.keys_of_this_set.contains(&normalized);

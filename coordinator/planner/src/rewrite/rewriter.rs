@@ -1,4 +1,4 @@
-//! The state that is kept while one query is rewritten from Flink's dialect to DataFusion's. The parent module
+//! The state that is kept while one query is rewritten from Flink's dialect to DataFusion's. `visitor.rs`
 //! implements the visitor's callbacks.
 
 use super::name_spans::NameSpans;
