@@ -34,35 +34,40 @@ pub fn plan_changelog_call(call: &TableCall, input: LogicalPlan) -> Result<Logic
     }
 
     match direction {
-        ChangelogDirection::To => {
-            if input.schema().fields().iter().any(|field| *field.name() == column.value) {
-                let message = format!("the table has a column `{}` already", column.value);
-                let error = PlannerError::new(message, ident_span(&column));
-                return Err(error
-                    .with_fallback_span(call.span)
-                    .hint("accepted: op => DESCRIPTOR(name), with a name that no column of the table has"));
-            }
-        }
-        ChangelogDirection::From => {
-            let op_column = find_column(&input, &column).map_err(|error| error.with_fallback_span(call.span))?;
-            let index = input
-                .schema()
-                .index_of_column(&op_column)
-                .map_err(|error| PlannerError::new(error.strip_backtrace(), call.span))?;
-            let ty = DataType::from_arrow(input.schema().field(index).data_type());
-            if ty != Some(DataType::String) {
-                let error =
-                    PlannerError::new(format!("column `{}` is not a STRING", column.value), ident_span(&column));
-                return Err(error
-                    .with_fallback_span(call.span)
-                    .hint("accepted: a column with operation names such as 'INSERT'"));
-            }
-        }
+        ChangelogDirection::To => check_column_name_is_free(call, &input, &column)?,
+        ChangelogDirection::From => check_column_is_string(call, &input, &column)?,
     }
 
     let node = ChangelogNode::try_new(input, direction, column.value, op_mapping, call.span)
         .map_err(|error| convert_datafusion_error(error, call.span))?;
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+fn check_column_name_is_free(call: &TableCall, input: &LogicalPlan, column: &Ident) -> Result<(), PlannerError> {
+    if input.schema().fields().iter().any(|field| *field.name() == column.value) {
+        let message = format!("the table has a column `{}` already", column.value);
+        let error = PlannerError::new(message, ident_span(column));
+        return Err(error
+            .with_fallback_span(call.span)
+            .hint("accepted: op => DESCRIPTOR(name), with a name that no column of the table has"));
+    }
+    Ok(())
+}
+
+fn check_column_is_string(call: &TableCall, input: &LogicalPlan, column: &Ident) -> Result<(), PlannerError> {
+    let op_column = find_column(input, column).map_err(|error| error.with_fallback_span(call.span))?;
+    let index = input
+        .schema()
+        .index_of_column(&op_column)
+        .map_err(|error| PlannerError::new(error.strip_backtrace(), call.span))?;
+    let ty = DataType::from_arrow(input.schema().field(index).data_type());
+    if ty != Some(DataType::String) {
+        let error = PlannerError::new(format!("column `{}` is not a STRING", column.value), ident_span(column));
+        return Err(error
+            .with_fallback_span(call.span)
+            .hint("accepted: a column with operation names such as 'INSERT'"));
+    }
+    Ok(())
 }
 
 const fn row_kind_name(kind: RowKind) -> &'static str {

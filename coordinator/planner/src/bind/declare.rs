@@ -118,23 +118,23 @@ fn check_metadata_column(
     }
 
     // Every connector has the key `SITE`, which gives the name of an edge site.
-    if known_keys.contains(&key) || key == SITE {
-        let expected_type_if_wrong = match key {
-            SITE => (field.ty != DataType::String).then_some("STRING"),
-            _ => implementation.check_metadata(key, field),
-        };
-        let Some(accepted) = expected_type_if_wrong else { return Ok(()) };
-        let actual_type = if field.nullable { field.ty.to_string() } else { format!("{} NOT NULL", field.ty) };
-        let message = format!("metadata '{key}' of connector '{connector}' cannot be of type {actual_type}");
-        return Err(PlannerError::new(message, name.span).hint(format!("accepted: {accepted}")));
-    }
-
     if !known_keys.contains(&SITE) {
         known_keys.push(SITE);
     }
-    let listed: Vec<String> = known_keys.iter().map(|key| format!("'{key}'")).collect();
-    Err(PlannerError::new(format!("connector '{connector}' has no metadata '{key}'"), name.span)
-        .hint(format!("accepted: {}", listed.join(", "))))
+    if !known_keys.contains(&key) {
+        let listed: Vec<String> = known_keys.iter().map(|key| format!("'{key}'")).collect();
+        return Err(PlannerError::new(format!("connector '{connector}' has no metadata '{key}'"), name.span)
+            .hint(format!("accepted: {}", listed.join(", "))));
+    }
+
+    let expected_type_if_wrong = match key {
+        SITE => (field.ty != DataType::String).then_some("STRING"),
+        _ => implementation.check_metadata(key, field),
+    };
+    let Some(accepted) = expected_type_if_wrong else { return Ok(()) };
+    let actual_type = if field.nullable { field.ty.to_string() } else { format!("{} NOT NULL", field.ty) };
+    let message = format!("metadata '{key}' of connector '{connector}' cannot be of type {actual_type}");
+    Err(PlannerError::new(message, name.span).hint(format!("accepted: {accepted}")))
 }
 
 fn is_proctime_call(expr: &ast::Expr) -> bool {
@@ -190,18 +190,7 @@ impl<'a> TableScope<'a> {
         expr: ast::Expr,
         span: SqlSpan,
     ) -> Result<WatermarkClause, PlannerError> {
-        let Some(column) = columns.iter().find(|column| column.field.name == name.text) else {
-            return Err(name.not_found_error("column", columns.iter().map(|column| column.field.name.as_str())));
-        };
-
-        let ty = &column.field.ty;
-        if matches!(column.kind, ColumnKind::Proctime) || !ty.is_timestamp() {
-            let actual_type = if ty.is_timestamp() { "PROCTIME()".to_string() } else { ty.to_string() };
-            let message = format!("cannot define a watermark on `{}`, which is {actual_type}", name.text);
-            return Err(PlannerError::new(message, name.span)
-                .hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)"));
-        }
-
+        let ty = watermark_column_type(columns, &name)?;
         let (expr, schema) = self.bind_expression(expr, span)?;
         let convert_error = |error| convert_datafusion_error(error, span);
         let actual_type = expr.get_type(&schema).map_err(convert_error)?;
@@ -239,6 +228,24 @@ impl<'a> TableScope<'a> {
         })?;
         Ok(replaced.data)
     }
+}
+
+/// The type of the column that WATERMARK FOR names. Fails unless the column can be an event time.
+fn watermark_column_type<'a>(columns: &'a [CatalogColumn], name: &SpannedName) -> Result<&'a DataType, PlannerError> {
+    let Some(column) = columns.iter().find(|column| column.field.name == name.text) else {
+        return Err(name.not_found_error("column", columns.iter().map(|column| column.field.name.as_str())));
+    };
+
+    let ty = &column.field.ty;
+    if matches!(column.kind, ColumnKind::Proctime) || !ty.is_timestamp() {
+        let actual_type = if ty.is_timestamp() { "PROCTIME()".to_string() } else { ty.to_string() };
+        let message = format!("cannot define a watermark on `{}`, which is {actual_type}", name.text);
+        return Err(
+            PlannerError::new(message, name.span).hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)")
+        );
+    }
+
+    Ok(ty)
 }
 
 fn cast_if_needed(expr: Expr, actual_type: &arrow_schema::DataType, ty: &DataType) -> Expr {

@@ -1,9 +1,7 @@
 //! Binds the statements of a SQL file in order, which means resolving their names and types. Declarations extend the
 //! catalog, and queries become optimized logical plans.
 //!
-//! A query is first rewritten from Flink's dialect to DataFusion's. DataFusion plans it, and several passes then
-//! restore Flink's semantics. The `inspector` reads the files that statements name: models, function modules and
-//! protobuf descriptors.
+//! The `inspector` reads the files that statements name: models, function modules and protobuf descriptors.
 
 mod array_subquery;
 pub mod bound;
@@ -17,6 +15,7 @@ pub mod model;
 pub mod multiset;
 mod operators;
 mod output_names;
+mod query;
 pub mod readings;
 pub mod recognize;
 pub mod relation;
@@ -28,9 +27,9 @@ mod window;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
-use crate::logical::{lookup, opaque, precision, size, subquery, time, udf, unnest, using};
+use crate::logical::{opaque, precision, udf};
 use crate::optimize::{analyze, optimize};
-use crate::rewrite::name_spans::NameSpans;
+use crate::statement;
 use crate::statement::like::apply_like_clause;
 use crate::statement::tree::{
     ColumnDef, ColumnDefKind, CreateModel, CreateTable, DropTarget, ParsedStatement, StatementKind,
@@ -40,18 +39,16 @@ use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
 use crate::text::types::{LengthConstraint, from_arrow_type};
 use crate::text::vars;
-use crate::{rewrite, statement};
 use bound::{BoundInsert, BoundScript, InsertTarget, SessionSetting};
-use context::StatementContext;
 use datafusion_expr::LogicalPlan;
-use datafusion_sql::planner::SqlToRel;
 use datafusion_sql::sqlparser::ast;
 use declare::bind_create_table;
 use describe::{describe_table_or_view, list_catalog_objects};
 use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::ZoneRules;
 use model::sharing::ModelCallSharing;
-use output_names::{name_values_columns, rename_duplicate_columns, rename_view_columns};
+use output_names::{rename_duplicate_columns, rename_view_columns};
+use query::plan_query;
 use sink_casts::cast_to_sink_schema;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,13 +153,7 @@ impl Binder<'_> {
                     return Err(PlannerError::new("a SELECT that is not the last statement", span)
                         .hint("accepted: INSERT INTO table SELECT …, and one bare SELECT at the end of the file"));
                 }
-                let (plan, name_spans) = self.plan_query(*query, span)?;
-                let plan = precision::truncate_timestamp_strings_to_precision(plan)
-                    .and_then(rename_duplicate_columns)
-                    .and_then(analyze)
-                    .and_then(|plan| self.optimize_insert_plan(plan))
-                    .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-                self.script.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
+                self.bind_final_select(*query, span)?;
             }
         }
         Ok(())
@@ -205,7 +196,7 @@ impl Binder<'_> {
         query: ast::Query,
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
-        let (plan, name_spans) = self.plan_query(query, span)?;
+        let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
         let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.with_fallback_span(name.span))?;
 
         // Analyse the view now, so that its errors point to this statement. It is planned again with each query that
@@ -255,50 +246,6 @@ impl Binder<'_> {
         optimize(plan, self.script.catalog.zone.is_some())
     }
 
-    /// Plans a query, and tries again whenever an unknown column turns out to be the constant PI.
-    fn plan_query(&self, mut query: ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
-        loop {
-            match self.plan_query_once(&query, span) {
-                Err(error) if rewrite::replace_unresolved_pi_with_call(&mut query, &error) => {}
-                planned => return planned,
-            }
-        }
-    }
-
-    fn plan_query_once(&self, original: &ast::Query, span: SqlSpan) -> Result<(LogicalPlan, NameSpans), PlannerError> {
-        let catalog = &self.script.catalog;
-        let mut query = original.clone();
-        let (calls, name_spans) = rewrite::rewrite_query(&mut query, catalog)?;
-        let to_logical_plan = |query, calls| {
-            SqlToRel::new(&StatementContext::new(catalog, calls, &name_spans))
-                .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
-        };
-        let plan = to_logical_plan(query, calls).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        size::check_plan_size(&plan, span)?;
-
-        // DataFusion adds GROUP BY keys that follow from the written ones. Finding them may need a second plan, of a
-        // copy of the query that records how many keys were written.
-        let plan = implied_keys::mark_explicit_group_keys(plan, || {
-            let mut query = original.clone();
-            let (mut calls, _) = rewrite::rewrite_query(&mut query, catalog)?;
-            implied_keys::annotate_group_key_counts(&mut query, &mut calls);
-            to_logical_plan(query, calls)
-        });
-        let plan = plan
-            .and_then(implied_keys::remove_implied_group_keys)
-            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        let plan = using::resolve_using_join_columns(plan)
-            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        let plan = array_subquery::resolve_array_subqueries(plan)
-            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        let plan = unnest::resolve_unnest_joins(lookup::resolve_system_time_joins(plan)?)?;
-        let plan = subquery::enforce_single_row_subqueries(plan)
-            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        let plan = name_values_columns(plan).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        check_order_by_is_streamable(&plan, &name_spans)?;
-        Ok((plan, name_spans))
-    }
-
     /// Derives the columns of a `CREATE TABLE … AS SELECT` from its query.
     fn derive_columns_from_query(
         &self,
@@ -314,7 +261,7 @@ impl Binder<'_> {
             ));
         }
 
-        let (plan, name_spans) = self.plan_query(query.clone(), span)?;
+        let (plan, name_spans) = plan_query(&self.script.catalog, query.clone(), span)?;
         let plan = rename_duplicate_columns(plan)
             .and_then(analyze)
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
@@ -335,6 +282,18 @@ impl Binder<'_> {
         Ok(columns)
     }
 
+    /// Binds the bare SELECT at the end of a file as an INSERT into standard output.
+    fn bind_final_select(&mut self, query: ast::Query, span: SqlSpan) -> Result<(), PlannerError> {
+        let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
+        let plan = precision::truncate_timestamp_strings_to_precision(plan)
+            .and_then(rename_duplicate_columns)
+            .and_then(analyze)
+            .and_then(|plan| self.optimize_insert_plan(plan))
+            .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        self.script.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
+        Ok(())
+    }
+
     fn bind_insert(
         &mut self,
         name: SpannedName,
@@ -350,7 +309,7 @@ impl Binder<'_> {
             return Err(name.not_found_error("table", self.script.catalog.tables.keys().map(String::as_str)));
         };
 
-        let (plan, name_spans) = self.plan_query(query, span)?;
+        let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
         let plan = precision::truncate_timestamp_strings_to_precision(plan)
             .and_then(analyze)
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
@@ -360,17 +319,6 @@ impl Binder<'_> {
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
         self.script.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
         Ok(())
-    }
-}
-
-/// Rejects an ORDER BY that a stream cannot support: its rows can only be sorted by their time attribute.
-fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
-    match plan {
-        LogicalPlan::Projection(projection) => check_order_by_is_streamable(&projection.input, name_spans),
-        LogicalPlan::Sort(sort) if time::sort_time_attribute(sort).is_none() => {
-            Err(time::unsupported_order_by_error(name_spans.order))
-        }
-        _ => Ok(()),
     }
 }
 

@@ -11,6 +11,7 @@ use super::table_operator::{build_operator_node, column_type, descriptor_columns
 use crate::logical::nodes::{TableOperator, TimeAttribute};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::error::PlannerError;
+use datafusion_common::Column;
 use datafusion_expr::LogicalPlan;
 use ef_proto::plan::{OperatorKind, Resample, SILENT_STEPS_MAX, SetEventTime};
 use ef_proto::schema::{DataType, Field};
@@ -76,17 +77,25 @@ pub fn plan_resample(call: &TableCall, input: LogicalPlan, zone: Option<String>)
     };
 
     let zone = if matches!(column_type(&input, &time), DataType::TimestampLtz(_)) { zone } else { None };
+    let args = bind_resample_columns(call, &input, time)?;
+    let resample = read_resample_intervals(call, zone)?;
+    let age = Field::new("age", DataType::Float64, false);
+    build_operator_node(call, input, ResampleTableFunction { resample, key_count: call.partition_by.len(), age }, args)
+}
+
+/// The operator's argument columns: the time, the keys, then the interpolated columns.
+fn bind_resample_columns(call: &TableCall, input: &LogicalPlan, time: Column) -> Result<Vec<Column>, PlannerError> {
     let mut args = vec![time];
     let linear = descriptor_columns(call, "LINEAR");
     for (index, ident) in call.partition_by.iter().chain(linear).enumerate() {
         let column_error =
             |problem: String| PlannerError::new(format!("RESAMPLE: `{}` {problem}", ident.value), ident_span(ident));
-        let column = find_column(&input, ident)?;
+        let column = find_column(input, ident)?;
         if args.contains(&column) {
             return Err(column_error("is named twice".into()));
         }
 
-        let ty = column_type(&input, &column);
+        let ty = column_type(input, &column);
         let is_interpolated = index >= call.partition_by.len();
         if is_interpolated && ty != DataType::Float64 {
             return Err(column_error(format!("is {ty}"))
@@ -95,9 +104,14 @@ pub fn plan_resample(call: &TableCall, input: LogicalPlan, zone: Option<String>)
         args.push(column);
     }
 
+    Ok(args)
+}
+
+fn read_resample_intervals(call: &TableCall, zone: Option<String>) -> Result<Resample, PlannerError> {
     let step_ms = interval_argument_ms(call, "STEP", 1)?.unwrap_or(1);
     let max_age_ms = interval_argument_ms(call, "MAX_AGE", 0)?;
-    if !linear.is_empty() && max_age_ms.is_none() {
+    let interpolates = !descriptor_columns(call, "LINEAR").is_empty();
+    if interpolates && max_age_ms.is_none() {
         let hint =
             "accepted: max_age => INTERVAL '5' MINUTE; this is how long an interpolated point waits for the next row";
         return Err(PlannerError::new("RESAMPLE: linear without max_age is not supported", call.span).hint(hint));
@@ -106,9 +120,7 @@ pub fn plan_resample(call: &TableCall, input: LogicalPlan, zone: Option<String>)
     // By default, a key without new rows is repeated for `SILENT_STEPS_MAX` steps, but at least for `max_age`.
     let default_forget_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));
     let forget_ms = interval_argument_ms(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(default_forget_ms);
-    let resample = Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] };
-    let age = Field::new("age", DataType::Float64, false);
-    build_operator_node(call, input, ResampleTableFunction { resample, key_count: call.partition_by.len(), age }, args)
+    Ok(Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] })
 }
 
 pub fn plan_set_event_time(call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {

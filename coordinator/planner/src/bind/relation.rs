@@ -65,12 +65,7 @@ impl RelationPlanner for TableCalls {
             let plan = if self.is_lookup_table(name) {
                 self.plan_lookup_scan(name)?
             } else {
-                let mut unversioned = relation.clone();
-                if let TableFactor::Table { version, alias, .. } = &mut unversioned {
-                    *version = None;
-                    *alias = None;
-                }
-                context.plan(unversioned)?
+                context.plan(without_version_and_alias(relation.clone()))?
             };
             return Ok(planned_relation(plan, alias));
         }
@@ -79,6 +74,12 @@ impl RelationPlanner for TableCalls {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
 
+        Ok(planned_relation(self.plan_table_call(call, context)?, alias))
+    }
+}
+
+impl TableCalls {
+    fn plan_table_call(&self, call: &TableCall, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
         let input = context.plan(call.input.clone())?;
         let planned = match call.function.as_str() {
             "MATCH_RECOGNIZE" => match &call.recognize {
@@ -93,64 +94,13 @@ impl RelationPlanner for TableCalls {
                 let right = call.right_input.clone().map(|right| context.plan(right)).transpose()?;
                 let right = right.unwrap_or_else(|| input.clone());
                 let plan = multiset::plan_except_or_intersect_all(&call.function, input, right, call.span)?;
-                return Ok(planned_relation(plan, alias));
+                Ok(plan)
             }
             _ => self.plan_table_function(call, input),
         };
-        Ok(planned_relation(planned?, alias))
-    }
-}
-
-/// Plans the argument of UNNEST. DataFusion resolves only `table.column` or `column` of the tables to the left, so the
-/// remaining parts of a longer name become field accesses.
-fn plan_unnest_argument(array: &Expr, context: &mut dyn RelationPlannerContext) -> Result<datafusion_expr::Expr> {
-    let as_written = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty());
-    if as_written.as_ref().is_ok_and(|planned| planned.get_type(&DFSchema::empty()).is_ok()) {
-        return as_written;
+        Ok(planned?)
     }
 
-    let mut split = array.clone();
-    let _ = visit_expressions_mut(&mut split, |expr| {
-        if let Expr::CompoundIdentifier(parts) = &*expr
-            && is_unresolved(expr, context)
-        {
-            // Try `table.column` as the start of the name, then `column`.
-            let mut candidates = [2, 1]
-                .into_iter()
-                .filter(|length| *length < parts.len())
-                .map(|length| split_into_column_and_fields(parts, length));
-            if let Some(candidate) = candidates.find(|candidate| !is_unresolved(candidate, context)) {
-                *expr = candidate;
-            }
-        }
-        ControlFlow::<()>::Continue(())
-    });
-    context.sql_expr_to_logical_expr(split, &DFSchema::empty())
-}
-
-fn is_unresolved(expr: &Expr, context: &mut dyn RelationPlannerContext) -> bool {
-    let planned = context.sql_expr_to_logical_expr(expr.clone(), &DFSchema::empty());
-    planned.and_then(|planned| planned.get_type(&DFSchema::empty())).is_err()
-}
-
-/// Splits a dotted name into a column of `length` parts and accesses of its fields.
-fn split_into_column_and_fields(parts: &[Ident], length: usize) -> Expr {
-    let (column, fields) = parts.split_at(length);
-    let root =
-        if let [name] = column { Expr::Identifier(name.clone()) } else { Expr::CompoundIdentifier(column.to_vec()) };
-    let access_chain = fields.iter().map(|field| AccessExpr::Dot(string_literal(&field.value))).collect();
-    Expr::CompoundFieldAccess { root: Box::new(Expr::Nested(Box::new(root))), access_chain }
-}
-
-fn connector_supports_lookup(connector: &str) -> bool {
-    ef_connectors::names(TableUse::LookedUp).any(|name| name == connector)
-}
-
-fn planned_relation(plan: LogicalPlan, alias: &Option<TableAlias>) -> RelationPlanning {
-    RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone())))
-}
-
-impl TableCalls {
     fn plan_table_function(&self, call: &TableCall, input: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
         let Some(function) = TableFunction::by_name(&call.function) else {
             return Err(PlannerError::new(format!("table function `{}` does not exist", call.function), call.span));
@@ -205,4 +155,61 @@ impl TableCalls {
         }
         LogicalPlanBuilder::scan(table_name, Arc::new(LookupSource::new(table.clone())), None)?.build()
     }
+}
+
+fn without_version_and_alias(mut table: TableFactor) -> TableFactor {
+    if let TableFactor::Table { version, alias, .. } = &mut table {
+        *version = None;
+        *alias = None;
+    }
+    table
+}
+
+/// Plans the argument of UNNEST. DataFusion resolves only `table.column` or `column` of the tables to the left, so the
+/// remaining parts of a longer name become field accesses.
+fn plan_unnest_argument(array: &Expr, context: &mut dyn RelationPlannerContext) -> Result<datafusion_expr::Expr> {
+    let as_written = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty());
+    if as_written.as_ref().is_ok_and(|planned| planned.get_type(&DFSchema::empty()).is_ok()) {
+        return as_written;
+    }
+
+    let mut split = array.clone();
+    let _ = visit_expressions_mut(&mut split, |expr| {
+        if let Expr::CompoundIdentifier(parts) = &*expr
+            && is_unresolved(expr, context)
+        {
+            // Try `table.column` as the start of the name, then `column`.
+            let mut candidates = [2, 1]
+                .into_iter()
+                .filter(|length| *length < parts.len())
+                .map(|length| split_into_column_and_fields(parts, length));
+            if let Some(candidate) = candidates.find(|candidate| !is_unresolved(candidate, context)) {
+                *expr = candidate;
+            }
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    context.sql_expr_to_logical_expr(split, &DFSchema::empty())
+}
+
+fn is_unresolved(expr: &Expr, context: &mut dyn RelationPlannerContext) -> bool {
+    let planned = context.sql_expr_to_logical_expr(expr.clone(), &DFSchema::empty());
+    planned.and_then(|planned| planned.get_type(&DFSchema::empty())).is_err()
+}
+
+/// Splits a dotted name into a column of `length` parts and accesses of its fields.
+fn split_into_column_and_fields(parts: &[Ident], length: usize) -> Expr {
+    let (column, fields) = parts.split_at(length);
+    let root =
+        if let [name] = column { Expr::Identifier(name.clone()) } else { Expr::CompoundIdentifier(column.to_vec()) };
+    let access_chain = fields.iter().map(|field| AccessExpr::Dot(string_literal(&field.value))).collect();
+    Expr::CompoundFieldAccess { root: Box::new(Expr::Nested(Box::new(root))), access_chain }
+}
+
+fn connector_supports_lookup(connector: &str) -> bool {
+    ef_connectors::names(TableUse::LookedUp).any(|name| name == connector)
+}
+
+fn planned_relation(plan: LogicalPlan, alias: &Option<TableAlias>) -> RelationPlanning {
+    RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone())))
 }

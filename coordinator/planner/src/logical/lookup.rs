@@ -150,19 +150,24 @@ fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, 
         LogicalPlan::SubqueryAlias(alias) => scanned_table(&alias.input),
         other => scanned_table(other),
     };
-    let key = match table {
-        Some(table) => Some(primary_key_columns(table, join.right.schema()))
-            .filter(|key| !key.is_empty() || is_bounded_file_table(table)),
-        None => unique_key_indices(&join.right).map(|indices| {
-            indices.into_iter().map(|index| Column::from(join.right.schema().qualified_field(index))).collect()
-        }),
-    };
-
+    let key = unique_key_columns(&join.right, table);
     if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (time_kind, key) {
         return Ok(VersionColumns { event_time: None, key, span });
     }
 
     Err(cannot_be_looked_up_error(table, table_span))
+}
+
+/// The columns that identify a row of a join's right side, which is `table` or else a view. None if it lacks a key.
+fn unique_key_columns(right: &LogicalPlan, table: Option<&CatalogTable>) -> Option<Vec<Column>> {
+    let Some(table) = table else {
+        let indices = unique_key_indices(right)?;
+        return Some(indices.into_iter().map(|index| Column::from(right.schema().qualified_field(index))).collect());
+    };
+
+    let key = primary_key_columns(table, right.schema());
+    let needs_key = !is_bounded_file_table(table);
+    if needs_key && key.is_empty() { None } else { Some(key) }
 }
 
 /// `table` is None for a view.

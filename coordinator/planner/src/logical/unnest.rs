@@ -126,18 +126,9 @@ fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     let Join { left, right, filter, join_type, schema, .. } = join;
     let source = find_unnest_source(&right).expect("found before");
     let filter = filter.filter(|filter| *filter != lit(true));
-    let outer = match (join_type, &filter) {
-        (JoinType::Inner, _) => false,
-        (JoinType::Left, None) => true,
-        (JoinType::Left, Some(_)) => {
-            let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", source.span);
-            return Err(error.hint("accepted: ON TRUE, and a WHERE for the condition").into());
-        }
-        _ => {
-            return Err(PlannerError::new("this join with UNNEST is not supported", source.span).hint(ACCEPTED).into());
-        }
-    };
+    check_join_supported(join_type, filter.as_ref(), source.span)?;
 
+    let outer = join_type == JoinType::Left;
     let array = outer_references_to_columns(source.array.clone())?;
     let with_ordinality = source.with_ordinality;
     let span = source.span;
@@ -152,6 +143,15 @@ fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     match filter {
         Some(filter) => LogicalPlanBuilder::from(plan).filter(filter)?.build(),
         None => Ok(plan),
+    }
+}
+
+fn check_join_supported(join_type: JoinType, filter: Option<&Expr>, span: SqlSpan) -> Result<(), PlannerError> {
+    match (join_type, filter) {
+        (JoinType::Inner, _) | (JoinType::Left, None) => Ok(()),
+        (JoinType::Left, Some(_)) => Err(PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", span)
+            .hint("accepted: ON TRUE, and a WHERE for the condition")),
+        _ => Err(PlannerError::new("this join with UNNEST is not supported", span).hint(ACCEPTED)),
     }
 }
 

@@ -47,15 +47,7 @@ pub fn parse_match_recognize(
     }
 
     let partition_by = partition_by.iter().map(expect_column_name).collect::<Result<_, _>>()?;
-    let Some((time_key, ties)) = order_by.split_first().filter(|(time_key, _)| time_key.options.asc != Some(false))
-    else {
-        let error =
-            PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", to_sql_span(span));
-        return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
-    };
-
-    let order_by = expect_column_name(&time_key.expr)?;
-    let ties = ties.iter().map(parse_tie_break).collect::<Result<_, _>>()?;
+    let (order_by, ties) = parse_order_by(&order_by, span)?;
 
     let mut variables = Vec::new();
     collect_pattern_variables(&pattern, span, &mut variables)?;
@@ -112,6 +104,20 @@ pub fn parse_match_recognize(
         within_ms,
     };
     Ok((table, clause))
+}
+
+/// Splits ORDER BY into the time column and the keys that order rows of equal time.
+fn parse_order_by(order_by: &[OrderByExpr], span: TokenSpan) -> Result<(Ident, Vec<ParsedTieBreak>), PlannerError> {
+    let Some((time_key, ties)) = order_by.split_first().filter(|(time_key, _)| time_key.options.asc != Some(false))
+    else {
+        let error =
+            PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", to_sql_span(span));
+        return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
+    };
+
+    let time_column = expect_column_name(&time_key.expr)?;
+    let ties = ties.iter().map(parse_tie_break).collect::<Result<_, _>>()?;
+    Ok((time_column, ties))
 }
 
 fn expect_column_name(expr: &Expr) -> Result<Ident, PlannerError> {
@@ -205,31 +211,37 @@ fn collect_pattern_variables(
         }
         Concat(parts) => parts.iter().try_for_each(|part| collect_pattern_variables(part, span, variables)),
         Group(part) => collect_pattern_variables(part, span, variables),
-        Repetition(part, quantifier) => {
-            let (symbol, (min_rows, max_rows), greedy) = match (part.as_ref(), quantifier) {
-                (Symbol(symbol), quantifier) => (symbol, repetition_bounds(quantifier), true),
-                // sqlparser reads `a+?`, which matches as few rows as possible, as `?` applied to `a+`.
-                (Repetition(inner, quantifier), RepetitionQuantifier::AtMostOne)
-                    if let Symbol(symbol) = inner.as_ref() =>
-                {
-                    if *quantifier == RepetitionQuantifier::AtMostOne {
-                        return Err(unsupported(format!("`{symbol}??`"), span, PATTERNS));
-                    }
-                    (symbol, repetition_bounds(quantifier), false)
-                }
-                _ => return Err(unsupported("a quantifier after a group", span, PATTERNS)),
-            };
-
-            if max_rows.is_some_and(|max_rows| max_rows == 0 || max_rows < min_rows) {
-                let message = format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum");
-                return Err(PlannerError::new(message, to_sql_span(span)).hint(PATTERNS));
-            }
-            add_variable(symbol, min_rows, max_rows, greedy, span, variables)
-        }
+        Repetition(part, quantifier) => add_quantified_variable(part, quantifier, span, variables),
         Exclude(_) => Err(unsupported("{- … -} in a pattern", span, PATTERNS)),
         Permute(_) => Err(unsupported("PERMUTE in a pattern", span, PATTERNS)),
         Alternation(_) => Err(unsupported("| in a pattern", span, "accepted: one variable whose condition has an OR")),
     }
+}
+
+fn add_quantified_variable(
+    part: &MatchRecognizePattern,
+    quantifier: &RepetitionQuantifier,
+    span: TokenSpan,
+    variables: &mut Vec<ParsedPatternVariable>,
+) -> Result<(), PlannerError> {
+    use MatchRecognizePattern::{Repetition, Symbol};
+    let (symbol, (min_rows, max_rows), greedy) = match (part, quantifier) {
+        (Symbol(symbol), quantifier) => (symbol, repetition_bounds(quantifier), true),
+        // sqlparser reads `a+?`, which matches as few rows as possible, as `?` applied to `a+`.
+        (Repetition(inner, quantifier), RepetitionQuantifier::AtMostOne) if let Symbol(symbol) = inner.as_ref() => {
+            if *quantifier == RepetitionQuantifier::AtMostOne {
+                return Err(unsupported(format!("`{symbol}??`"), span, PATTERNS));
+            }
+            (symbol, repetition_bounds(quantifier), false)
+        }
+        _ => return Err(unsupported("a quantifier after a group", span, PATTERNS)),
+    };
+
+    if max_rows.is_some_and(|max_rows| max_rows == 0 || max_rows < min_rows) {
+        let message = format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum");
+        return Err(PlannerError::new(message, to_sql_span(span)).hint(PATTERNS));
+    }
+    add_variable(symbol, min_rows, max_rows, greedy, span, variables)
 }
 
 fn add_variable(

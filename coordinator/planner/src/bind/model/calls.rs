@@ -146,21 +146,23 @@ impl ModelFunctionCall<'_> {
             return Err(self.error_at(message, span).hint(format!("accepted: columns for {}", listed.join(", "))));
         }
 
-        let mut arguments = Vec::new();
-        for (ident, Field { name: input, ty, .. }) in idents.iter().zip(model_inputs) {
-            let (column, column_type) = self.find_column_and_type(ident)?;
-            // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
-            if !column_type.casts_implicitly(ty) && !are_numeric_with_same_shape(&column_type, ty) {
-                let message =
-                    format!("input `{input}` of model `{name}` is {ty}, column `{}` is {column_type}", ident.value);
-                let hint = "accepted: a column of the input's type; CAST it in a subquery";
-                return Err(self.error_at(message, ident_span(ident)).hint(hint));
-            }
+        idents.iter().zip(model_inputs).map(|(ident, input)| self.bind_model_input(name, input, ident)).collect()
+    }
 
-            let cast_type = if column_type == *ty { None } else { Some(ty.clone()) };
-            arguments.push((column, cast_type));
+    /// Checks that the column `ident` can feed one input of the model `name`.
+    fn bind_model_input(&self, name: &str, input: &Field, ident: &Ident) -> Result<ColumnArgument> {
+        let Field { name: input, ty, .. } = input;
+        let (column, column_type) = self.find_column_and_type(ident)?;
+        // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
+        if !column_type.casts_implicitly(ty) && !are_numeric_with_same_shape(&column_type, ty) {
+            let message =
+                format!("input `{input}` of model `{name}` is {ty}, column `{}` is {column_type}", ident.value);
+            let hint = "accepted: a column of the input's type; CAST it in a subquery";
+            return Err(self.error_at(message, ident_span(ident)).hint(hint));
         }
-        Ok(arguments)
+
+        let cast_type = if column_type == *ty { None } else { Some(ty.clone()) };
+        Ok((column, cast_type))
     }
 
     /// The single column in the call's first `DESCRIPTOR(…)` argument. `role`, such as "label", is for error messages.
@@ -206,20 +208,7 @@ impl ModelFunctionCall<'_> {
     }
 
     fn plan_ml_predict(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
-        if declared.training.as_ref().is_some_and(|training| training.learner.algorithm.is_monitor()) {
-            let message = format!("model `{}` has no versions: its scores depend on earlier rows", declared.model.name);
-            return Err(self
-                .error_at(message, self.call.span)
-                .hint("accepted: ML_LEARN, or 'algorithm' = 'mahalanobis'"));
-        }
-
-        if declared.training.as_ref().is_some_and(|training| training.publish.is_none()) {
-            let message =
-                format!("model `{}` has no versions: its tables stay in the job's state", declared.model.name);
-            return Err(self
-                .error_at(message, self.call.span)
-                .hint("accepted: ML_LEARN, with 'learning-rate' = '0' to stop learning"));
-        }
+        self.check_model_can_predict(declared)?;
 
         let mut arguments = self.bind_model_inputs(&declared.model)?;
         // During a rollout, the split keys decide which model version gets a row. A model file has no versions, so its
@@ -237,6 +226,26 @@ impl ModelFunctionCall<'_> {
             Some(scoring) => self.build_operator_node(Arc::new(scoring.clone()), arguments),
             None => self.build_operator_node(Arc::new(declared.model.clone()), arguments),
         }
+    }
+
+    fn check_model_can_predict(&self, declared: &CatalogModel) -> Result<()> {
+        let Some(training) = &declared.training else { return Ok(()) };
+        if training.learner.algorithm.is_monitor() {
+            let message = format!("model `{}` has no versions: its scores depend on earlier rows", declared.model.name);
+            return Err(self
+                .error_at(message, self.call.span)
+                .hint("accepted: ML_LEARN, or 'algorithm' = 'mahalanobis'"));
+        }
+
+        if training.publish.is_none() {
+            let message =
+                format!("model `{}` has no versions: its tables stay in the job's state", declared.model.name);
+            return Err(self
+                .error_at(message, self.call.span)
+                .hint("accepted: ML_LEARN, with 'learning-rate' = '0' to stop learning"));
+        }
+
+        Ok(())
     }
 
     /// Plans `ML_EVALUATE`: scores the rows with the model, and compares its first output with the label column.

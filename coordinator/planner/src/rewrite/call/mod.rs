@@ -86,19 +86,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
             let args = [Some(&*arg), Some(&*overlay_what), Some(&*overlay_from), overlay_for.as_ref()];
             call_builtin(Builtin::Overlay, args.into_iter().flatten().map(|arg| arg.as_ref().clone()).collect(), span)
         }
-        Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => match (left.as_ref(), right.as_ref()) {
-            (Expr::Tuple(left_row), Expr::Tuple(right_row)) if left_row.len() == 2 && right_row.len() == 2 => {
-                opaque::build_opaque_call(
-                    &Opaque::Overlaps,
-                    left_row.iter().chain(right_row).cloned().collect(),
-                    to_sql_span(span),
-                )
-            }
-            _ => {
-                let message = "OVERLAPS without two periods is not supported";
-                return Err(PlannerError::new(message, to_sql_span(span)).hint(PERIODS));
-            }
-        },
+        Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => rewrite_overlaps(left, right, span)?,
         // Compare rows field by field, also as join keys, because DataFusion treats NULLs inside a row as equal.
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
             if let (Expr::Tuple(left_row), Expr::Tuple(right_row)) = (left.as_ref(), right.as_ref())
@@ -120,15 +108,8 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
         // In `a NOT IN (…) OR a NOT IN (…)`, expand the second NOT IN into comparisons: DataFusion would merge the two
         // lists, and treat NULL as a value that is in neither.
         Expr::BinaryOp { left, op: BinaryOperator::Or, right } if as_not_in_list(left).is_some() => {
-            match as_not_in_list(right) {
-                Some((value, list)) => {
-                    limits::check_repetition_size(value, list.len(), to_sql_span(span))?;
-                    let inequalities = list.iter().map(|item| binary_op(value, BinaryOperator::NotEq, item));
-                    let Some(all_unequal) = join_with_and(inequalities) else { return Ok(()) };
-                    binary_op(left, BinaryOperator::Or, &parenthesize(all_unequal))
-                }
-                None => return Ok(()),
-            }
+            let Some(all_unequal) = expand_not_in_list(right, span)? else { return Ok(()) };
+            binary_op(left, BinaryOperator::Or, &parenthesize(all_unequal))
         }
         Expr::Function(function) => match rewrite_function_call(function, span, user_functions)? {
             Some(replacement) => replacement,
@@ -139,6 +120,23 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
 
     *expr = replacement;
     Ok(())
+}
+
+fn rewrite_overlaps(left: &Expr, right: &Expr, span: TokenSpan) -> Result<Expr, PlannerError> {
+    let span = to_sql_span(span);
+    match (left, right) {
+        (Expr::Tuple(left), Expr::Tuple(right)) if left.len() == 2 && right.len() == 2 => {
+            Ok(opaque::build_opaque_call(&Opaque::Overlaps, left.iter().chain(right).cloned().collect(), span))
+        }
+        _ => Err(PlannerError::new("OVERLAPS without two periods is not supported", span).hint(PERIODS)),
+    }
+}
+
+/// Turns `a NOT IN (x, y)` into `a <> x AND a <> y`. None for any other expression.
+fn expand_not_in_list(expr: &Expr, span: TokenSpan) -> Result<Option<Expr>, PlannerError> {
+    let Some((value, list)) = as_not_in_list(expr) else { return Ok(None) };
+    limits::check_repetition_size(value, list.len(), to_sql_span(span))?;
+    Ok(join_with_and(list.iter().map(|item| binary_op(value, BinaryOperator::NotEq, item))))
 }
 
 /// The type of a literal such as `DATE '2026-03-14'`.
