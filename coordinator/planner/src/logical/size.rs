@@ -75,18 +75,6 @@ fn argument_copy_count(expr: &Expr, index: usize) -> usize {
 /// Rejects a plan that is too deep or too large after views and WITH are inlined. Each reference copies the view's
 /// plan, so the size can grow exponentially.
 pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> {
-    fn is_within_plan_limits(plan: &LogicalPlan, depth: usize, nodes: &mut usize) -> bool {
-        *nodes += 1;
-        let mut is_within = depth < PLAN_DEPTH_MAX
-            && *nodes < PLAN_NODES_MAX
-            && plan.inputs().into_iter().all(|input| is_within_plan_limits(input, depth + 1, nodes));
-        let _ = plan.apply_subqueries(|subquery| {
-            is_within = is_within && is_within_plan_limits(subquery, depth + 1, nodes);
-            Ok(if is_within { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-        });
-        is_within
-    }
-
     if !is_within_plan_limits(plan, 0, &mut 0) {
         return Err(too_many_operators_error(statement));
     }
@@ -95,6 +83,18 @@ pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), Pla
     check_type_and_expression_sizes(plan, statement)
         .and_then(|()| check_size_after_merging(plan, &[], 0, &mut added_nodes))
         .map_err(|error| error.with_fallback_span(statement))
+}
+
+fn is_within_plan_limits(plan: &LogicalPlan, depth: usize, nodes: &mut usize) -> bool {
+    *nodes += 1;
+    let mut is_within = depth < PLAN_DEPTH_MAX
+        && *nodes < PLAN_NODES_MAX
+        && plan.inputs().into_iter().all(|input| is_within_plan_limits(input, depth + 1, nodes));
+    let _ = plan.apply_subqueries(|subquery| {
+        is_within = is_within && is_within_plan_limits(subquery, depth + 1, nodes);
+        Ok(if is_within { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+    });
+    is_within
 }
 
 fn check_type_and_expression_sizes(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> {
@@ -150,18 +150,7 @@ fn check_size_after_merging(
         _ => (&[], None),
     };
 
-    // Count how often the conditions use each input column once they are pushed past this node.
-    let mut uses_by_column: HashMap<&Column, usize> = HashMap::new();
-    let used_outputs = outputs.iter().zip(output_uses.iter().copied()).filter(|(_, uses)| *uses > 0);
-    for (expr, copies) in used_outputs.chain(condition.map(|condition| (condition, 1))) {
-        // Only the copies after the first count as growth.
-        *added_nodes = added_nodes.saturating_add((copies - 1).saturating_mul(count_nodes(expr).written));
-        for (column, count) in expr.column_refs_counts() {
-            let uses = uses_by_column.entry(column).or_default();
-            *uses = uses.saturating_add(count.saturating_mul(copies));
-        }
-    }
-
+    let uses_by_column = count_pushed_column_uses(outputs, output_uses, condition, added_nodes);
     let node_depth =
         outputs.iter().chain(condition).map(|expr| capped_expression_depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
     // Projections are not merged across an aggregate.
@@ -186,6 +175,28 @@ fn check_size_after_merging(
     }
 
     check_subqueries_after_merging(plan, added_nodes)
+}
+
+/// Counts how often the conditions use each input column once they are pushed past a node that computes `outputs` and
+/// has its own `condition`. Adds their growth to `added_nodes`.
+fn count_pushed_column_uses<'a>(
+    outputs: &'a [Expr],
+    output_uses: &[usize],
+    condition: Option<&'a Expr>,
+    added_nodes: &mut usize,
+) -> HashMap<&'a Column, usize> {
+    let mut uses_by_column: HashMap<&Column, usize> = HashMap::new();
+    let used_outputs = outputs.iter().zip(output_uses.iter().copied()).filter(|(_, uses)| *uses > 0);
+    for (expr, copies) in used_outputs.chain(condition.map(|condition| (condition, 1))) {
+        // Only the copies after the first count as growth.
+        *added_nodes = added_nodes.saturating_add((copies - 1).saturating_mul(count_nodes(expr).written));
+        for (column, count) in expr.column_refs_counts() {
+            let uses = uses_by_column.entry(column).or_default();
+            *uses = uses.saturating_add(count.saturating_mul(copies));
+        }
+    }
+
+    uses_by_column
 }
 
 fn check_merged_limits(added_nodes: usize, merged_depth: usize) -> Result<(), PlannerError> {

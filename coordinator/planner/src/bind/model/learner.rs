@@ -68,20 +68,7 @@ pub fn parse_training_spec(
     let federated_rows = read_federated_min_rows(algorithm, options)?;
     let is_federated = federated_rows.is_some();
     learner.learns_outliers = OUTLIERS.choice(options, [("skip", false), ("learn", true)])?;
-    if algorithm == QLearning {
-        read_q_learning_options(&mut learner, model, options)?;
-    } else if algorithm.is_monitor() {
-        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
-        read_monitor_options(&mut learner, model, options)?;
-        check_encoded_row_size(&learner, model, is_federated).map_err(|message| options.error("", message))?;
-    } else {
-        // The gate validates a new version on labelled rows before it is promoted.
-        learner.skips_gate = algorithm.needs_label() && !PUBLISH_GATE.flag(options)?;
-        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
-        read_training_window_options(&mut learner, model, federated_rows, options)?;
-        read_hyperparameters(&mut learner, is_federated, options)?;
-        check_encoded_row_size(&learner, model, is_federated).map_err(|message| options.error("", message))?;
-    }
+    read_algorithm_options(&mut learner, model, federated_rows, options)?;
 
     learner.has_distance =
         algorithm == KMeans && model.outputs.fields.iter().any(|output| learner_outputs::is_float(&output.ty));
@@ -135,6 +122,31 @@ fn read_federated_min_rows(
         );
     }
     FEDERATED_ROWS.get(options, |text| parse_positive_count(text).filter(|rows| *rows > 1)).map(Some)
+}
+
+fn read_algorithm_options(
+    learner: &mut LearnerConfig,
+    model: &ModelSpec,
+    federated_rows: Option<u64>,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
+    let algorithm = learner.algorithm;
+    if algorithm == QLearning {
+        return read_q_learning_options(learner, model, options);
+    }
+
+    let is_federated = federated_rows.is_some();
+    if algorithm.is_monitor() {
+        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
+        read_monitor_options(learner, model, options)?;
+    } else {
+        // The gate validates a new version on labelled rows before it is promoted.
+        learner.skips_gate = algorithm.needs_label() && !PUBLISH_GATE.flag(options)?;
+        learner.encodings = learner_inputs::read_input_encodings(model, options)?;
+        read_training_window_options(learner, model, federated_rows, options)?;
+        read_hyperparameters(learner, is_federated, options)?;
+    }
+    check_encoded_row_size(learner, model, is_federated).map_err(|message| options.error("", message))
 }
 
 fn read_training_window_options(
@@ -216,22 +228,29 @@ fn read_hyperparameters(
     }
 
     if is_classifier {
-        learner.classes = CLASSES.get(options, |text| learner_inputs::parse_distinct_values(text, 2, CLASSES_MAX))?;
-        match (learner.classes.len(), algorithm) {
-            (2, _) => learner.positive_weight = POSITIVE_WEIGHT.get(options, positive)?,
-            (_, BoostedTrees) if is_federated => {
-                return Err(
-                    CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more")
-                );
-            }
-            (_, Softmax | NaiveBayes | Auto | BoostedTrees) => {}
-            _ => {
-                return Err(CLASSES
-                    .error(options, "this algorithm supports only two classes; use 'softmax-regression' for more"));
-            }
-        }
+        read_class_options(learner, is_federated, options)?;
     }
     Ok(())
+}
+
+fn read_class_options(
+    learner: &mut LearnerConfig,
+    is_federated: bool,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
+    learner.classes = CLASSES.get(options, |text| learner_inputs::parse_distinct_values(text, 2, CLASSES_MAX))?;
+    if learner.classes.len() == 2 {
+        learner.positive_weight = POSITIVE_WEIGHT.get(options, number_parser(|n| n > 0.0))?;
+        return Ok(());
+    }
+
+    match learner.algorithm {
+        BoostedTrees if is_federated => {
+            Err(CLASSES.error(options, "federated trees support only two classes; use 'naive-bayes' for more"))
+        }
+        Softmax | NaiveBayes | Auto | BoostedTrees => Ok(()),
+        _ => Err(CLASSES.error(options, "this algorithm supports only two classes; use 'softmax-regression' for more")),
+    }
 }
 
 fn read_anomaly_settings(
@@ -265,31 +284,15 @@ fn read_monitor_options(
     model: &ModelSpec,
     options: &mut TableOptions,
 ) -> Result<(), OptionError> {
-    use BaselineAdaptation::*;
-
     let is_chart = learner.algorithm == ControlChart;
     let anomalies = if is_chart {
         learner.smoothing_rows =
             Some(SMOOTHING.get(options, |text| parse_positive_count(text).filter(|rows| *rows <= 1000))?);
-        AnomalySettings {
-            threshold: THRESHOLD.or("5").get(options, number_parser(|n| n > 0.0))?,
-            warm_up_rows: WARM_UP.or("400").get(options, parse_positive_count)?,
-            adapt: ADAPT
-                .or("normal")
-                .accepting("'normal' or 'never'")
-                .choice(options, [("normal", Normal), ("never", Never)])?,
-        }
+        read_control_chart_settings(options)?
     } else {
-        AnomalySettings {
-            threshold: THRESHOLD
-                .or("1.05")
-                .accepting("a number greater than 1")
-                .get(options, number_parser(|n| n > 1.0))?,
-            warm_up_rows: WARM_UP.or("150").get(options, parse_positive_count)?,
-            adapt: Always,
-        }
+        read_novelty_settings(options)?
     };
-    if anomalies.adapt == Never && MEMORY.peek(options).is_some() {
+    if anomalies.adapt == BaselineAdaptation::Never && MEMORY.peek(options).is_some() {
         return Err(MEMORY.error(options, "'memory.rows' has no effect with 'adapt' = 'never'; remove one of them"));
     }
 
@@ -299,6 +302,29 @@ fn read_monitor_options(
     learner.anomalies = Some(anomalies);
 
     check_monitor_warm_up(learner, model, anomalies.warm_up_rows).map_err(|message| WARM_UP.error(options, message))
+}
+
+fn read_control_chart_settings(options: &mut TableOptions) -> Result<AnomalySettings, OptionError> {
+    use BaselineAdaptation::{Never, Normal};
+    Ok(AnomalySettings {
+        threshold: THRESHOLD.or("5").get(options, number_parser(|n| n > 0.0))?,
+        warm_up_rows: WARM_UP.or("400").get(options, parse_positive_count)?,
+        adapt: ADAPT
+            .or("normal")
+            .accepting("'normal' or 'never'")
+            .choice(options, [("normal", Normal), ("never", Never)])?,
+    })
+}
+
+fn read_novelty_settings(options: &mut TableOptions) -> Result<AnomalySettings, OptionError> {
+    Ok(AnomalySettings {
+        threshold: THRESHOLD
+            .or("1.05")
+            .accepting("a number greater than 1")
+            .get(options, number_parser(|n| n > 1.0))?,
+        warm_up_rows: WARM_UP.or("150").get(options, parse_positive_count)?,
+        adapt: BaselineAdaptation::Always,
+    })
 }
 
 fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) -> Result<(), String> {

@@ -46,14 +46,8 @@ pub fn read_publish_policy(
     is_federated: bool,
 ) -> Result<PublishPolicy, OptionError> {
     let is_patch_memory = learner.algorithm == LearningAlgorithm::PatchMemory;
-    let every_ms =
-        if is_federated || is_patch_memory { None } else { EVERY.given(options, parse_positive_duration_ms)? };
-    if every_ms.is_some()
-        && let Some(other) = [INTERVAL, ON].iter().find(|other| other.peek(options).is_some())
-    {
-        let message = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
-        return Err(other.error(options, message));
-    }
+    let supports_only_timer = is_federated || is_patch_memory;
+    let every_ms = if supports_only_timer { None } else { read_event_time_period_ms(options)? };
 
     let min_rows = if is_patch_memory {
         // Each row is an image with hundreds of patches to learn from, so a few rows are enough for a version.
@@ -83,6 +77,16 @@ pub fn read_publish_policy(
         publish.min_rows = publish.min_rows.min(baseline.warm_up_rows);
     }
     Ok(publish)
+}
+
+/// Reads 'publish.every', which excludes the other triggers.
+fn read_event_time_period_ms(options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
+    let Some(every_ms) = EVERY.given(options, parse_positive_duration_ms)? else { return Ok(None) };
+    if let Some(other) = [INTERVAL, ON].iter().find(|other| other.peek(options).is_some()) {
+        let message = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
+        return Err(other.error(options, message));
+    }
+    Ok(Some(every_ms))
 }
 
 fn read_triggers_and_action(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {

@@ -25,6 +25,81 @@ use ef_proto::function::Builtin;
 use ef_proto::function::module::UdfKind;
 use ef_proto::plan::TimeSeriesFunction;
 
+/// Translates a call of a Flink function whose arguments are already rewritten. Returns the replacement expression, or
+/// None if the call was changed in place.
+pub(super) fn rewrite_function_call(
+    function: &mut Function,
+    span: TokenSpan,
+    user_functions: &UserFunctionMap,
+) -> Result<Option<Expr>, PlannerError> {
+    let written_name = function.name.to_string();
+    let name = written_name.to_uppercase();
+    let args = if function.args == FunctionArguments::None { Some(vec![]) } else { unnamed_arguments(function) };
+    let lowercase_name = name.to_lowercase();
+    if let Some(user_function) = user_functions.get(&lowercase_name) {
+        if user_function.form == UdfKind::Table {
+            return Err(udf::misplaced_function_error(user_function, to_sql_span(span)));
+        }
+        function.name = Ident::with_quote('`', udf::to_internal_name(&lowercase_name)).into();
+        return Ok(None);
+    }
+
+    // Such a call has been rewritten before.
+    if is_internal_user_function_name(&written_name) {
+        return Ok(None);
+    }
+    if let Some(kind) = TimeSeriesFunction::by_sql(&name) {
+        return time_series::rewrite_time_series_call(kind, function, span).map(Some);
+    }
+
+    if let Some(args) = &args
+        && let Some(replacement) = compose::expand_composed_call(&name, args, span, &|name, value| {
+            build_aggregate_with_same_clauses(function, name, value, span, user_functions)
+        })?
+    {
+        return Ok(Some(replacement));
+    }
+
+    if matches!(name.as_str(), "RANK" | "DENSE_RANK") {
+        return rewrite_rank_as_counts(function, &name, span).map(Some);
+    }
+
+    normalize_over_clause(function, span)?;
+    if name == "LISTAGG" {
+        return rewrite_listagg(function, args.as_deref().unwrap_or_default(), span).map(Some);
+    }
+
+    if matches!(function.over, Some(WindowType::WindowSpec(_))) {
+        rename_function(function, &lowercase_name, span);
+        return Ok(None);
+    }
+
+    if LIBRARY.aggregates.contains_key(&lowercase_name) {
+        if lowercase_name == "count" {
+            replace_counted_constant_with_wildcard(function, args.as_deref());
+        }
+        rename_function(function, &lowercase_name, span);
+        return Ok(None);
+    }
+
+    rewrite_scalar_call(function, args, span, user_functions)
+}
+
+/// Whether the name has the internal prefix of user-defined functions, with or without quotes.
+fn is_internal_user_function_name(name: &str) -> bool {
+    let prefix = udf::to_internal_name("");
+    name.starts_with(&prefix) || name.starts_with(&format!("`{prefix}"))
+}
+
+fn normalize_over_clause(function: &mut Function, span: TokenSpan) -> Result<(), PlannerError> {
+    let Some(WindowType::WindowSpec(over)) = &mut function.over else { return Ok(()) };
+    over.order_by.iter_mut().for_each(sort_nulls_lowest_by_default);
+    if let Some(frame) = &mut over.window_frame {
+        normalize_frame_bounds(frame, span)?;
+    }
+    Ok(())
+}
+
 /// Rewrites `LISTAGG(x, ';')` to a string join over ARRAY_AGG, skipping NULLs.
 fn rewrite_listagg(function: &Function, args: &[Expr], span: TokenSpan) -> Result<Expr, PlannerError> {
     let (value, delimiter) = match args {
@@ -52,78 +127,13 @@ fn rewrite_listagg(function: &Function, args: &[Expr], span: TokenSpan) -> Resul
     Ok(build_call(join, vec![Expr::Function(array), delimiter]))
 }
 
-/// Translates a call of a Flink function whose arguments are already rewritten. Returns the replacement expression, or
-/// None if the call was changed in place.
-pub(super) fn rewrite_function_call(
-    function: &mut Function,
-    span: TokenSpan,
-    user_functions: &UserFunctionMap,
-) -> Result<Option<Expr>, PlannerError> {
-    let written_name = function.name.to_string();
-    let name = written_name.to_uppercase();
-    let args = if function.args == FunctionArguments::None { Some(vec![]) } else { unnamed_arguments(function) };
-    let lowercase_name = name.to_lowercase();
-    if let Some(user_function) = user_functions.get(&lowercase_name) {
-        if user_function.form == UdfKind::Table {
-            return Err(udf::misplaced_function_error(user_function, to_sql_span(span)));
-        }
-        function.name = Ident::with_quote('`', udf::to_internal_name(&lowercase_name)).into();
-        return Ok(None);
+/// Turns `COUNT(1)` into `COUNT(*)`, because both count rows.
+fn replace_counted_constant_with_wildcard(count: &mut Function, args: Option<&[Expr]>) {
+    let Some([arg]) = args else { return };
+    let FunctionArguments::List(list) = &mut count.args else { return };
+    if is_non_null_literal(arg) && list.duplicate_treatment != Some(DuplicateTreatment::Distinct) {
+        list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Wildcard)];
     }
-
-    // A user-defined function that already has its internal prefix, with or without quotes, has been rewritten before.
-    if written_name.starts_with(&udf::to_internal_name(""))
-        || written_name.starts_with(&format!("`{}", udf::to_internal_name("")))
-    {
-        return Ok(None);
-    }
-    if let Some(kind) = TimeSeriesFunction::by_sql(&name) {
-        return time_series::rewrite_time_series_call(kind, function, span).map(Some);
-    }
-
-    if let Some(args) = &args
-        && let Some(replacement) = compose::expand_composed_call(&name, args, span, &|name, value| {
-            build_aggregate_with_same_clauses(function, name, value, span, user_functions)
-        })?
-    {
-        return Ok(Some(replacement));
-    }
-
-    if matches!(name.as_str(), "RANK" | "DENSE_RANK") {
-        return rewrite_rank_as_counts(function, &name, span).map(Some);
-    }
-
-    if let Some(WindowType::WindowSpec(over)) = &mut function.over {
-        over.order_by.iter_mut().for_each(sort_nulls_lowest_by_default);
-        if let Some(frame) = &mut over.window_frame {
-            normalize_frame_bounds(frame, span)?;
-        }
-        if name == "LISTAGG" {
-            return rewrite_listagg(function, args.as_deref().unwrap_or_default(), span).map(Some);
-        }
-        rename_function(function, &lowercase_name, span);
-        return Ok(None);
-    }
-
-    if name == "LISTAGG" {
-        return rewrite_listagg(function, args.as_deref().unwrap_or_default(), span).map(Some);
-    }
-
-    if LIBRARY.aggregates.contains_key(&lowercase_name) {
-        // COUNT of a constant counts rows.
-        if lowercase_name == "count"
-            && let Some([arg]) = args.as_deref()
-            && is_non_null_literal(arg)
-            && let FunctionArguments::List(list) = &mut function.args
-            && list.duplicate_treatment != Some(DuplicateTreatment::Distinct)
-        {
-            list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Wildcard)];
-        }
-        rename_function(function, &lowercase_name, span);
-        return Ok(None);
-    }
-
-    rewrite_scalar_call(function, args, span, user_functions)
 }
 
 /// `args` is None unless all arguments are expressions without a name.
@@ -135,17 +145,7 @@ fn rewrite_scalar_call(
 ) -> Result<Option<Expr>, PlannerError> {
     let written_name = function.name.to_string();
     let name = written_name.to_uppercase();
-    if let FunctionArguments::List(list) = &function.args
-        && list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
-    {
-        return Err(unsupported(format!("DISTINCT in the scalar function {name}"), span, ""));
-    }
-
-    if function.filter.is_some() {
-        let message = format!("FILTER is not allowed after the scalar function {name}");
-        return Err(PlannerError::new(message, to_sql_span(span)).hint("accepted: FILTER (WHERE …) after an aggregate"));
-    }
-
+    reject_aggregate_clauses(function, &name, span)?;
     let Some(args) = args else {
         return Err(PlannerError::new(format!("unexpected argument of {name}"), to_sql_span(span))
             .hint("accepted: expressions"));
@@ -173,6 +173,21 @@ fn rewrite_scalar_call(
     }
     rename_function(function, internal_name, span);
     Ok(None)
+}
+
+fn reject_aggregate_clauses(function: &Function, name: &str, span: TokenSpan) -> Result<(), PlannerError> {
+    if let FunctionArguments::List(list) = &function.args
+        && list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+    {
+        return Err(unsupported(format!("DISTINCT in the scalar function {name}"), span, ""));
+    }
+
+    if function.filter.is_some() {
+        let message = format!("FILTER is not allowed after the scalar function {name}");
+        return Err(PlannerError::new(message, to_sql_span(span)).hint("accepted: FILTER (WHERE …) after an aggregate"));
+    }
+
+    Ok(())
 }
 
 /// The name by which DataFusion's planner knows a scalar function of Flink.
