@@ -137,15 +137,14 @@ impl RecommendOperator {
 
         let encoded_proposals = proposal_ends.windows(2).map(|bounds| &proposal_bytes[bounds[0]..bounds[1]]);
         let proposed = self.format.decode(encoded_proposals, "an item of ML_RECOMMEND")?.remove(0);
-        let field = Arc::new(Field::new_list_field(proposed.data_type().clone(), true));
-        let lists: ArrayRef = Arc::new(ListArray::new(
-            field,
-            OffsetBuffer::from_lengths(proposal_counts),
-            proposed,
-            Some(validity.into()),
-        ));
+        let lists = group_into_lists(proposed, proposal_counts, validity);
         context.emit(&self.schema, [batch.columns(), &[lists]].concat(), "cannot append the proposed items to the rows")
     }
+}
+
+fn group_into_lists(values: ArrayRef, lengths: Vec<usize>, validity: Vec<bool>) -> ArrayRef {
+    let field = Arc::new(Field::new_list_field(values.data_type().clone(), true));
+    Arc::new(ListArray::new(field, OffsetBuffer::from_lengths(lengths), values, Some(validity.into())))
 }
 
 fn encode_item(item: &ItemCounts, out: &mut Vec<u8>) {
@@ -207,19 +206,7 @@ impl StreamOperator for RecommendOperator {
             Some(_) => return Err(self.customers.unknown_format_error()),
         };
 
-        let mut items = Vec::new();
-
-        // Five bytes of 0xff sort after every four-byte item number.
-        let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
-        store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
-            items.push(decode_item(value)?);
-            Ok(true)
-        })?;
-
-        if items.iter().flat_map(|item| &item.neighbours).any(|(other, _)| *other as usize >= items.len()) {
-            return Err(Error::corrupt("the state of an ML_RECOMMEND lacks an item"));
-        }
-
+        let items = read_stored_items(store)?;
         self.graph = ItemGraph::new(self.plan.settings, items, clicks);
         self.customers.restore(store, blobs.is_empty())
     }
@@ -244,4 +231,20 @@ impl StreamOperator for RecommendOperator {
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
     }
+}
+
+fn read_stored_items(store: &mut dyn KeyedStateStore) -> Result<Vec<ItemCounts>> {
+    let mut items = Vec::new();
+
+    // Five bytes of 0xff sort after every four-byte item number.
+    let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
+    store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
+        items.push(decode_item(value)?);
+        Ok(true)
+    })?;
+
+    if items.iter().flat_map(|item| &item.neighbours).any(|(other, _)| *other as usize >= items.len()) {
+        return Err(Error::corrupt("the state of an ML_RECOMMEND lacks an item"));
+    }
+    Ok(items)
 }

@@ -98,9 +98,22 @@ impl RegistryPredictOperator {
             tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
         }
 
+        self.update_guard_counts(version, &columns, args[0].len(), skipped, failed, is_slow)?;
+        Ok(VersionOutputs { columns, unscored_rows: (skipped + failed) as u64 })
+    }
+
+    fn update_guard_counts(
+        &mut self,
+        version: u32,
+        columns: &[ArrayRef],
+        input_rows: usize,
+        skipped: usize,
+        failed: usize,
+        is_slow: bool,
+    ) -> Result<()> {
         // A guard is a check that can stop a rollout. Count the bad rows for the three built-in ones: `errors`,
         // `latency` and `alerts`. Rows that were skipped for a NULL input do not count.
-        let rows = args[0].len() - skipped;
+        let rows = input_rows - skipped;
         let fields = &self.plan.model.outputs.fields;
         let first_float = fields.iter().position(|field| matches!(field.ty, DataType::Float32 | DataType::Float64));
         let non_finite_rows = match first_float {
@@ -120,7 +133,7 @@ impl RegistryPredictOperator {
         {
             self.guard_counts.add_counts(version, guard, rollout, (rows as i64, bad_rows as i64));
         }
-        Ok(VersionOutputs { columns, unscored_rows: (skipped + failed) as u64 })
+        Ok(())
     }
 
     /// Scores each row with the model version that its key is routed to.

@@ -11,24 +11,21 @@
 //! when a completed checkpoint holds it, so that no restart loses it.
 
 mod cursor;
+mod handshake;
 
 pub use cursor::{LogRewrite, SiteCursor};
 
-use super::history::{LogReadPosition, continues_history};
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::down::Answer;
-use ef_proto::wire::generated::bridge::{Acked, Hello, Span};
+use ef_proto::wire::generated::bridge::{Acked, Hello};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Read positions are retained for at least this many completed checkpoints, because the newest checkpoint may turn out
 /// to be unreadable.
 const RETAINED_CHECKPOINTS_MIN: usize = 2;
-
-/// The generation of a log to which none has been assigned yet.
-const NO_GENERATION: u64 = 0;
 
 /// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be
 /// read.
@@ -252,89 +249,6 @@ impl BridgeReceiver {
         }
     }
 
-    /// Answers a handshake: fences an outdated log, assigns a new generation (`Renew`), or names the record to continue
-    /// from (`Resume`, or `Gap` if the site has deleted it).
-    fn handle_hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
-        let Some(last_start) = hello.starts.last().copied() else {
-            return vec![Action::Close {
-                session,
-                why: "the site's Hello message is invalid: its history of job starts is empty",
-            }];
-        };
-
-        let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
-            // A site seen for the first time is read from the start of its log, or from its oldest remaining record if
-            // the log has sent rows elsewhere before.
-            let next = if hello.generation == NO_GENERATION { hello.starts[0].from } else { hello.first };
-            let read = LogReadPosition { starts: vec![last_start], next };
-            Site::new(SiteCursor { generation: NO_GENERATION, read, given_up: Vec::new(), lost: 0, rewrite: None })
-        });
-        let cursor = &mut site.cursor;
-        let is_continuation = continues_history(&hello.starts, &cursor.read.starts);
-
-        // A lower generation (fencing token) means that an outdated copy of the site's log has connected. Only one copy
-        // may send.
-        let is_outdated = hello.generation > NO_GENERATION && hello.generation < cursor.generation && !is_continuation;
-        let has_other_session = site.session.as_ref().is_some_and(|other| other.id != session);
-        if is_outdated && (has_other_session || !cursor.is_copy_of_same_log(&hello.starts)) {
-            return vec![Action::Reply { session, answer: Answer::Fenced(cursor.generation) }];
-        }
-
-        let mut actions = Vec::new();
-        if let Some(previous) = site.session.take()
-            && previous.id != session
-        {
-            actions.push(Action::Close { session: previous.id, why: "the site has connected again" });
-        }
-
-        let needs_new_generation = if hello.generation == NO_GENERATION {
-            // The site's log has no generation yet, possibly because the message that assigned one was lost.
-            cursor.generation == NO_GENERATION || !is_continuation
-        } else {
-            // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the
-            // log.
-            let lacks_read_rows = !is_continuation || hello.end < cursor.first_unread_record(&hello.starts);
-            is_outdated || (hello.generation == cursor.generation && lacks_read_rows)
-        };
-        let awaits_generation = needs_new_generation || hello.generation < cursor.generation;
-        if needs_new_generation {
-            cursor.generation = cursor.generation.max(self.generation_base) + 1;
-
-            // With its new generation, the site marks its log as rewritten from `hello.end` on.
-            cursor.switch_to_history(hello.starts, hello.end);
-        } else {
-            cursor.generation = cursor.generation.max(hello.generation);
-            cursor.switch_to_history(hello.starts, u64::MAX);
-        }
-
-        // The site must store its generation and repeat the handshake before it sends rows. If no checkpoint holds the
-        // generation yet, `handle_completed_checkpoint` sends it later.
-        if awaits_generation {
-            if site.durable_generation >= cursor.generation {
-                actions.push(Action::Reply { session, answer: Answer::Renew(cursor.generation) });
-            }
-            site.session = Some(Session::new(session, hello.end, None));
-            return actions;
-        }
-
-        // The site may have deleted records that were not read yet.
-        if hello.first > cursor.read.next {
-            let rows = count_rows_in_gap(cursor.read.next, hello.first, &hello.silent);
-            actions.push(Action::ReportLostRows { site: hello.site, from: cursor.read.next, to: hello.first, rows });
-            if self.on_gap == BridgeGapPolicy::Continue {
-                cursor.read.next = hello.first;
-                cursor.lost += rows;
-            }
-        }
-
-        let next = cursor.read.next;
-        let can_resume = hello.first <= next;
-        let answer = if can_resume { Answer::Resume(next) } else { Answer::Gap(next) };
-        actions.push(Action::Reply { session, answer });
-        site.session = Some(Session::new(session, hello.end, can_resume.then_some(next)));
-        actions
-    }
-
     /// Queues a chunk until the source reads it, unless it is a duplicate. Err: how the site violates the protocol.
     fn queue_chunk(&mut self, session_id: u64, chunk: ReceivedChunk) -> Result<(), &'static str> {
         let session =
@@ -360,12 +274,6 @@ impl BridgeReceiver {
         }
         Ok(())
     }
-}
-
-/// The number of log records in `from..to` that were rows.
-fn count_rows_in_gap(from: u64, to: u64, rowless_spans: &[Span]) -> u64 {
-    let rowless_records = rowless_spans.iter().map(|span| span.to.min(to).saturating_sub(span.from.max(from))).sum();
-    (to - from).saturating_sub(rowless_records)
 }
 
 impl Session {
@@ -396,20 +304,7 @@ impl Site {
 
     fn handle_completed_checkpoint(&mut self, epoch: Epoch, retained_checkpoints: usize) -> Vec<Action> {
         let was_waiting = self.is_waiting_for_checkpoint();
-        while let Some((_, position)) =
-            self.pending_positions.pop_front_if(|(pending_epoch, _)| *pending_epoch <= epoch)
-        {
-            // Keep only the newest read position up to the completed checkpoint: older pending checkpoints were
-            // aborted.
-            if self.pending_positions.front().is_none_or(|(pending_epoch, _)| *pending_epoch > epoch) {
-                self.durable_generation = self.durable_generation.max(position.generation);
-                self.retained_positions.push_back(position);
-            }
-        }
-
-        while self.retained_positions.len() > retained_checkpoints {
-            self.retained_positions.pop_front();
-        }
+        self.retain_checkpointed_position(epoch, retained_checkpoints);
 
         let Some(Session { id, received_end, last_ack, .. }) = &mut self.session else { return Vec::new() };
         let session = *id;
@@ -429,6 +324,23 @@ impl Site {
             }
         }
         actions
+    }
+
+    fn retain_checkpointed_position(&mut self, epoch: Epoch, retained_checkpoints: usize) {
+        while let Some((_, position)) =
+            self.pending_positions.pop_front_if(|(pending_epoch, _)| *pending_epoch <= epoch)
+        {
+            // Keep only the newest read position up to the completed checkpoint: older pending checkpoints were
+            // aborted.
+            if self.pending_positions.front().is_none_or(|(pending_epoch, _)| *pending_epoch > epoch) {
+                self.durable_generation = self.durable_generation.max(position.generation);
+                self.retained_positions.push_back(position);
+            }
+        }
+
+        while self.retained_positions.len() > retained_checkpoints {
+            self.retained_positions.pop_front();
+        }
     }
 }
 

@@ -136,7 +136,11 @@ impl BridgeSender {
             (Event::Sent { .. }, Phase::Offline | Phase::Handshaking) => {}
         }
 
-        // After any event, send the next committed chunk if the flow-control window allows it.
+        self.send_next_chunk_if_window_allows(&mut actions);
+        actions
+    }
+
+    fn send_next_chunk_if_window_allows(&mut self, actions: &mut Vec<Action>) {
         if let Phase::Sending { next, sent_bytes, taken_bytes, is_sending } = &mut self.phase
             && !*is_sending
             && *next < self.committed_end
@@ -145,7 +149,6 @@ impl BridgeSender {
             *is_sending = true;
             actions.push(Action::Send(*next));
         }
-        actions
     }
 
     fn handle_answer(&mut self, answer: Answer, actions: &mut Vec<Action>) {

@@ -12,6 +12,7 @@
 //! rows, the input is detached until these are read: its watermark follows its sites, and the job's other
 //! inputs do not wait for it.
 
+mod links;
 mod notices;
 mod partition;
 
@@ -93,18 +94,8 @@ impl SiteWatermarks {
             past_limit: PastTimeLimit::new(None),
         };
 
-        for (site, mut state) in states {
-            // A site that had sent no watermark yet joins again now. Checkpoints mark a joining site as behind only for
-            // older releases, so that mark is removed.
-            let joined_ms = (state.behind && state.watermark.is_none()).then_some(now_ms);
-            if state.joins {
-                state.behind = false;
-            }
-
-            watermarks.partitions.insert(site.clone(), SitePartition { state, joined_ms, ..SitePartition::default() });
-            if !state.ended {
-                watermarks.open_partition(&site);
-            }
+        for (site, state) in states {
+            watermarks.restore_site(&site, state, now_ms);
         }
 
         // Emit watermarks only after all partitions are open, so that event time does not pass the slowest partition.
@@ -113,6 +104,20 @@ impl SiteWatermarks {
             watermarks.emit_watermark_if_changed(site);
         }
         watermarks
+    }
+
+    fn restore_site(&mut self, site: &str, mut state: SiteTimeSnapshot, now_ms: i64) {
+        // A site that had sent no watermark yet joins again now. Checkpoints mark a joining site as behind only for
+        // older releases, so that mark is removed.
+        let joined_ms = (state.behind && state.watermark.is_none()).then_some(now_ms);
+        if state.joins {
+            state.behind = false;
+        }
+
+        self.partitions.insert(site.to_owned(), SitePartition { state, joined_ms, ..SitePartition::default() });
+        if !state.ended {
+            self.open_partition(site);
+        }
     }
 
     /// Applies the table option `'watermark.max-behind'`: None for the default, and 0 for no limit.
@@ -232,37 +237,47 @@ impl SiteWatermarks {
             self.detect_slow_clock(site, watermark, has_backlog, now_ms, lead_ms);
         }
 
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        partition.is_fully_read = !has_backlog;
+        self.advance_site_time(site, time, merged_ms, other_inputs_ms, now_ms);
+
+        let Some(partition) = self.partitions.get(site) else { return };
+        let is_near_other_inputs = partition.is_awaited()
+            && partition.lag_ms(other_inputs_ms).is_some_and(|lag_ms| lag_ms <= TOLERATED_LAG_MS);
+        self.reattach_if_caught_up(is_near_other_inputs, other_inputs_ms);
+        self.emit_watermark_if_changed(site);
+    }
+
+    /// Stores the event time of a site, and derives from its lag whether it is awaited and its rows are late.
+    fn advance_site_time(
+        &mut self,
+        site: &str,
+        time: SiteEventTime,
+        merged_ms: Option<i64>,
+        other_inputs_ms: Option<i64>,
+        now_ms: i64,
+    ) {
         let is_only_active_site = !self.has_other_active_site(site);
         let Some(partition) = self.partitions.get_mut(site) else { return };
         let is_returning = partition.state.behind || partition.joined_ms.is_some();
         partition.is_catching_up |= is_returning;
         partition.state.watermark = partition.state.watermark.max(time.watermark);
         partition.state.idle = time.idle;
-        partition.is_fully_read = !has_backlog;
 
-        if let Some(watermark) = partition.state.watermark {
-            partition.update_lag_status(watermark, merged_ms, &self.offline_sites, now_ms);
+        let Some(watermark) = partition.state.watermark else { return };
+        partition.update_lag_status(watermark, merged_ms, &self.offline_sites, now_ms);
 
-            // The source's only active site has returned with old rows, which must not stall the job's other inputs.
-            if is_returning
-                && is_only_active_site
-                && !partition.state.behind
-                && partition.has_old_backlog(other_inputs_ms)
-            {
-                self.is_detached = true;
-            }
-
-            // If this source was idle or catching up, event time advanced without it, so its rows are late relative to
-            // the job's other sources as well.
-            let was_bypassed = self.is_detached || (is_only_active_site && partition.catch_up_target_ms.is_none());
-            let event_time_ms = if was_bypassed { merged_ms.max(other_inputs_ms) } else { merged_ms };
-            partition.count_late_rows(event_time_ms, now_ms);
+        // The source's only active site has returned with old rows, which must not stall the job's other inputs.
+        let stalls_other_inputs = !partition.state.behind && partition.has_old_backlog(other_inputs_ms);
+        if is_returning && is_only_active_site && stalls_other_inputs {
+            self.is_detached = true;
         }
 
-        let is_near_other_inputs = partition.is_awaited()
-            && partition.lag_ms(other_inputs_ms).is_some_and(|lag_ms| lag_ms <= TOLERATED_LAG_MS);
-        self.reattach_if_caught_up(is_near_other_inputs, other_inputs_ms);
-        self.emit_watermark_if_changed(site);
+        // If this source was idle or catching up, event time advanced without it, so its rows are late relative to
+        // the job's other sources as well.
+        let was_bypassed = self.is_detached || (is_only_active_site && partition.catch_up_target_ms.is_none());
+        let event_time_ms = if was_bypassed { merged_ms.max(other_inputs_ms) } else { merged_ms };
+        partition.count_late_rows(event_time_ms, now_ms);
     }
 
     /// Whether another site has an open partition that was not reported as idle.
@@ -335,76 +350,6 @@ impl SiteWatermarks {
         }
     }
 
-    /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
-    /// input is connected.
-    pub fn check_site_links(
-        &mut self,
-        now_ms: i64,
-        others_connected: bool,
-        link_status: impl Fn(&str) -> SiteLinkStatus,
-    ) {
-        if !self.offline_sites.is_check_due(now_ms) {
-            return;
-        }
-
-        let links: Vec<(String, SiteLinkStatus)> = self
-            .partitions
-            .iter()
-            .filter(|(_, partition)| partition.is_open())
-            .map(|(site, _)| (site.clone(), link_status(site)))
-            .collect();
-        self.offline_sites.update_offline_times(
-            now_ms,
-            links.iter().map(|(site, link)| (site, link.is_connected)),
-            others_connected,
-        );
-        for (site, link) in &links {
-            self.apply_link_status(site, *link, now_ms);
-        }
-
-        for partition in self.partitions.values_mut() {
-            // Report the site's late rows now: its backlog is read, but it may never catch up with the other sites.
-            let is_drained = partition.is_fully_read || !partition.is_open();
-            if is_drained && partition.recent_late_rows_report(now_ms).is_none() {
-                partition.report_late_rows(now_ms);
-            }
-        }
-
-        // No watermark has arrived, so only an exhausted backlog can end the catch-up here.
-        let is_near_other_inputs = false;
-        self.reattach_if_caught_up(is_near_other_inputs, None);
-
-        // A source without open partitions becomes idle, once the startup period has ended.
-        if self.uses_site_watermarks && !self.is_idle && !self.partitions.values().any(SitePartition::is_open) {
-            // If all known child sites were deleted, end the startup period in which event time waits for more sites to
-            // connect.
-            let are_all_gone =
-                !self.partitions.is_empty() && self.partitions.keys().all(|site| link_status(site).is_gone);
-            if are_all_gone || now_ms >= self.startup_end_ms {
-                self.is_idle = true;
-                self.events.push_back(PollResult::Idle);
-                self.merger.mark_task_idle();
-            }
-        }
-    }
-
-    fn apply_link_status(&mut self, site: &str, link: SiteLinkStatus, now_ms: i64) {
-        let Some(partition) = self.partitions.get_mut(site) else { return };
-
-        let is_first_watermark_overdue =
-            partition.joined_ms.is_some_and(|joined_ms| now_ms.saturating_sub(joined_ms) >= TOLERATED_LAG_MS);
-        if is_first_watermark_overdue || self.offline_sites.has_timed_out(site) {
-            partition.mark_behind();
-        }
-        partition.is_fully_read = link.is_connected && !link.has_backlog;
-
-        if link.is_gone {
-            self.close_partition(site);
-        } else {
-            self.emit_watermark_if_changed(site);
-        }
-    }
-
     /// Reports the partition's watermark and idleness to the task, if either has changed.
     fn emit_watermark_if_changed(&mut self, site: &str) {
         if !self.uses_site_watermarks {
@@ -423,6 +368,10 @@ impl SiteWatermarks {
         }
         partition.reported = time;
 
+        self.emit_partition_time(number, time);
+    }
+
+    fn emit_partition_time(&mut self, number: usize, time: SiteEventTime) {
         // A watermark event also ends a partition's idleness, so an active one sends it even without a watermark.
         if time.watermark.is_some() || !time.idle {
             let watermark = time.watermark.unwrap_or(NO_WATERMARK);

@@ -120,21 +120,11 @@ impl BridgeUplink {
                 DisconnectReason::Fatal(error) => return self.progress.record_failure(error.clone()),
             };
             let is_refused = matches!(disconnect, DisconnectReason::Refused(_));
-            if is_refused {
-                self.stall_reporter.report_stall(
-                    SubtaskStallKind::Server,
-                    format!("the parent site refuses this sink's rows: {reason}"),
-                );
-            }
-
-            // Each connection error is logged only once; forget the logged ones when the connection has worked again.
-            if (has_resumed && !is_refused) || logged_errors.len() == LOGGED_ERRORS_MAX {
+            if has_resumed && !is_refused {
+                // The connection has worked again, so earlier errors are news if they return.
                 logged_errors.clear();
             }
-            if logged_errors.insert(format!("{url}: {reason}")) {
-                let outcome = if is_refused { "refused by" } else { "not connected with" };
-                tracing::warn!("{}: {outcome} {url}: {reason}; the sink's rows wait on the disk", self.name);
-            }
+            self.report_disconnect(&url, reason, is_refused, &mut logged_errors);
 
             if is_refused {
                 pause = PAUSE_MAX;
@@ -145,6 +135,22 @@ impl BridgeUplink {
                 pause = (pause * 2).min(PAUSE_MAX);
             }
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn report_disconnect(&mut self, url: &str, reason: &str, is_refused: bool, logged_errors: &mut BTreeSet<String>) {
+        if is_refused {
+            self.stall_reporter
+                .report_stall(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {reason}"));
+        }
+
+        // Each connection error is logged only once.
+        if logged_errors.len() == LOGGED_ERRORS_MAX {
+            logged_errors.clear();
+        }
+        if logged_errors.insert(format!("{url}: {reason}")) {
+            let outcome = if is_refused { "refused by" } else { "not connected with" };
+            tracing::warn!("{}: {outcome} {url}: {reason}; the sink's rows wait on the disk", self.name);
         }
     }
 
@@ -161,60 +167,12 @@ impl BridgeUplink {
         let (to_parent, messages) = mpsc::channel(2);
         let mut sendable = self.progress.sendable_records();
 
-        // Update the committed position first, so that the handshake (Hello) reports the current backlog.
-        let mut actions = VecDeque::from(self.sender.step(Event::Committed(sendable.end)));
-        actions.extend(self.sender.step(Event::Connected { first: sendable.start }));
-
-        // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
-        if let Some(Action::SendHello(hello)) = actions.pop_front_if(|action| matches!(action, Action::SendHello(_))) {
-            to_parent.try_send(self.build_hello_message(hello)).internal(|| "a new call".into())?;
-        }
-
+        let mut actions = self.queue_first_hello(sendable.start, sendable.end, &to_parent)?;
         let mut answers = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await?.into_inner();
         let mut pending: Option<PendingChunk> = None;
 
         loop {
-            while let Some(action) = actions.pop_front() {
-                match action {
-                    Action::SendHello(hello) => {
-                        // The parent answers a new handshake with a new position, so the waiting chunk is obsolete.
-                        pending = None;
-
-                        // If sending fails, the gRPC call has ended, and its response has the reason.
-                        if to_parent.send(self.build_hello_message(hello)).await.is_err() {
-                            break;
-                        }
-                    }
-                    Action::Send(next) => {
-                        if !*has_resumed {
-                            *has_resumed = true;
-                            tracing::info!("{}: connected with {url}, sending from row {next} on", self.name);
-                        }
-                        if let Some(chunk) = self.read_chunk_from_log(next)? {
-                            pending = Some(chunk);
-                        }
-                    }
-                    Action::PersistIdentity { generation, starts } => {
-                        self.stall_reporter.clear();
-                        self.persist_identity(generation, starts).map_err(DisconnectReason::Fatal)?;
-                    }
-                    Action::Release(end) => {
-                        self.stall_reporter.clear();
-                        self.progress.release_records_before(end);
-                    }
-                    Action::Gap(next) => {
-                        return Err(DisconnectReason::Transient(format!(
-                            "the parent site requests row {next}, which is no longer in the log; see 'on-gap' at \
-                             the parent site"
-                        )));
-                    }
-                    Action::Fenced(_) => {
-                        let reason = "another job now sends rows under this site name; they are accepted again when \
-                                      that one is stopped";
-                        return Err(DisconnectReason::Refused(reason.into()));
-                    }
-                }
-            }
+            self.perform_actions(&mut actions, &to_parent, &mut pending, url, has_resumed).await?;
 
             // The sink may have committed or deleted records meanwhile.
             let latest = self.progress.sendable_records();
@@ -241,6 +199,72 @@ impl BridgeUplink {
                 () = self.progress.changed.notified() => {}
             }
         }
+    }
+
+    /// Performs the queued actions. A chunk to send is left in `pending`, where it waits for the rate limit.
+    async fn perform_actions(
+        &mut self,
+        actions: &mut VecDeque<Action>,
+        to_parent: &mpsc::Sender<Up>,
+        pending: &mut Option<PendingChunk>,
+        url: &str,
+        has_resumed: &mut bool,
+    ) -> std::result::Result<(), DisconnectReason> {
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::SendHello(hello) => {
+                    // The parent answers a new handshake with a new position, so the waiting chunk is obsolete.
+                    *pending = None;
+
+                    // If sending fails, the gRPC call has ended, and its response has the reason.
+                    if to_parent.send(self.build_hello_message(hello)).await.is_err() {
+                        break;
+                    }
+                }
+                Action::Send(next) => {
+                    if !*has_resumed {
+                        *has_resumed = true;
+                        tracing::info!("{}: connected with {url}, sending from row {next} on", self.name);
+                    }
+                    if let Some(chunk) = self.read_chunk_from_log(next)? {
+                        *pending = Some(chunk);
+                    }
+                }
+                Action::PersistIdentity { generation, starts } => {
+                    self.stall_reporter.clear();
+                    self.persist_identity(generation, starts).map_err(DisconnectReason::Fatal)?;
+                }
+                Action::Release(end) => {
+                    self.stall_reporter.clear();
+                    self.progress.release_records_before(end);
+                }
+                Action::Gap(next) => {
+                    return Err(DisconnectReason::Transient(format!(
+                        "the parent site requests row {next}, which is no longer in the log; see 'on-gap' at \
+                             the parent site"
+                    )));
+                }
+                Action::Fenced(_) => {
+                    let reason = "another job now sends rows under this site name; they are accepted again when \
+                                      that one is stopped";
+                    return Err(DisconnectReason::Refused(reason.into()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the handshake for the committed records `first..end`. Returns the actions that remain to be performed.
+    fn queue_first_hello(&mut self, first: u64, end: u64, to_parent: &mpsc::Sender<Up>) -> Result<VecDeque<Action>> {
+        // Update the committed position first, so that the handshake (Hello) reports the current backlog.
+        let mut actions = VecDeque::from(self.sender.step(Event::Committed(end)));
+        actions.extend(self.sender.step(Event::Connected { first }));
+
+        // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
+        if let Some(Action::SendHello(hello)) = actions.pop_front_if(|action| matches!(action, Action::SendHello(_))) {
+            to_parent.try_send(self.build_hello_message(hello)).internal(|| "a new call".into())?;
+        }
+        Ok(actions)
     }
 
     fn build_hello_message(&self, hello: Hello) -> Up {

@@ -147,17 +147,21 @@ impl ModelVersionPublisher {
             ..ModelVersion::default()
         };
 
-        if !self.has_periods {
-            // The new version replaces earlier ones, but verdicts on registered versions must still be delivered.
-            self.unstaged.retain(StagedModelVersion::is_verdict_only);
-        }
         let staged = StagedModelVersion {
             version,
             file: file.into(),
             validation: statistics.validation,
             ..StagedModelVersion::default()
         };
-        self.unstaged.push(staged.with_verdict(statistics.verdict.unwrap_or(GateVerdict::Passed)));
+        self.queue_for_next_barrier(staged.with_verdict(statistics.verdict.unwrap_or(GateVerdict::Passed)))
+    }
+
+    fn queue_for_next_barrier(&mut self, version: StagedModelVersion) -> Result<()> {
+        if !self.has_periods {
+            // The new version replaces earlier ones, but verdicts on registered versions must still be delivered.
+            self.unstaged.retain(StagedModelVersion::is_verdict_only);
+        }
+        self.unstaged.push(version);
 
         if self.has_periods && self.has_too_many_pending_versions() {
             self.publish_now()?;

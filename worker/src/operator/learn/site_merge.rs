@@ -211,8 +211,7 @@ impl SiteMergeOperator {
             return Ok(());
         }
 
-        let usual_sites = state.sites.iter().filter(|(site, _)| !state.gate.outlying.contains_key(*site));
-        let sites: Vec<SiteSums> = usual_sites.filter_map(|(_, sums)| self.decode_sums(sums).ok()).collect();
+        let sites = self.decode_sums_of_usual_sites(state);
         let rows = sites.iter().map(|site| site.rows).sum();
         let merged = if rows >= rows_min {
             merge_site_sums(learner, &sites, &column_names(&self.plan), &state.parameters)
@@ -234,24 +233,7 @@ impl SiteMergeOperator {
         });
         let Some(MergedModel { file, parameters }) = merged else { return Ok(()) };
 
-        let mut statistics = VersionStatistics {
-            rows,
-            sites: Some(sites.len()),
-            verdict: Some(verdict),
-            ..VersionStatistics::default()
-        };
-        if matches!(learner.algorithm, LearningAlgorithm::Linear | LearningAlgorithm::Logistic) {
-            statistics.parameters.clone_from(&parameters);
-        }
-        if is_pending {
-            // The sites validate the version against a constant prediction, computed from the labels of all sites.
-            let mut labels = LabelTotals::default();
-            for site in &sites {
-                labels.merge(&site.labels);
-            }
-            statistics.constant = labels.compute_constant(learner);
-        }
-
+        let statistics = self.build_version_statistics(&sites, rows, &parameters, verdict);
         self.state.update_entry(slot, |state| {
             state.parameters = parameters;
             state.made_ms = now_ms;
@@ -260,6 +242,40 @@ impl SiteMergeOperator {
         let Some(publisher) = &mut self.publisher else { return Ok(()) };
         let reason = format!("the sums of {} {}", sites.len(), if sites.len() == 1 { "site" } else { "sites" });
         publisher.add_version(&self.plan, file, statistics, &reason, now_ms)
+    }
+
+    fn decode_sums_of_usual_sites(&self, state: &MergeState) -> Vec<SiteSums> {
+        let usual_sites = state.sites.iter().filter(|(site, _)| !state.gate.outlying.contains_key(*site));
+        usual_sites.filter_map(|(_, sums)| self.decode_sums(sums).ok()).collect()
+    }
+
+    fn build_version_statistics(
+        &self,
+        sites: &[SiteSums],
+        rows: u64,
+        parameters: &[f64],
+        verdict: GateVerdict,
+    ) -> VersionStatistics {
+        let learner = &self.plan.learner;
+        let is_pending = verdict == GateVerdict::Pending;
+        let mut statistics = VersionStatistics {
+            rows,
+            sites: Some(sites.len()),
+            verdict: Some(verdict),
+            ..VersionStatistics::default()
+        };
+        if matches!(learner.algorithm, LearningAlgorithm::Linear | LearningAlgorithm::Logistic) {
+            statistics.parameters = parameters.to_vec();
+        }
+        if is_pending {
+            // The sites validate the version against a constant prediction, computed from the labels of all sites.
+            let mut labels = LabelTotals::default();
+            for site in sites {
+                labels.merge(&site.labels);
+            }
+            statistics.constant = labels.compute_constant(learner);
+        }
+        statistics
     }
 }
 
@@ -280,15 +296,7 @@ impl StreamOperator for SiteMergeOperator {
             let site = site.unwrap_or_default();
             match self.decode_and_check_sums(self.state.entry(slot), site, bytes.unwrap_or_default()) {
                 Ok(mut sums) => self.state.update_entry(slot, |state| {
-                    let outlying_before = state.gate.outlying.clone();
-                    state.gate.record_report(site, &mut sums, context.now_ms);
-
-                    let bytes = sums.encode_to_vec();
-
-                    // The sums of an outlying site are not merged, so changing them makes no version due.
-                    let has_changed = state.sites.get(site) != Some(&bytes) && !outlying_before.contains_key(site);
-                    state.has_news |= has_changed || state.gate.outlying != outlying_before;
-                    state.sites.insert(site.into(), bytes);
+                    record_site_sums(state, site, &mut sums, context.now_ms);
                 }),
                 Err(reason) => {
                     self.rejected_reports += 1;
@@ -344,4 +352,16 @@ impl StreamOperator for SiteMergeOperator {
         let held_version = self.publisher.as_ref().and_then(ModelVersionPublisher::describe_held_version);
         metrics.set_warnings(held_version.into_iter().chain(self.outlying_sites.warning.clone()).collect());
     }
+}
+
+fn record_site_sums(state: &mut MergeState, site: &str, sums: &mut SiteSums, now_ms: i64) {
+    let outlying_before = state.gate.outlying.clone();
+    state.gate.record_report(site, sums, now_ms);
+
+    let bytes = sums.encode_to_vec();
+
+    // The sums of an outlying site are not merged, so changing them makes no version due.
+    let has_changed = state.sites.get(site) != Some(&bytes) && !outlying_before.contains_key(site);
+    state.has_news |= has_changed || state.gate.outlying != outlying_before;
+    state.sites.insert(site.into(), bytes);
 }

@@ -84,13 +84,7 @@ impl BridgeSink {
 
         let now_ms = context.now_ms.max(0) as u64;
         let first_waiting = released.max(journal.first_record());
-        let mut backlog = BacklogTracker::default();
-        if first_waiting < end {
-            // For the metrics, the restored backlog counts as one chunk. A `since_ms` of 0 means that its age is
-            // unknown.
-            let written_ms = if since_ms == 0 { now_ms } else { since_ms };
-            backlog.record_written_chunk(first_waiting, end - first_waiting, log_bytes, written_ms);
-        }
+        let backlog = restore_backlog(first_waiting, end, log_bytes, since_ms, now_ms);
 
         let uplink = BridgeUplink {
             name: name.clone(),
@@ -142,6 +136,17 @@ impl BridgeSink {
             thread: Some(uplink.start()?),
         })
     }
+}
+
+fn restore_backlog(first_waiting: u64, end: u64, log_bytes: u64, since_ms: u64, now_ms: u64) -> BacklogTracker {
+    let mut backlog = BacklogTracker::default();
+    if first_waiting < end {
+        // For the metrics, the restored backlog counts as one chunk. A `since_ms` of 0 means that its age is
+        // unknown.
+        let written_ms = if since_ms == 0 { now_ms } else { since_ms };
+        backlog.record_written_chunk(first_waiting, end - first_waiting, log_bytes, written_ms);
+    }
+    backlog
 }
 
 fn decode_restored_position(name: &str, restore: &SinkRestore<'_>) -> Result<Option<Position>> {
