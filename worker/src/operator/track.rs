@@ -248,7 +248,8 @@ impl StreamOperator for TrackOperator {
         let detections = DetectionsReader::new(batch.column(self.plan.objects));
         for (row, (slot, time_ms)) in slots.into_iter().zip(times).enumerate() {
             let Some(objects) = detections.get(row) else { continue };
-            match (time_ms, self.cameras.entry(slot).tracker.frame_ms) {
+            let last_frame_ms = self.cameras.entry(slot).tracker.frame_ms;
+            match (time_ms, last_frame_ms) {
                 (None, _) => self.untimely.null_time_rows += 1,
                 (Some(time_ms), Some(last_ms)) if time_ms <= last_ms => self.untimely.count_late(1, time_ms, last_ms),
                 (Some(time_ms), _) => self.cameras.update_entry(slot, |camera| {

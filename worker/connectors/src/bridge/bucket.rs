@@ -96,8 +96,13 @@ impl FairRateLimiter {
             sink.sent_bytes = sent_bytes + bytes;
         }
 
-        // Every chunk delays the normal sinks, but only an urgent chunk delays the urgent ones.
         let cost_us = bytes.saturating_mul(1_000_000) / limit;
+        self.delay_next_chunks(cost_us, is_urgent, is_normal_sink_waiting, now_us);
+        None
+    }
+
+    fn delay_next_chunks(&mut self, cost_us: u64, is_urgent: bool, is_normal_sink_waiting: bool, now_us: u64) {
+        // Every chunk delays the normal sinks, but only an urgent chunk delays the urgent ones.
         let earliest_us = now_us.saturating_sub(SLACK_US);
         self.normal.next_send_us = self.normal.next_send_us.max(earliest_us) + cost_us;
         if is_urgent {
@@ -105,7 +110,6 @@ impl FairRateLimiter {
             let urgent_cost_us = if is_normal_sink_waiting { cost_us * 4 / 3 } else { cost_us };
             self.urgent.next_send_us = self.urgent.next_send_us.max(earliest_us) + urgent_cost_us;
         }
-        None
     }
 }
 

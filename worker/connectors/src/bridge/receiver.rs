@@ -327,15 +327,16 @@ impl Site {
     }
 
     fn retain_checkpointed_position(&mut self, epoch: Epoch, retained_checkpoints: usize) {
+        // Only the newest position up to the completed checkpoint counts: older pending checkpoints were aborted.
+        let mut newest = None;
         while let Some((_, position)) =
             self.pending_positions.pop_front_if(|(pending_epoch, _)| *pending_epoch <= epoch)
         {
-            // Keep only the newest read position up to the completed checkpoint: older pending checkpoints were
-            // aborted.
-            if self.pending_positions.front().is_none_or(|(pending_epoch, _)| *pending_epoch > epoch) {
-                self.durable_generation = self.durable_generation.max(position.generation);
-                self.retained_positions.push_back(position);
-            }
+            newest = Some(position);
+        }
+        if let Some(position) = newest {
+            self.durable_generation = self.durable_generation.max(position.generation);
+            self.retained_positions.push_back(position);
         }
 
         while self.retained_positions.len() > retained_checkpoints {

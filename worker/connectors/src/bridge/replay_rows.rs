@@ -8,7 +8,7 @@ use super::replay::{AHEAD_MS, ReplayFilter};
 use super::source_positions::{ArrivedPositions, SourceRun};
 use crate::error::{ErrorContext, Result};
 use crate::time::WindowTimeZone;
-use arrow_array::{Array, BooleanArray, RecordBatch};
+use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use arrow_schema::{DataType, TimeUnit};
 use arrow_select::filter::filter_record_batch;
 use ef_columns::keys::{as_i64, hash_rows};
@@ -84,43 +84,11 @@ impl RepeatedRowDropper {
         };
         let mut widened = Vec::new();
         let ticks = as_i64(column, &mut widened);
-        let row_time_ms = |row: usize| {
-            column.is_valid(row).then(|| ticks[row].div_euclid(ticks_per_ms).saturating_add(self.time.offset_ms))
-        };
+        let times = RowTimes { column, ticks, ticks_per_ms, offset_ms: self.time.offset_ms };
 
-        let mut hashes = Vec::new();
-        let mut is_new = vec![true; batch.num_rows()];
-        if filter.is_replaying() {
-            hash_rows(batch.columns(), &mut hashes)?;
-            for (row, is_new) in is_new.iter_mut().enumerate() {
-                *is_new = row_time_ms(row)
-                    .is_none_or(|time_ms| !filter.check_and_consume_repeat(time_ms, hashes[row] as u32));
-            }
-        }
-
-        // A watermark from a clock that is far ahead would make future rows count as arrived.
-        let watermark = watermark.filter(|watermark| *watermark <= now_ms.saturating_add(AHEAD_MS));
-
-        // Rows at the watermark itself may still come, so only the time before it has passed.
-        let passed_ms = watermark.map(|watermark| self.zone.watermark_to_local(watermark.saturating_sub(1)));
-        let arrived_until_ms = filter.advance_watermark(passed_ms);
-
-        // Rows are nearly in time order, so only the last ones of a batch need hashes.
-        let is_ahead = |row: &usize| is_new[*row] && row_time_ms(*row) > arrived_until_ms;
-        if let Some(first) = (0..is_new.len()).find(is_ahead) {
-            hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
-            let rows_ahead = (first..is_new.len())
-                .filter(is_ahead)
-                .filter_map(|row| Some((row_time_ms(row)?, hashes[row - first] as u32)));
-
-            // A partial aggregate may come again with other values, so only its time identifies it.
-            let are_partial_aggregates = self.time.slice_ms.is_some();
-            let capacity =
-                if are_partial_aggregates { 0 } else { (SHARED_HASHES_MAX / site_count.max(1)).max(SITE_HASHES_MIN) };
-            let max_lead_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
-            let max_plausible_ms = passed_ms.map(|passed_ms| passed_ms.saturating_add(max_lead_ms));
-            filter.remember_rows(rows_ahead, capacity, max_plausible_ms);
-        }
+        let is_new = mark_new_rows(filter, &batch, &times)?;
+        let passed_ms = self.find_passed_time_ms(watermark, now_ms);
+        self.record_arrived_rows(filter, &batch, &times, &is_new, passed_ms, site_count)?;
 
         let repeated_rows = is_new.iter().filter(|is_new| !**is_new).count();
         if repeated_rows == 0 {
@@ -130,6 +98,82 @@ impl RepeatedRowDropper {
         self.dropped += repeated_rows as u64;
         filter_record_batch(&batch, &BooleanArray::from(is_new))
             .internal(|| "cannot drop a site's repeated rows".into())
+    }
+
+    /// The local time up to which the watermark shows that all rows have arrived.
+    fn find_passed_time_ms(&self, watermark: Option<i64>, now_ms: i64) -> Option<i64> {
+        let watermark = watermark?;
+
+        // A watermark from a clock that is far ahead would make future rows count as arrived.
+        if watermark > now_ms.saturating_add(AHEAD_MS) {
+            return None;
+        }
+
+        // Rows at the watermark itself may still come, so only the time before it has passed.
+        Some(self.zone.watermark_to_local(watermark.saturating_sub(1)))
+    }
+
+    /// Advances the filter to `passed_ms`, and gives it the hashes of the new rows that are later.
+    fn record_arrived_rows(
+        &self,
+        filter: &mut ReplayFilter,
+        batch: &RecordBatch,
+        times: &RowTimes<'_>,
+        is_new: &[bool],
+        passed_ms: Option<i64>,
+        site_count: usize,
+    ) -> Result<()> {
+        let arrived_until_ms = filter.advance_watermark(passed_ms);
+
+        // Rows are nearly in time order, so only the last ones of a batch need hashes.
+        let is_ahead = |row: &usize| is_new[*row] && times.time_ms(*row) > arrived_until_ms;
+        let Some(first) = (0..is_new.len()).find(is_ahead) else { return Ok(()) };
+        let mut hashes = Vec::new();
+        hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
+        let rows_ahead = (first..is_new.len())
+            .filter(is_ahead)
+            .filter_map(|row| Some((times.time_ms(row)?, hashes[row - first] as u32)));
+
+        // A partial aggregate may come again with other values, so only its time identifies it.
+        let are_partial_aggregates = self.time.slice_ms.is_some();
+        let capacity =
+            if are_partial_aggregates { 0 } else { (SHARED_HASHES_MAX / site_count.max(1)).max(SITE_HASHES_MIN) };
+        let max_lead_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
+        let max_plausible_ms = passed_ms.map(|passed_ms| passed_ms.saturating_add(max_lead_ms));
+        filter.remember_rows(rows_ahead, capacity, max_plausible_ms);
+        Ok(())
+    }
+}
+
+/// Returns for each row whether it arrives for the first time. A row without a time always counts as new.
+fn mark_new_rows(filter: &mut ReplayFilter, batch: &RecordBatch, times: &RowTimes<'_>) -> Result<Vec<bool>> {
+    let mut is_new = vec![true; batch.num_rows()];
+    if !filter.is_replaying() {
+        return Ok(is_new);
+    }
+
+    let mut hashes = Vec::new();
+    hash_rows(batch.columns(), &mut hashes)?;
+    for (row, is_new) in is_new.iter_mut().enumerate() {
+        if let Some(time_ms) = times.time_ms(row) {
+            *is_new = !filter.check_and_consume_repeat(time_ms, hashes[row] as u32);
+        }
+    }
+    Ok(is_new)
+}
+
+/// The event times of a batch's rows.
+struct RowTimes<'a> {
+    column: &'a ArrayRef,
+    ticks: &'a [i64],
+    ticks_per_ms: i64,
+    offset_ms: i64,
+}
+
+impl RowTimes<'_> {
+    #[inline]
+    fn time_ms(&self, row: usize) -> Option<i64> {
+        self.column.is_valid(row).then(|| self.ticks[row].div_euclid(self.ticks_per_ms).saturating_add(self.offset_ms))
     }
 }
 

@@ -141,11 +141,14 @@ impl BridgeSender {
     }
 
     fn send_next_chunk_if_window_allows(&mut self, actions: &mut Vec<Action>) {
-        if let Phase::Sending { next, sent_bytes, taken_bytes, is_sending } = &mut self.phase
-            && !*is_sending
-            && *next < self.committed_end
-            && sent_bytes.saturating_sub(*taken_bytes) < WINDOW_BYTES
-        {
+        let Phase::Sending { next, sent_bytes, taken_bytes, is_sending } = &mut self.phase else { return };
+        if *is_sending {
+            return;
+        }
+
+        let is_committed = *next < self.committed_end;
+        let bytes_in_flight = sent_bytes.saturating_sub(*taken_bytes);
+        if is_committed && bytes_in_flight < WINDOW_BYTES {
             *is_sending = true;
             actions.push(Action::Send(*next));
         }

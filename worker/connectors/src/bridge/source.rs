@@ -319,6 +319,50 @@ impl BridgeSource {
         lock(&self.hub).reject_last_chunk(site, &reason);
         self.notices.push(SourceNotice { location: format!("site '{site}'"), message: reason });
     }
+
+    /// Decodes a chunk from its record `first_unread` on, and records the event time that it carries.
+    fn read_chunk(
+        &mut self,
+        site: &str,
+        partition: usize,
+        chunk: &ReceivedChunk,
+        first_unread: u64,
+        has_backlog: bool,
+        now_ms: i64,
+    ) -> Result<PollResult> {
+        let bytes = chunk.bytes.len() as u64;
+        let body = chunk.bytes.slice(CHUNK_HEAD..);
+        if body.is_empty() {
+            // An empty record marks the end of the site's input.
+            self.partitions.close_partition(site);
+            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+        }
+
+        let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
+        let (batch, mut time) = match self.decoder.decode_chunk(site, body, skipped_rows) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.reject_chunk(site, chunk, first_unread, &error);
+                return Ok(PollResult::Wait(WAIT_MS));
+            }
+        };
+
+        if self.follows_clock {
+            time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
+        }
+
+        let batch = self.drop_repeated_rows(site, batch, time.watermark, now_ms)?;
+        self.partitions.record_rows_read(site, batch.num_rows() as u64);
+        self.partitions.record_event_time(site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
+        Ok(PollResult::Batch(SourceBatch {
+            lane: partition,
+            batch,
+            errors: None,
+            field_errors: 0,
+            field_error: None,
+            bytes,
+        }))
+    }
 }
 
 impl PartitionTimes for BridgeSource {
@@ -384,38 +428,7 @@ impl Source for BridgeSource {
         // Decode without the lock, so that sites can keep sending.
         drop(hub);
 
-        let bytes = chunk.bytes.len() as u64;
-        let body = chunk.bytes.slice(CHUNK_HEAD..);
-        if body.is_empty() {
-            // An empty record marks the end of the site's input.
-            self.partitions.close_partition(&site);
-            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
-        }
-
-        let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
-        let (batch, mut time) = match self.decoder.decode_chunk(&site, body, skipped_rows) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                self.reject_chunk(&site, &chunk, first_unread, &error);
-                return Ok(PollResult::Wait(WAIT_MS));
-            }
-        };
-
-        if self.follows_clock {
-            time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
-        }
-
-        let batch = self.drop_repeated_rows(&site, batch, time.watermark, now_ms)?;
-        self.partitions.record_rows_read(&site, batch.num_rows() as u64);
-        self.partitions.record_event_time(&site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
-        Ok(PollResult::Batch(SourceBatch {
-            lane: partition,
-            batch,
-            errors: None,
-            field_errors: 0,
-            field_error: None,
-            bytes,
-        }))
+        self.read_chunk(&site, partition, &chunk, first_unread, has_backlog, now_ms)
     }
 
     fn position(&self) -> Result<Vec<u8>> {

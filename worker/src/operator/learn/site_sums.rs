@@ -216,17 +216,7 @@ impl SiteSumsOperator {
             (None, _) => NO_BASE_VERSION,
         };
 
-        let has_new_base = base_version != state.sent_base;
-        let has_changes = learned_rows != state.sent_learned || has_new_base;
-        let is_due = if has_input_ended {
-            // The parent's promotion gate must learn that this site will validate no further version.
-            has_changes || self.plan.learner.has_gate()
-        } else {
-            let is_first_champion_waiting = loaded.served.champion.is_none() && has_new_base;
-            let has_interval_passed = now_ms >= state.sent_ms.saturating_add_unsigned(interval_ms);
-            has_changes && (is_first_champion_waiting || has_interval_passed) && !self.summing.is_started()
-        };
-        if !is_due {
+        if !self.are_sums_due(slot, base_version, interval_ms, has_input_ended, now_ms) {
             return Ok(());
         }
 
@@ -239,6 +229,23 @@ impl SiteSumsOperator {
             has_ended: self.has_ended,
         };
         self.summing.start(move || Ok(ComputedSums { sums: report.compute_sums()?, learned_rows, base_version }))
+    }
+
+    fn are_sums_due(&self, slot: u32, base_version: u32, interval_ms: u64, has_input_ended: bool, now_ms: i64) -> bool {
+        let state = self.state.entry(slot);
+        let has_new_base = base_version != state.sent_base;
+        let has_changes = state.learned != state.sent_learned || has_new_base;
+        if has_input_ended {
+            // The parent's promotion gate must learn that this site will validate no further version.
+            return has_changes || self.plan.learner.has_gate();
+        }
+        if !has_changes || self.summing.is_started() {
+            return false;
+        }
+
+        let is_first_champion_waiting = self.versions.loaded().served.champion.is_none() && has_new_base;
+        let has_interval_passed = now_ms >= state.sent_ms.saturating_add_unsigned(interval_ms);
+        is_first_champion_waiting || has_interval_passed
     }
 
     fn emit_sums(&self, sums: SiteSums, base_version: u32, context: &mut OperatorContext<'_>) -> Result<()> {

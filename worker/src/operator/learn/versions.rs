@@ -82,7 +82,6 @@ impl LearnOperator {
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let has_input_ended = occasion == VersionOccasion::End;
-        let should_wait = occasion != VersionOccasion::Barrier;
         let Some(publish) = self.plan.publish.clone() else { return Ok(()) };
         let Some(publisher) = &self.publisher else { return Ok(()) };
         if !has_input_ended && !publisher.has_capacity() {
@@ -106,13 +105,8 @@ impl LearnOperator {
         let is_due = is_warm && is_triggered;
         let reason = due_reason.as_deref().unwrap_or("its input has ended");
 
-        if let Some(trainer) = &mut self.window_trainer {
-            if is_due && (should_wait || !trainer.is_fitting()) {
-                trainer.start_fit(model, model.training_rows(&self.plan.learner, None))?;
-            }
-            if let Some(fitted) = trainer.take_finished_fit(should_wait)? {
-                self.publish_version(slot, fitted, reason, NO_PERIOD, context.now_ms)?;
-            }
+        if self.window_trainer.is_some() {
+            self.fit_window_and_publish(slot, occasion, is_due, reason, context.now_ms)?;
         } else if is_due {
             let fitted = self.export_online_model(slot)?;
             self.publish_version(slot, Some(fitted), reason, NO_PERIOD, context.now_ms)?;
@@ -120,6 +114,28 @@ impl LearnOperator {
 
         self.models.remove_empty_keys();
         Ok(())
+    }
+
+    /// Starts a fit if a version is due, and publishes a fit that has finished, even one from an earlier barrier.
+    fn fit_window_and_publish(
+        &mut self,
+        slot: u32,
+        occasion: VersionOccasion,
+        is_due: bool,
+        reason: &str,
+        now_ms: i64,
+    ) -> Result<()> {
+        let Some(trainer) = &mut self.window_trainer else { return Ok(()) };
+        let should_wait = occasion != VersionOccasion::Barrier;
+
+        let can_start = should_wait || !trainer.is_fitting();
+        if is_due && can_start {
+            let model = self.models.entry(slot);
+            trainer.start_fit(model, model.training_rows(&self.plan.learner, None))?;
+        }
+
+        let Some(fitted) = trainer.take_finished_fit(should_wait)? else { return Ok(()) };
+        self.publish_version(slot, fitted, reason, NO_PERIOD, now_ms)
     }
 
     fn warn_if_unpublishable(&self, trigger: &PublishTrigger, is_warm: bool) {

@@ -171,6 +171,18 @@ impl BroadcastSink {
         let is_stale = may_have_missed_changes || self.now_ms - self.offer_fresh_at_ms > overdue_after_ms;
         self.offer.send_if_modified(|offer| std::mem::replace(&mut offer.is_stale, is_stale) != is_stale);
     }
+
+    fn check_table_size(&self) -> Result<()> {
+        if self.table.size_bytes() > TABLE_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "table `{}` has more than {} MiB, which is the limit for a table that is copied to sites; select fewer \
+                 columns or rows, or join it in the cloud",
+                self.name,
+                TABLE_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Converts the rows of a restored table to the columns that the job's new revision keeps.
@@ -221,15 +233,7 @@ impl Sink for BroadcastSink {
         }
 
         self.silence_deadline_ms = self.now_ms + SILENT_MS;
-        if self.table.size_bytes() > TABLE_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "table `{}` has more than {} MiB, which is the limit for a table that is copied to sites; select fewer \
-                 columns or rows, or join it in the cloud",
-                self.name,
-                TABLE_BYTES_MAX >> 20
-            )));
-        }
-        Ok(())
+        self.check_table_size()
     }
 
     fn on_watermark(&mut self, watermark: i64) {

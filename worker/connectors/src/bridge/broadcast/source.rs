@@ -135,6 +135,15 @@ impl TableCopySource {
         columns.push(Arc::new(Int8Array::from_iter_values(kinds)));
         RecordBatch::try_new(self.schema.clone(), columns).internal(|| FAILED.into())
     }
+
+    fn record_freshness(&mut self, is_current: bool) {
+        if is_current {
+            self.current_until_ms = (self.clock)();
+        }
+        if let Some(status) = &mut self.in_use {
+            status.current_until_ms = (!is_current).then_some(self.current_until_ms);
+        }
+    }
 }
 
 impl Source for TableCopySource {
@@ -172,12 +181,7 @@ impl Source for TableCopySource {
             Some(stall_reason) => self.stall_reporter.report_stall(SubtaskStallKind::Server, stall_reason),
             None => self.stall_reporter.clear(),
         }
-        if is_current {
-            self.current_until_ms = (self.clock)();
-        }
-        if let Some(status) = &mut self.in_use {
-            status.current_until_ms = (!is_current).then_some(self.current_until_ms);
-        }
+        self.record_freshness(is_current);
 
         if let Some(copy) = self.versions.take_version_to_emit(copy) {
             let batch = self.build_changelog_batch(&copy)?;

@@ -1,6 +1,7 @@
 //! Tests of when the receiver acknowledges rows to a site.
 
 use super::*;
+use crate::bridge::history::LogReadPosition;
 use ef_proto::wire::generated::bridge::Start;
 
 #[test]
