@@ -132,15 +132,7 @@ impl StreamOperator for QLearningOperator {
         }
         self.tables.remove_empty_keys();
 
-        let (actions, values) =
-            choices.iter().map(|choice| choice.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();
-        let tensors = [
-            Tensor::new(vec![row_count], TensorValues::Int64(actions)),
-            Tensor::new(vec![row_count], TensorValues::Float64(values)),
-        ];
-        let validity = choices.iter().map(Option::is_some).collect();
-        let outputs =
-            build_output_columns(&self.plan.model, self.plan.learner.graph_outputs(), &tensors, Some(validity))?;
+        let outputs = build_choice_columns(&self.plan, &choices)?;
         context.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
     }
 
@@ -156,4 +148,17 @@ impl StreamOperator for QLearningOperator {
         metrics.set(Counter::UnlearnedRows, self.unlearned_rows);
         metrics.set(Counter::OutlierRows, self.outlier_rows);
     }
+}
+
+/// `choices`: the action of each row, and its estimated value.
+fn build_choice_columns(plan: &plan::Learn, choices: &[Option<(u32, f64)>]) -> Result<Vec<ArrayRef>> {
+    let (actions, values) =
+        choices.iter().map(|choice| choice.map_or((0, 0.0), |(action, value)| (i64::from(action), value))).unzip();
+    let tensors = [
+        Tensor::new(vec![choices.len()], TensorValues::Int64(actions)),
+        Tensor::new(vec![choices.len()], TensorValues::Float64(values)),
+    ];
+    let validity = choices.iter().map(Option::is_some).collect();
+
+    build_output_columns(&plan.model, plan.learner.graph_outputs(), &tensors, Some(validity))
 }

@@ -130,15 +130,7 @@ impl TableSubscriber {
             let Err(status) = self.receive_updates(&urls[attempt % urls.len()], received, &mut wants_whole).await;
             let reason = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);
 
-            let was_current = {
-                let mut received = lock(received);
-                if received.copy.is_none() {
-                    received.stall_reason = Some(format!("{AWAITING_FIRST_COPY}: {reason}"));
-                } else if status.code() == Code::FailedPrecondition {
-                    received.stall_reason = Some(format!("the site keeps its old copy: {reason}"));
-                }
-                std::mem::take(&mut received.is_current)
-            };
+            let was_current = mark_copy_outdated(received, status.code(), &reason);
             if was_current || logged_reason != reason {
                 tracing::warn!("table `{}` receives no changes: {reason}", self.table);
             }
@@ -183,4 +175,15 @@ impl TableSubscriber {
             received.stall_reason = None;
         }
     }
+}
+
+/// Records why the copy receives no changes. Returns whether it was current until now.
+fn mark_copy_outdated(received: &SharedCopy, code: Code, reason: &str) -> bool {
+    let mut received = lock(received);
+    if received.copy.is_none() {
+        received.stall_reason = Some(format!("{AWAITING_FIRST_COPY}: {reason}"));
+    } else if code == Code::FailedPrecondition {
+        received.stall_reason = Some(format!("the site keeps its old copy: {reason}"));
+    }
+    std::mem::take(&mut received.is_current)
 }

@@ -160,18 +160,7 @@ impl PublishedTable {
         // A copy that differs without being older dates from before a restore of the publisher, and an empty partition
         // may have lost its deletions to `compact`. The log cannot repair either copy.
         let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
-        let base_version = if is_whole { 0 } else { copy.version };
-        let mut rows = Vec::new();
-        for partition in partitions {
-            for (_, (key, row)) in partition.log.range((Excluded(base_version), Unbounded)) {
-                if row.is_some() || !is_whole {
-                    rows.push(StoredTableRow { key: key.clone(), row: row.clone(), ..StoredTableRow::default() });
-                }
-            }
-        }
-
-        // Deletions come first: a key that has moved between two of the site's partitions has both kinds of change.
-        rows.sort_by_key(|change| change.row.is_some());
+        let rows = collect_changes(partitions, copy.version, is_whole);
         let changes = stored::encode(&StoredTable { rows, ..StoredTable::default() }).into();
         Ok(TableUpdate { is_whole, changes, ..update })
     }
@@ -199,6 +188,23 @@ impl PublishedTable {
         }
         Ok(table)
     }
+}
+
+/// The changes after `copy_version`, or all current rows if the copy is replaced as a whole.
+fn collect_changes(partitions: Vec<&Partition>, copy_version: u64, is_whole: bool) -> Vec<StoredTableRow> {
+    let base_version = if is_whole { 0 } else { copy_version };
+    let mut rows = Vec::new();
+    for partition in partitions {
+        for (_, (key, row)) in partition.log.range((Excluded(base_version), Unbounded)) {
+            if row.is_some() || !is_whole {
+                rows.push(StoredTableRow { key: key.clone(), row: row.clone(), ..StoredTableRow::default() });
+            }
+        }
+    }
+
+    // Deletions come first: a key that has moved between two of the site's partitions has both kinds of change.
+    rows.sort_by_key(|change| change.row.is_some());
+    rows
 }
 
 impl Partition {

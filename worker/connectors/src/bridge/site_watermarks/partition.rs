@@ -134,6 +134,17 @@ impl SitePartition {
             self.late_join = merged_ms.map(|event_time_ms| LateJoin { detected_ms: now_ms, event_time_ms });
         }
 
+        let has_lag_persisted = self.sample_lag_and_check_persistence(lag_ms, now_ms);
+
+        // A site whose clock is wrong, or whose rows always arrive late, never catches up. If its lag is tolerable,
+        // event time waits for it again, because otherwise all its rows would stay late.
+        let has_lasting_lag = has_lag_persisted && offline_sites.is_within_max_wait(lag_ms);
+        if is_near || has_lasting_lag {
+            self.state.behind = false;
+        }
+    }
+
+    fn sample_lag_and_check_persistence(&mut self, lag_ms: i64, now_ms: i64) -> bool {
         // Compare the lag with an earlier sample, to see whether it shrinks.
         let current = LagSample { measured_ms: now_ms, lag_ms };
         let earlier = *self.lag_sample.get_or_insert(current);
@@ -141,13 +152,7 @@ impl SitePartition {
         if is_sample_due {
             self.lag_sample = Some(current);
         }
-
-        // A site whose clock is wrong, or whose rows always arrive late, never catches up. If its lag is tolerable,
-        // event time waits for it again, because otherwise all its rows would stay late.
-        let has_lasting_lag = is_sample_due && lag_ms >= earlier.lag_ms && offline_sites.is_within_max_wait(lag_ms);
-        if is_near || has_lasting_lag {
-            self.state.behind = false;
-        }
+        is_sample_due && lag_ms >= earlier.lag_ms
     }
 
     /// Counts the late rows of a site that has reconnected behind the others, whose event time is `event_time_ms`.

@@ -104,34 +104,44 @@ impl PatchMergeOperator {
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
         let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
-        if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
-            self.state.update_entry(slot, |state| {
-                state.sites.retain(|site, _| !self.bridges.is_deleted(site));
-                state.has_news = !state.sites.is_empty();
-            });
-        }
+        self.remove_deleted_sites(slot);
 
         let state = self.state.entry(slot);
         let interval_ms = self.plan.publish.as_ref().map_or(0, |publish| publish.interval_ms);
         let is_due =
             self.publisher.has_capacity() && context.now_ms >= state.made_ms.saturating_add_unsigned(interval_ms);
         if state.has_news && (is_due || has_input_ended) {
-            let values = state.sites.values().flat_map(|site| site.values.iter().copied()).collect();
-            let memory = choose_vectors(values, self.backbone.length, self.backbone.settings.memory_vectors);
-            let file = self.backbone.build_version_file(&memory).map_err(Error::invalid)?;
-
-            let sites = state.sites.len();
-            let rows = state.sites.values().map(|site| site.images).fold(0, u64::saturating_add);
-            let statistics = VersionStatistics { rows, sites: Some(sites), ..VersionStatistics::default() };
-            let reason = format!("the vectors of {sites} {}", if sites == 1 { "site" } else { "sites" });
-            self.publisher.add_version(&self.plan, file, statistics, &reason, context.now_ms)?;
-
-            self.state.update_entry(slot, |state| {
-                state.has_news = false;
-                state.made_ms = context.now_ms;
-            });
+            self.publish_merged_memory(slot, context.now_ms)?;
         }
         self.state.remove_empty_keys();
+        Ok(())
+    }
+
+    fn remove_deleted_sites(&mut self, slot: u32) {
+        if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
+            self.state.update_entry(slot, |state| {
+                state.sites.retain(|site, _| !self.bridges.is_deleted(site));
+                state.has_news = !state.sites.is_empty();
+            });
+        }
+    }
+
+    fn publish_merged_memory(&mut self, slot: u32, now_ms: i64) -> Result<()> {
+        let state = self.state.entry(slot);
+        let values = state.sites.values().flat_map(|site| site.values.iter().copied()).collect();
+        let memory = choose_vectors(values, self.backbone.length, self.backbone.settings.memory_vectors);
+        let file = self.backbone.build_version_file(&memory).map_err(Error::invalid)?;
+
+        let sites = state.sites.len();
+        let rows = state.sites.values().map(|site| site.images).fold(0, u64::saturating_add);
+        let statistics = VersionStatistics { rows, sites: Some(sites), ..VersionStatistics::default() };
+        let reason = format!("the vectors of {sites} {}", if sites == 1 { "site" } else { "sites" });
+        self.publisher.add_version(&self.plan, file, statistics, &reason, now_ms)?;
+
+        self.state.update_entry(slot, |state| {
+            state.has_news = false;
+            state.made_ms = now_ms;
+        });
         Ok(())
     }
 }
