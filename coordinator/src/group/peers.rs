@@ -49,7 +49,7 @@ pub fn client(channel: Channel) -> PeersClient<Channel> {
 
 pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
     let wrong = |_| Error::invalid(format!("`{address}` is not an address of the form HOST:PORT"));
-    Ok(ef_tls::create_endpoint(&format!("http://{address}"), CALL).map_err(wrong)?)
+    ef_tls::create_endpoint(&format!("http://{address}"), CALL).map_err(wrong)
 }
 
 impl GroupMember {
