@@ -1,6 +1,8 @@
 //! The SET options and the validation of their values. Options for job execution are only validated here; the
 //! coordinator and workers read them from the plan as text. The options in [`job_config`] are parsed by the same code
 //! in the planner and when the job runs.
+//!
+//! A job may be divided among tiers, from edge sites up to the cloud (the top tier). Bridges carry rows between them.
 
 use super::graph::materialize::UpsertMaterialize;
 use crate::bind::bound::SessionSetting;
@@ -115,7 +117,7 @@ impl PlannerSettings {
             max_parallelism: get_number(config, "pipeline.max-parallelism").unwrap_or(MAX_PARALLELISM_DEFAULT),
             state_ttl_ms: get_positive_duration_ms(config, "table.exec.state.ttl"),
             idle_timeout_ms: get_positive_duration_ms(config, "table.exec.source.idle-timeout"),
-            progress: get_trimmed_value(config, RUNTIME_MODE).and_then(parse_runtime_mode).flatten(),
+            progress: get_trimmed_value(config, RUNTIME_MODE).and_then(watermark_progress_for_mode),
             events_duplicate: get_trimmed_value(config, EVENTS_DUPLICATE)
                 .is_some_and(|value| value.eq_ignore_ascii_case("true")),
             upsert_materialize: get_trimmed_value(config, UPSERT_MATERIALIZE)
@@ -272,16 +274,14 @@ fn is_output_mode(value: &str) -> bool {
 }
 
 fn is_runtime_mode(value: &str) -> bool {
-    parse_runtime_mode(value).is_some()
+    value.eq_ignore_ascii_case("automatic") || watermark_progress_for_mode(value).is_some()
 }
 
-/// How watermarks advance in this `'execution.runtime-mode'`. `Some(None)`: each table's default. None: the mode is
-/// unknown.
-fn parse_runtime_mode(value: &str) -> Option<Option<WatermarkProgress>> {
-    match value.to_ascii_lowercase().as_str() {
-        "streaming" => Some(Some(WatermarkProgress::ByRow)),
-        "batch" => Some(Some(WatermarkProgress::AtEnd)),
-        "automatic" => Some(None),
+/// How watermarks advance in this `'execution.runtime-mode'`. None: each table keeps its default.
+fn watermark_progress_for_mode(mode: &str) -> Option<WatermarkProgress> {
+    match mode.to_ascii_lowercase().as_str() {
+        "streaming" => Some(WatermarkProgress::ByRow),
+        "batch" => Some(WatermarkProgress::AtEnd),
         _ => None,
     }
 }

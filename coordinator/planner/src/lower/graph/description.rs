@@ -4,7 +4,8 @@
 //! A *meaning* describes what one operator's state contains. A *published* table is one that the job copies to its edge
 //! sites, for broadcast joins there.
 
-use super::{VALUES_TABLE, wording};
+use super::wording::{self, UdfVersions};
+use super::{LEFT_INPUT, RIGHT_INPUT, VALUES_TABLE};
 use ef_proto::connector::{BroadcastOptions, SinkConnector};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -52,14 +53,14 @@ fn describe_published_table(plan: &Plan, operator: &PlanOperator) -> Option<Publ
     let SinkConnector::Described(spec) = &sink.connector else { return None };
     let options = BroadcastOptions::of_spec(&spec.connector)?;
 
-    let mut selection = BTreeSet::new();
-    let mut names = trace_input_column_names(plan, operator.id, &mut selection)?;
+    let mut source_and_filters = BTreeSet::new();
+    let mut names = trace_input_column_names(plan, operator.id, &mut source_and_filters)?;
     let row_kind = names.pop();
     let key: Vec<&String> = sink.keys.iter().map(|column| &names[*column]).collect();
     let site = options.site_column.map(|column| &names[column]);
 
     Some(PublishedMeaning {
-        rows: wording::hash_if_too_long(format!("{selection:?} as {row_kind:?} by {key:?} for {site:?}")),
+        rows: wording::hash_if_too_long(format!("{source_and_filters:?} as {row_kind:?} by {key:?} for {site:?}")),
         columns: names.into_iter().zip(operator.schema.fields.iter().map(|field| field.ty.clone())).collect(),
     })
 }
@@ -85,12 +86,12 @@ fn trace_input_column_names(
         }
         OperatorKind::Calc(calc) => {
             // Another version of a user-defined function's module may produce other rows.
-            let with_modules = true;
+            let udf_versions = UdfVersions::Distinguished;
             let names = trace_input_column_names(plan, input.id, source_and_filters)?;
             for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
-                source_and_filters.insert(wording::describe_expr(condition, &names, with_modules));
+                source_and_filters.insert(wording::describe_expr(condition, &names, udf_versions));
             }
-            Some(calc.project.iter().map(|expr| wording::describe_expr(expr, &names, with_modules)).collect())
+            Some(calc.project.iter().map(|expr| wording::describe_expr(expr, &names, udf_versions)).collect())
         }
         _ => None,
     }
@@ -101,9 +102,11 @@ fn has_disposable_state(plan: &Plan, operator: &PlanOperator) -> bool {
     match &operator.kind {
         OperatorKind::Source(source) => source.table == VALUES_TABLE || operator.kind.copied_table().is_some(),
         // An upsert materializer, or a changelog normalizer on whose retractions no other state depends.
-        OperatorKind::TopN(top) => top.materializes || top.normalizes && !plan.feeds_state(operator.id),
-        // A broadcast join, or the sink that publishes its table.
-        kind => kind.shared_input().is_some() || kind.published_stream().is_some(),
+        OperatorKind::TopN(top) => top.materializes || (top.normalizes && !plan.feeds_state(operator.id)),
+        kind => {
+            let is_broadcast_join = kind.shared_input().is_some();
+            is_broadcast_join || kind.published_stream().is_some()
+        }
     }
 }
 
@@ -115,24 +118,28 @@ fn list_bounded_sources_of_join(plan: &Plan, operator: &PlanOperator) -> Option<
         return None;
     }
 
-    let is_left_bounded = list_input_operators(plan, operator.id, 0).all(|id| plan.is_bounded(id));
-    let is_right_bounded = list_input_operators(plan, operator.id, 1).all(|id| plan.is_bounded(id));
+    let is_left_bounded = list_input_operators(plan, operator.id, LEFT_INPUT).all(|id| plan.is_bounded(id));
+    let is_right_bounded = list_input_operators(plan, operator.id, RIGHT_INPUT).all(|id| plan.is_bounded(id));
     let table_input = match (is_left_bounded, is_right_bounded, join.kind) {
-        (false, true, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) => 1,
-        (true, false, JoinKind::Inner | JoinKind::Right) => 0,
+        (false, true, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) => RIGHT_INPUT,
+        (true, false, JoinKind::Inner | JoinKind::Right) => LEFT_INPUT,
         _ => return None,
     };
 
-    // Collect all operators upstream of the bounded input, then keep those without inputs. One backward pass suffices,
-    // because operators are in topological order.
-    let mut upstream: Vec<OperatorId> = list_input_operators(plan, operator.id, table_input).collect();
+    Some(list_sources_of_input(plan, operator.id, table_input))
+}
+
+fn list_sources_of_input(plan: &Plan, operator: OperatorId, input: usize) -> Vec<OperatorId> {
+    // Collect all operators upstream, then keep those without inputs. One backward pass suffices, because operators
+    // are in topological order.
+    let mut upstream: Vec<OperatorId> = list_input_operators(plan, operator, input).collect();
     for earlier in plan.operators.iter().rev() {
         if upstream.contains(&earlier.id) {
             upstream.extend(plan.inputs_of(earlier.id).map(|edge| edge.from));
         }
     }
     upstream.retain(|id| plan.inputs_of(*id).next().is_none());
-    Some(upstream)
+    upstream
 }
 
 fn list_input_operators(plan: &Plan, operator: OperatorId, input: usize) -> impl Iterator<Item = OperatorId> {

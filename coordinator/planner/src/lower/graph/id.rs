@@ -1,7 +1,8 @@
 //! Operator ids: a hash of what an operator does and of its inputs. A savepoint identifies operators by them, so they
 //! must survive the most frequent changes: parallelism, SET options, other INSERTs in the file.
 //!
-//! The string that is hashed is called the operator's *signature*.
+//! The string that is hashed is called the operator's *signature*. It consists of the operator's `identity`, a string
+//! with its kind and parameters, and the hashes of its inputs.
 //!
 //! A source is identified by its table, because the columns that are read depend on other queries, and a sink by
 //! its table. Columns of a source are identified by name, not by position.
@@ -26,11 +27,9 @@ pub fn compute_operator_ids(graph: &OperatorGraph) -> Vec<OperatorId> {
         // Number operators with the same hash, as in a UNION of a table with itself, so that their ids differ.
         let count = occurrences.entry(hash).or_insert(0);
         *count += 1;
-        node_hashes.push(if *count == 1 {
-            hash
-        } else {
-            derive_id(OperatorId(hash), &format!("occurrence {count}")).0
-        });
+        let OperatorId(unique_hash) =
+            if *count == 1 { OperatorId(hash) } else { derive_id(OperatorId(hash), &format!("occurrence {count}")) };
+        node_hashes.push(unique_hash);
     }
     node_hashes.into_iter().map(OperatorId).collect()
 }
@@ -75,13 +74,13 @@ fn format_node_signature(node: &GraphNode, graph: &OperatorGraph, node_hashes: &
 }
 
 fn find_source_schema(port: OutputPort, graph: &OperatorGraph) -> Option<&Schema> {
-    let node = &graph.nodes[port.node.0];
+    let node = graph.producer(port);
     (port.output == EdgeOutput::Main && matches!(node.kind, OperatorKind::Source(_))).then_some(&node.schema)
 }
 
 /// Whether the last column of a source marks deleted rows.
 fn is_source_with_row_kind(port: OutputPort, graph: &OperatorGraph) -> bool {
-    let OperatorKind::Source(source) = &graph.nodes[port.node.0].kind else { return false };
+    let OperatorKind::Source(source) = &graph.producer(port).kind else { return false };
     port.output == EdgeOutput::Main && source.metadata.last().is_some_and(|(_, key)| key == ROW_KIND)
 }
 
@@ -94,7 +93,7 @@ fn format_calc_signature_without_row_kind(
     graph: &OperatorGraph,
     node_hashes: &[u64],
 ) -> String {
-    let schema = &graph.nodes[port.node.0].schema;
+    let schema = &graph.producer(port).schema;
     let inputs = format_input_hash(port, node_hashes);
     let row_kind_column = schema.len() - 1;
 
@@ -110,22 +109,23 @@ fn format_calc_signature_without_row_kind(
     format_calc_signature(&stripped, schema, &inputs)
 }
 
-/// Hashes a Calc that outputs a changelog as if its source had no row kind column: all rows would be insertions, and a
-/// second Calc would add the row kind unless all columns are read.
+/// The signature that a changelog Calc would have if its source had no row kind column. That plan would be
+/// `source -> data Calc -> Calc that appends the row kind INSERT`, without the data Calc if it changes nothing.
 fn format_changelog_calc_signature(calc: &Calc, schema: &Schema, inputs: &str) -> String {
     let row_kind_column = schema.len() - 1;
-    let mut stripped = calc.clone();
-    stripped.project.pop();
+    let mut data_calc = calc.clone();
+    data_calc.project.pop();
     let data_columns = Schema::new(schema.fields[..row_kind_column].to_vec());
-    if stripped.filter.is_none() && stripped.project == select_all_columns(&data_columns) {
-        stripped.project.push(insert_kind_literal());
-        return format_calc_signature(&stripped, schema, inputs);
+    let passes_rows_unchanged = data_calc.filter.is_none() && data_calc.project == select_all_columns(&data_columns);
+    if passes_rows_unchanged {
+        data_calc.project.push(insert_kind_literal());
+        return format_calc_signature(&data_calc, schema, inputs);
     }
 
-    let input_hash = hash_bytes(format_calc_signature(&stripped, schema, inputs).as_bytes());
-    let columns = stripped.project.iter().enumerate().map(|(index, expr)| Expr::column(index, expr.ty.clone()));
+    let data_calc_hash = hash_bytes(format_calc_signature(&data_calc, schema, inputs).as_bytes());
+    let columns = data_calc.project.iter().enumerate().map(|(index, expr)| Expr::column(index, expr.ty.clone()));
     let project = columns.chain([insert_kind_literal()]).collect();
-    format!("{} input 0: {input_hash:016x}", Calc { filter: None, project }.identity())
+    format!("{} input 0: {data_calc_hash:016x}", Calc { filter: None, project }.identity())
 }
 
 /// Removes the leading condition of an AND chain, if it equals `first`.

@@ -7,8 +7,8 @@
 //! operator itself), so that an edited job can find the state that still fits. The names are only compared, never
 //! parsed. Checkpoints store them, so their wording must not change.
 
-use super::wording::{self, describe_expr, hash_if_too_long};
-use super::{GraphNode, OperatorGraph, OutputPort};
+use super::wording::{self, UdfVersions, describe_expr, hash_if_too_long};
+use super::{GraphNode, LEFT_INPUT, OperatorGraph, OutputPort, RIGHT_INPUT};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{
@@ -57,14 +57,12 @@ impl RowLineage {
     }
 
     fn apply_calc(&mut self, calc: &Calc, is_changelog: bool) {
-        // Over insert-only rows, a new version (module) of a user-defined function simply applies to later rows. Over a
-        // changelog, its retractions would not match the old version's rows, so the version is part of the name.
-        let with_modules = is_changelog;
+        let udf_versions = UdfVersions::for_stream(is_changelog);
 
         for condition in calc.filter.iter().flat_map(wording::split_conjunction) {
-            self.add_filter(describe_expr(condition, &self.columns, with_modules));
+            self.add_filter(describe_expr(condition, &self.columns, udf_versions));
         }
-        self.columns = calc.project.iter().map(|expr| describe_expr(expr, &self.columns, with_modules)).collect();
+        self.columns = calc.project.iter().map(|expr| describe_expr(expr, &self.columns, udf_versions)).collect();
     }
 
     fn apply_unnest(&mut self, unnest: &Unnest, output: &Schema) {
@@ -99,8 +97,8 @@ impl RowLineage {
         self.columns.extend(table_columns.iter().map(|column| hash_if_too_long(format!("{column} of {lookup}"))));
         self.columns.truncate(output.len());
 
-        let with_modules = false;
-        let condition = join.filter.as_ref().map(|filter| describe_expr(filter, &self.columns, with_modules));
+        let udf_versions = UdfVersions::Ignored;
+        let condition = join.filter.as_ref().map(|filter| describe_expr(filter, &self.columns, udf_versions));
         self.add_filter(hash_if_too_long(format!("outer {} {lookup} {table_filters:?} {condition:?}", join.outer)));
     }
 
@@ -172,6 +170,20 @@ impl RowLineage {
         self.columns
             .extend((0..unnamed_count).map(|index| hash_if_too_long(format!("result {index} of {description}"))));
     }
+
+    /// Replaces the positional names of a join's output columns, as far as `meaning` lists them as stored columns.
+    fn rename_join_columns(&mut self, node: &GraphNode, meaning: &StateMeaning, side_origins: [&String; 2]) {
+        for (column, name) in self.columns.iter_mut().zip(name_stored_join_columns(meaning, side_origins)) {
+            *column = name;
+        }
+
+        // The row kind gets an empty name, because its position changes with the number of columns.
+        if node.changelog
+            && let Some(row_kind) = self.columns.last_mut()
+        {
+            row_kind.clear();
+        }
+    }
 }
 
 /// Follows the rows of a job's tables through its operators, in the graph's order.
@@ -207,7 +219,7 @@ impl<'a> LineageTracer<'a> {
             match port.output {
                 EdgeOutput::Main => lineages.extend_from_slice(&self.outputs[port.node.0]),
                 EdgeOutput::Late => {
-                    for input in self.list_lineages(&self.graph.nodes[port.node.0].inputs[0]) {
+                    for input in self.list_lineages(&self.graph.producer(*port).inputs[0]) {
                         lineages.push(RowLineage { origin: format!("late rows of {}", input.origin), ..input });
                     }
                 }
@@ -269,7 +281,7 @@ impl<'a> LineageTracer<'a> {
                 }),
             // A broadcast join.
             OperatorKind::TemporalJoin(join) if join.shared.is_some() => {
-                let table = self.list_lineages(&node.inputs[1]);
+                let table = self.list_lineages(&node.inputs[RIGHT_INPUT]);
                 self.map_input_lineages(node, &|rows| rows.apply_broadcast_join(join, &table, &node.schema))
             }
 
@@ -307,8 +319,8 @@ impl<'a> LineageTracer<'a> {
         };
 
         let mut lineages = Vec::new();
-        for (left_origin, left) in meaning.inputs.iter().filter(|(_, input)| input.number == 0) {
-            for (right_origin, right) in meaning.inputs.iter().filter(|(_, input)| input.number == 1) {
+        for (left_origin, left) in meaning.inputs.iter().filter(|(_, input)| input.number == LEFT_INPUT) {
+            for (right_origin, right) in meaning.inputs.iter().filter(|(_, input)| input.number == RIGHT_INPUT) {
                 let origin = format!(
                     "{} of {left_origin}: {} and {right_origin}: {}",
                     meaning.what,
@@ -319,16 +331,7 @@ impl<'a> LineageTracer<'a> {
                 lineage.filters.insert(hash_if_too_long(format!("{:?} and {:?}", left.filters, right.filters)));
                 lineage.filters.extend(conditions.iter().cloned());
 
-                let stored_names = name_stored_join_columns(meaning, [left_origin, right_origin]);
-                for (column, name) in lineage.columns.iter_mut().zip(stored_names) {
-                    *column = name;
-                }
-                // The row kind gets an empty name, because its position changes with the number of columns.
-                if node.changelog
-                    && let Some(row_kind) = lineage.columns.last_mut()
-                {
-                    row_kind.clear();
-                }
+                lineage.rename_join_columns(node, meaning, [left_origin, right_origin]);
                 lineages.push(lineage);
             }
         }

@@ -4,9 +4,11 @@
 //! An *upsert key* of a stream is a set of columns that identify one row at any time, and whose changes stay in order.
 //! If the sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an
 //! old row may follow the new row of the same key, and would delete it.
+//!
+//! A *volatile* column, such as CURRENT_TIMESTAMP, is computed again for a retraction, and may then have another value.
 
 use super::columns::as_column_index;
-use super::{GraphNode, OperatorGraph, OutputPort, upsert};
+use super::{GraphNode, LEFT_INPUT, OperatorGraph, OutputPort, RIGHT_INPUT, upsert};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::VOLATILE;
@@ -40,13 +42,13 @@ impl UpsertMaterialize {
 #[derive(Clone, Default)]
 struct StreamChanges {
     /// Whether an operator with state retracts rows. A table's own retractions may lack columns, so they do not count.
-    is_updated: bool,
+    has_operator_retractions: bool,
     /// Whether there are any retractions, including a table's own.
-    has_retractions: bool,
+    has_any_retractions: bool,
     upsert_key: Option<BTreeSet<usize>>,
     /// The columns in which a retraction may differ from the row that it retracts.
     volatile: BTreeSet<usize>,
-    /// For how long a row may still be retracted. 0 unless `is_updated`.
+    /// For how long a row may still be retracted. 0 unless `has_operator_retractions`.
     lifetime_ms: u64,
 }
 
@@ -75,7 +77,7 @@ impl ChangeAnalysis {
         mode: UpsertMaterialize,
     ) -> Option<(Vec<OutputPort>, Vec<usize>)> {
         let updated_ports: Vec<OutputPort> =
-            ports.iter().copied().filter(|port| self.merge_changes(&[*port]).is_updated).collect();
+            ports.iter().copied().filter(|port| self.merge_changes(&[*port]).has_operator_retractions).collect();
         let changes = self.merge_changes(&updated_ports);
 
         let is_needed = match mode {
@@ -86,7 +88,7 @@ impl ChangeAnalysis {
             }
             UpsertMaterialize::Force => true,
         };
-        if !is_needed || !changes.is_updated || primary_key.is_empty() {
+        if !is_needed || !changes.has_operator_retractions || primary_key.is_empty() {
             return None;
         }
 
@@ -104,8 +106,8 @@ impl ChangeAnalysis {
         for changes in
             ports.iter().filter(|port| port.output == EdgeOutput::Main).map(|port| &self.by_node[port.node.0])
         {
-            merged.is_updated |= changes.is_updated;
-            merged.has_retractions |= changes.has_retractions;
+            merged.has_operator_retractions |= changes.has_operator_retractions;
+            merged.has_any_retractions |= changes.has_any_retractions;
             // Two branches may have rows with the same key, so a union has no upsert key.
             merged.upsert_key = if ports.len() == 1 { changes.upsert_key.clone() } else { None };
             merged.volatile.extend(&changes.volatile);
@@ -116,15 +118,16 @@ impl ChangeAnalysis {
 
     fn derive_changes(&self, graph: &OperatorGraph, node: &GraphNode) -> StreamChanges {
         let inputs: Vec<StreamChanges> = node.inputs.iter().map(|ports| self.merge_changes(ports)).collect();
-        let has_retractions = emits_retractions(&node.kind, &inputs);
-        let is_updated = has_retractions && (node.kind.has_state() || inputs.iter().any(|input| input.is_updated));
+        let has_any_retractions = emits_retractions(&node.kind, &inputs);
+        let has_operator_retractions =
+            has_any_retractions && (node.kind.has_state() || inputs.iter().any(|input| input.has_operator_retractions));
 
         StreamChanges {
-            is_updated,
-            has_retractions,
+            has_operator_retractions,
+            has_any_retractions,
             upsert_key: derive_upsert_key(node, &inputs),
             volatile: derive_volatile_columns(graph, node, &inputs),
-            lifetime_ms: if is_updated { derive_row_lifetime_ms(&node.kind, &inputs) } else { 0 },
+            lifetime_ms: if has_operator_retractions { derive_row_lifetime_ms(&node.kind, &inputs) } else { 0 },
         }
     }
 }
@@ -153,7 +156,7 @@ fn emits_retractions(kind: &OperatorKind, inputs: &[StreamChanges]) -> bool {
     }
 
     match kind.about().facts().changes {
-        OutputChangelogMode::AsInputs => inputs.iter().any(|input| input.has_retractions),
+        OutputChangelogMode::AsInputs => inputs.iter().any(|input| input.has_any_retractions),
         mode => mode == OutputChangelogMode::Updates,
     }
 }
@@ -177,8 +180,8 @@ fn derive_volatile_columns(graph: &OperatorGraph, node: &GraphNode, inputs: &[St
 
 /// An operator retracts a result only while it has the state behind it, which a `STATE_TTL` hint may prolong.
 fn derive_row_lifetime_ms(kind: &OperatorKind, inputs: &[StreamChanges]) -> u64 {
-    let left_ms = kind.ttl_ms(0).unwrap_or(FOREVER_MS);
-    let right_ms = kind.ttl_ms(1).unwrap_or(FOREVER_MS);
+    let left_ms = kind.ttl_ms(LEFT_INPUT).unwrap_or(FOREVER_MS);
+    let right_ms = kind.ttl_ms(RIGHT_INPUT).unwrap_or(FOREVER_MS);
 
     match kind {
         OperatorKind::Join(join) => match join.kind {
@@ -197,9 +200,7 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
         OperatorKind::GroupAggregate(group) => Some((0..group.keys.len()).collect()),
         OperatorKind::TopN(top) if top.limit == 1 => Some(top.keys.iter().copied().collect()),
         OperatorKind::TopN(top) if top.numbered => {
-            // The output ends with the row number and the row kind.
-            let row_number_column = node.schema.len() - 2;
-            Some(top.keys.iter().copied().chain([row_number_column]).collect())
+            Some(top.keys.iter().copied().chain([node.row_number_column()]).collect())
         }
         OperatorKind::Calc(calc) => {
             inputs[0].upsert_key.as_ref()?.iter().map(|key| find_key_column(calc, *key)).collect()
@@ -207,13 +208,13 @@ fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTree
         // Rows with the same join key pass through one subtask. The key identifies a row if it does so in the inputs.
         OperatorKind::Join(join) if !matches!(join.kind, JoinKind::Right | JoinKind::Full) => {
             let (left, right): (Vec<usize>, Vec<usize>) = join.keys.iter().copied().unzip();
-            let has_one_partner =
-                matches!(join.kind, JoinKind::Semi | JoinKind::Anti) || contains_upsert_key(&right, &inputs[1]);
+            let has_one_partner = matches!(join.kind, JoinKind::Semi | JoinKind::Anti)
+                || contains_upsert_key(&right, &inputs[RIGHT_INPUT]);
             if !has_one_partner {
                 return None;
             }
 
-            Some(inputs[0].upsert_key.clone()?.into_iter().chain(left).collect())
+            Some(inputs[LEFT_INPUT].upsert_key.clone()?.into_iter().chain(left).collect())
         }
         _ => None,
     }

@@ -3,14 +3,16 @@
 //!
 //! A meaning has the operation (`what`), its aggregate calls (`parts`), and its inputs by *origin*: the table or
 //! operator that the rows come from. For each origin, the `of` of a call or column records what it is computed from.
+//! A meaning also has the sink tables that its rows reach (`ends`), the nearest stateful operators upstream (`behind`),
+//! and the filters applied after those (`since`).
 //!
 //! [`super::lineage`] names columns by the table columns behind them, not by position, and records filters separately.
 //! So an edit that does not affect what an operator stores does not change its meaning.
 
 use super::columns::insert_kind_literal;
 use super::lineage::{LineageTracer, RowLineage, format_aggregate_call, merge_column_names};
-use super::wording::{self, describe_expr, hash_if_too_long};
-use super::{GraphNode, OperatorGraph, OutputPort, sink_targets};
+use super::wording::{self, UdfVersions, describe_expr, hash_if_too_long};
+use super::{GraphNode, OperatorGraph, OutputPort, RIGHT_INPUT, sink_targets};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{
@@ -19,6 +21,10 @@ use ef_proto::plan::{
 use ef_proto::schema::{Field, Schema};
 use ef_proto::state_transfer::{AggregateMeaning, MEANING_VERSION, StateMeaning, StateMeanings, StoredColumn};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Starts the description of a window aggregate that emits partial results: once for the first phase, and twice for an
+/// intermediate merge.
+const PARTIAL_PREFIX: &str = "slices ";
 
 /// Describes what the state of each stateful operator contains. `ids` holds the ids of all operators, in the graph's
 /// order.
@@ -62,7 +68,7 @@ impl MeaningBuilder<'_> {
             meaning.version = MEANING_VERSION;
             meaning.settings = settings_hash;
             if matches!(node.kind, OperatorKind::TemporalJoin(_)) {
-                meaning.table_sources = self.list_upstream_sources(&node.inputs[1]);
+                meaning.table_sources = self.list_upstream_sources(&node.inputs[RIGHT_INPUT]);
             }
 
             if can_keep_state_with_other_columns(&node.kind, meaning) {
@@ -95,8 +101,7 @@ impl MeaningBuilder<'_> {
     fn describe_merging_aggregate(&self, node: &GraphNode, emits_partial_results: bool) -> StateMeaning {
         let mut merged = self.merge_partial_aggregate_meanings(node);
         if emits_partial_results {
-            // The prefix `slices` marks partial results: once for the first phase, and twice for an intermediate merge.
-            merged.what = format!("slices slices {}", merged.what);
+            merged.what = format!("{PARTIAL_PREFIX}{PARTIAL_PREFIX}{}", merged.what);
             merged.is_partial = true;
         }
         merged
@@ -114,6 +119,8 @@ impl MeaningBuilder<'_> {
         let key_fields = if keys.len() > 1 { &node.schema.fields[..keys.len()] } else { &[] };
         // The operator that prepares time-series aggregates has state only on behalf of the aggregate after it.
         let is_auxiliary = matches!(node.kind, OperatorKind::Figures(_));
+        let is_aggregation = node.kind.grouped().is_some() || is_auxiliary;
+
         let mut meaning = StateMeaning {
             what: row_store_description.unwrap_or_else(|| describe_operator(&node.kind, &input_names, &first_input)),
             key_columns: key_fields.iter().map(describe_stored_column).collect(),
@@ -122,12 +129,13 @@ impl MeaningBuilder<'_> {
             parts: calls.iter().map(|call| describe_aggregate_call(call, &first_input)).collect(),
             columns: node.schema.len(),
             is_partial,
-            counts: node.kind.grouped().is_some() || is_auxiliary,
+            counts: is_aggregation,
             ..StateMeaning::default()
         };
 
         // A broadcast join stores only its table.
-        let first_stored_input = node.kind.shared_input().unwrap_or(0);
+        let broadcast_input = node.kind.shared_input();
+        let first_stored_input = broadcast_input.unwrap_or(0);
         for input_index in first_stored_input..node.inputs.len() {
             self.add_input_to_meaning(&mut meaning, node, input_index, stores_rows);
         }
@@ -149,7 +157,7 @@ impl MeaningBuilder<'_> {
     ) {
         let ports = &node.inputs[input_index];
         let schema = self.main_output_schema(ports);
-        let is_changelog = ports.iter().any(|port| self.graph.nodes[port.node.0].changelog);
+        let is_changelog = ports.iter().any(|port| self.graph.producer(*port).changelog);
         let is_regular_join = stores_rows && node.inputs.len() == 2;
 
         meaning.is_updated |= is_changelog;
@@ -203,7 +211,7 @@ impl MeaningBuilder<'_> {
     fn merge_partial_aggregate_meanings(&self, node: &GraphNode) -> StateMeaning {
         let mut partials = node.inputs.iter().flatten().filter_map(|port| self.meanings[port.node.0].clone());
         let mut merged = partials.next().unwrap_or_default();
-        merged.what = merged.what.trim_start_matches("slices ").to_owned();
+        merged.what = merged.what.trim_start_matches(PARTIAL_PREFIX).to_owned();
         merged.columns = node.schema.len();
         merged.is_partial = false;
 
@@ -234,7 +242,7 @@ impl MeaningBuilder<'_> {
     /// The schema of the first port. Empty if that is a side output.
     fn main_output_schema(&self, ports: &[OutputPort]) -> Schema {
         match ports.first() {
-            Some(port) if port.output == EdgeOutput::Main => self.graph.nodes[port.node.0].schema.clone(),
+            Some(port) if port.output == EdgeOutput::Main => self.graph.producer(*port).schema.clone(),
             _ => Schema::default(),
         }
     }
@@ -244,7 +252,7 @@ impl MeaningBuilder<'_> {
 fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_input: &Schema) -> String {
     match kind {
         OperatorKind::WindowAggregate(aggregate) => {
-            let slices = if aggregate.phase == AggregationPhase::Slices { "slices " } else { "" };
+            let slices = if aggregate.phase == AggregationPhase::Slices { PARTIAL_PREFIX } else { "" };
             let windows = match &aggregate.window {
                 WindowKind::Attached { .. } => "their windows".into(),
                 window => window.to_string(),
@@ -269,7 +277,9 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
 
 /// Whether the state survives a change of the operator's output columns, so that its meaning must record them.
 fn can_keep_state_with_other_columns(kind: &OperatorKind, meaning: &StateMeaning) -> bool {
-    !meaning.stored.is_empty() || kind.shared_input().is_some() || wording::appends_columns(kind)
+    let stores_migratable_rows = !meaning.stored.is_empty();
+    let is_broadcast_join = kind.shared_input().is_some();
+    stores_migratable_rows || is_broadcast_join || wording::appends_columns(kind)
 }
 
 /// Describes the input columns that an operator's state depends on, apart from the arguments of aggregate calls.
@@ -346,8 +356,7 @@ fn describe_stored_column(field: &Field) -> StoredColumn {
 
 /// Whether the row kind, which is the last column of a changelog, is the constant INSERT.
 fn has_constant_insert_kind(lineage: &RowLineage) -> bool {
-    let with_modules = true;
-    lineage.columns.last() == Some(&describe_expr(&insert_kind_literal(), &[], with_modules))
+    lineage.columns.last() == Some(&describe_expr(&insert_kind_literal(), &[], UdfVersions::Distinguished))
 }
 
 /// The types are sorted, because the order of grouping keys has no meaning.

@@ -34,6 +34,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 /// The table name of the source that generates the rows of a VALUES clause. No declared table can have this name.
 pub const VALUES_TABLE: &str = "(VALUES)";
 
+/// The positions of a join's inputs in [`GraphNode::inputs`].
+const LEFT_INPUT: usize = 0;
+const RIGHT_INPUT: usize = 1;
+
 /// The index of an operator in a job's operator graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(pub usize);
@@ -70,6 +74,11 @@ impl GraphNode {
         self.inputs.iter().take(stream_count).flatten()
     }
 
+    /// The position of the row number in the output of a numbered Top-N. Only the row kind follows it.
+    fn row_number_column(&self) -> usize {
+        self.schema.len() - 2
+    }
+
     /// The operator's name in `efctl explain` and in error messages.
     pub fn label(&self) -> String {
         self.kind.about().label(&self.schema)
@@ -88,6 +97,11 @@ pub struct OperatorGraph {
 }
 
 impl OperatorGraph {
+    /// The node that has this output.
+    fn producer(&self, port: OutputPort) -> &GraphNode {
+        &self.nodes[port.node.0]
+    }
+
     /// Adds a node, or returns an existing equal one. `schema` excludes the row kind column `_op`.
     pub fn get_or_add_node(
         &mut self,
@@ -102,7 +116,9 @@ impl OperatorGraph {
             return OutputPort::main(existing.0);
         }
 
-        let node = self.push_node(kind, inputs, schema, changelog);
+        let emits_row_kind = changelog && !matches!(kind, OperatorKind::Sink(_));
+        let schema = if emits_row_kind { schema.with_op() } else { schema };
+        let node = self.push_node(GraphNode { kind, inputs, schema, changelog });
         self.by_content.insert(content, node);
         OutputPort { node, output: EdgeOutput::Main }
     }
@@ -186,15 +202,8 @@ impl OperatorGraph {
         }
     }
 
-    fn push_node(
-        &mut self,
-        kind: OperatorKind,
-        inputs: Vec<Vec<OutputPort>>,
-        schema: Schema,
-        changelog: bool,
-    ) -> NodeId {
-        let schema = if changelog && !matches!(kind, OperatorKind::Sink(_)) { schema.with_op() } else { schema };
-        self.nodes.push(GraphNode { kind, inputs, schema, changelog });
+    fn push_node(&mut self, node: GraphNode) -> NodeId {
+        self.nodes.push(node);
         NodeId(self.nodes.len() - 1)
     }
 
@@ -208,11 +217,9 @@ impl OperatorGraph {
                 distinct_ports.push(port);
                 continue;
             }
-            let GraphNode { schema, changelog, .. } = self.nodes[port.node.0].clone();
+            let GraphNode { schema, changelog, .. } = self.producer(port).clone();
             let kind = OperatorKind::Calc(Calc { filter: None, project: select_all_columns(&schema) });
-            // Set the schema afterwards: it already has the row kind column, which `push_node` would add again.
-            let id = self.push_node(kind, vec![vec![port]], Schema::default(), changelog);
-            self.nodes[id.0].schema = schema;
+            let id = self.push_node(GraphNode { kind, inputs: vec![vec![port]], schema, changelog });
             distinct_ports.push(OutputPort { node: id, output: EdgeOutput::Main });
         }
         distinct_ports
@@ -220,7 +227,7 @@ impl OperatorGraph {
 
     /// The schema of an operator's output, with the column names used in the query.
     pub fn schema(&self, port: OutputPort) -> Schema {
-        let node = &self.nodes[port.node.0];
+        let node = self.producer(port);
         match port.output {
             EdgeOutput::Main => node.schema.clone(),
             EdgeOutput::Late => self.schema(node.inputs[0][0]),
@@ -237,7 +244,7 @@ impl OperatorGraph {
     /// Whether all sources upstream of these node outputs are bounded.
     pub fn has_only_bounded_sources(&self, ports: &[OutputPort]) -> bool {
         ports.iter().all(|port| {
-            let node = &self.nodes[port.node.0];
+            let node = self.producer(*port);
             match &node.kind {
                 OperatorKind::Source(source) => source.connector.is_bounded(),
                 _ => node.inputs.iter().all(|ports| self.has_only_bounded_sources(ports)),
@@ -265,7 +272,7 @@ impl OperatorGraph {
 
     /// Whether every source upstream of these ports has a watermark or is bounded.
     pub fn has_event_time(&self, ports: &[OutputPort]) -> bool {
-        ports.iter().map(|port| &self.nodes[port.node.0]).all(|node| match &node.kind {
+        ports.iter().map(|port| self.producer(*port)).all(|node| match &node.kind {
             OperatorKind::Source(source) => source.watermark.is_some() || source.connector.is_bounded(),
             _ => node.inputs.iter().all(|ports| self.has_event_time(ports)),
         })
@@ -280,10 +287,11 @@ impl OperatorGraph {
     /// Converts these node outputs to a changelog unless they already are one. A source among them may have the row
     /// kind in its last column, after the columns of `schema`.
     pub fn ensure_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
-        if ports.iter().all(|port| self.nodes[port.node.0].changelog) {
+        if ports.iter().all(|port| self.producer(*port).changelog) {
             ports
         } else {
-            self.append_row_kind_column(ports, schema, Expr::column(schema.len(), DataType::Int8))
+            let source_row_kind = Expr::column(schema.len(), DataType::Int8);
+            self.append_row_kind_column(ports, schema, source_row_kind)
         }
     }
 

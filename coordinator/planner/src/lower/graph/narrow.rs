@@ -87,7 +87,7 @@ fn prune_row_fields_of_source(graph: &mut OperatorGraph, index: usize) {
 
 /// For each column of an output, the fields that any operator reads.
 fn find_read_fields(graph: &OperatorGraph, port: OutputPort) -> Vec<FieldUsage> {
-    let mut usages = vec![FieldUsage::unused(); graph.nodes[port.node.0].schema.len()];
+    let mut usages = vec![FieldUsage::unused(); graph.producer(port).schema.len()];
 
     for reader in graph.nodes.iter().filter(|node| reads_port(node, port)) {
         match &reader.kind {

@@ -20,12 +20,13 @@ pub fn add_changelog_normalizer(
     version_time: Option<&str>,
 ) -> OutputPort {
     let source_schema = graph.schema(source);
-    let row_kind = source_schema.len() - 1;
+    // The source emits its data columns, then the row kind.
+    let data_column_count = source_schema.len() - 1;
+    let row_kind = data_column_count;
     let schema = Schema::new(columns.iter().map(|column| source_schema.fields[*column].clone()).collect());
 
     let mut input = source;
-    // The row kind is the last column. If only some of the others are needed, project them first.
-    if columns.len() < row_kind {
+    if columns.len() < data_column_count {
         let project = columns.iter().chain([&row_kind]).map(|column| source_schema.column(*column)).collect();
         input = graph.get_or_add_changelog_node(
             OperatorKind::Calc(Calc { filter: None, project }),
@@ -53,14 +54,15 @@ pub fn extend_normalizer_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<
         if let OperatorKind::TopN(top) = &mut node.kind
             && normalizers.contains(&NodeId(index))
         {
-            // A TTL of None means forever.
-            top.ttl_ms = top.ttl_ms.map(|ttl_ms| ttl_ms.max(needed_ms[index])).filter(|ttl_ms| *ttl_ms != FOREVER);
+            let extended_ms = top.ttl_ms.unwrap_or(FOREVER).max(needed_ms[index]);
+            top.ttl_ms = if extended_ms == FOREVER { None } else { Some(extended_ms) };
         }
 
         for (input, ports) in node.inputs.iter().enumerate() {
             let retention_ms = if node.kind.has_state() { node.kind.ttl_ms(input).unwrap_or(FOREVER) } else { 0 };
             for port in ports {
-                needed_ms[port.node.0] = needed_ms[port.node.0].max(needed_ms[index]).max(retention_ms);
+                let NodeId(upstream) = port.node;
+                needed_ms[upstream] = needed_ms[upstream].max(needed_ms[index]).max(retention_ms);
             }
         }
     }

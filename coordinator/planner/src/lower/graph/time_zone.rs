@@ -62,51 +62,80 @@ fn apply_zone_to_cast(cast: &mut Expr, zone: &str) -> Result<(), String> {
 }
 
 fn apply_zone_to_call(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
-    let Some(builtin) = Builtin::by_name(function) else { return };
-
-    match (builtin, args.first().map(|arg| &arg.ty)) {
-        // As in Flink, DATE_FORMAT reads and writes a string in UTC.
-        (Builtin::DateFormat, Some(DataType::String)) => {}
-        // The pattern letter `X` prints the zone's offset, so the function itself needs the zone.
-        (Builtin::DateFormat, _) if needs_time_zone_handling(as_string_literal(&args[1]), |letter| letter == 'X') => {
-            args.push(string_literal(zone))
-        }
-        (Builtin::DateFormat, _) => args[0] = to_local_time(take_expr(&mut args[0]), zone),
-
-        // Seconds since the Unix epoch do not depend on the time zone.
-        (Builtin::Extract, _) if !is_epoch_unit(&args[0]) => args[1] = to_local_time(take_expr(&mut args[1]), zone),
-        (Builtin::FloorTime | Builtin::CeilTime, _) if matches!(args[1].ty, DataType::TimestampLtz(_)) => {
-            args.push(string_literal(zone))
-        }
-
-        // FROM_UNIXTIME becomes DATE_FORMAT, unless the two functions read the pattern differently.
-        (Builtin::FromUnixtime, _) if args.get(1).is_some_and(is_read_differently_by_date_format) => {
-            args.push(string_literal(zone))
-        }
-        (Builtin::FromUnixtime, _) => {
-            let seconds = take_expr(&mut args[0]);
-            let precision = Expr::literal(LiteralValue::Int(0), DataType::Int32);
-            let instant_type = DataType::TimestampLtz(TimestampUnit::Milli);
-            let instant = Expr::call(Builtin::ToTimestampLtz.name(), vec![seconds, precision], instant_type);
-
-            args[0] = to_local_time(instant, zone);
-            if args.len() == 1 {
-                args.push(string_literal("yyyy-MM-dd HH:mm:ss"));
+    match Builtin::by_name(function) {
+        Some(Builtin::DateFormat) => apply_zone_to_date_format(args, zone),
+        Some(Builtin::FromUnixtime) => apply_zone_to_from_unixtime(function, args, zone),
+        Some(Builtin::UnixTimestamp) => apply_zone_to_unix_timestamp(args, zone),
+        Some(Builtin::Extract) => {
+            // Seconds since the Unix epoch do not depend on the time zone.
+            if let [unit, time, ..] = args.as_mut_slice()
+                && !is_epoch_unit(unit)
+            {
+                *time = to_local_time(take_expr(time), zone);
             }
-            *function = Builtin::DateFormat.name().into();
         }
+        Some(Builtin::FloorTime | Builtin::CeilTime) => {
+            if let [_unit, time, ..] = args.as_slice()
+                && matches!(time.ty, DataType::TimestampLtz(_))
+            {
+                args.push(string_literal(zone));
+            }
+        }
+        _ => {}
+    }
+}
 
-        (Builtin::UnixTimestamp, Some(DataType::String)) => {
+fn apply_zone_to_date_format(args: &mut Vec<Expr>, zone: &str) {
+    let [time, pattern, ..] = args.as_mut_slice() else { return };
+    // As in Flink, DATE_FORMAT reads and writes a string in UTC.
+    if time.ty == DataType::String {
+        return;
+    }
+
+    // The pattern letter `X` prints the zone's offset, so the function itself needs the zone.
+    if needs_time_zone_handling(as_string_literal(pattern), |letter| letter == 'X') {
+        args.push(string_literal(zone));
+    } else {
+        *time = to_local_time(take_expr(time), zone);
+    }
+}
+
+/// `FROM_UNIXTIME(seconds [, pattern])` becomes DATE_FORMAT, unless the two functions read the pattern differently.
+fn apply_zone_to_from_unixtime(function: &mut String, args: &mut Vec<Expr>, zone: &str) {
+    let pattern = args.get(1);
+    let has_pattern = pattern.is_some();
+    if pattern.is_some_and(is_read_differently_by_date_format) {
+        args.push(string_literal(zone));
+        return;
+    }
+
+    let seconds = take_expr(&mut args[0]);
+    let precision = Expr::literal(LiteralValue::Int(0), DataType::Int32);
+    let instant_type = DataType::TimestampLtz(TimestampUnit::Milli);
+    let instant = Expr::call(Builtin::ToTimestampLtz.name(), vec![seconds, precision], instant_type);
+
+    args[0] = to_local_time(instant, zone);
+    if !has_pattern {
+        args.push(string_literal("yyyy-MM-dd HH:mm:ss"));
+    }
+    *function = Builtin::DateFormat.name().into();
+}
+
+fn apply_zone_to_unix_timestamp(args: &mut Vec<Expr>, zone: &str) {
+    let has_pattern = args.len() > 1;
+    let Some(time) = args.first_mut() else { return };
+
+    match time.ty {
+        DataType::String => {
             // The zone is the third argument, so an empty string stands in for a missing pattern.
-            if args.len() == 1 {
+            if !has_pattern {
                 args.push(string_literal(""));
             }
             args.push(string_literal(zone));
         }
-        (Builtin::UnixTimestamp, Some(DataType::Timestamp(unit))) => {
-            let instant_type = DataType::TimestampLtz(*unit);
-            let local_time = take_expr(&mut args[0]);
-            args[0] = Expr::call(Builtin::ToInstant.name(), vec![local_time, string_literal(zone)], instant_type);
+        DataType::Timestamp(unit) => {
+            let instant_type = DataType::TimestampLtz(unit);
+            *time = Expr::call(Builtin::ToInstant.name(), vec![take_expr(time), string_literal(zone)], instant_type);
         }
         _ => {}
     }

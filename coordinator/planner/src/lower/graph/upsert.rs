@@ -19,8 +19,8 @@ pub struct KeyedOrigin {
     pub path: Vec<NodeId>,
     /// Names of the partitioning keys.
     key_names: Vec<String>,
-    /// Whether the last of the keys by which rows are updated is the row number of a Top-N.
-    has_row_number: bool,
+    /// The index of the key that is the row number of a Top-N, if any.
+    row_number_key: Option<usize>,
     /// One entry for each column of the stream.
     columns: Vec<KeyDependency>,
 }
@@ -47,9 +47,8 @@ impl KeyedOrigin {
     /// Whether the sink's `primary_key` covers all keys by which the query updates rows, except the row number of a
     /// Top-N.
     pub fn is_only_row_number_uncovered(&self, primary_key: &[usize]) -> bool {
-        self.has_row_number
-            && self.list_uncovered_keys(primary_key).len() == 1
-            && !self.is_key_covered(primary_key, self.key_names.len() - 1)
+        let Some(row_number_key) = self.row_number_key else { return false };
+        self.list_uncovered_keys(primary_key).len() == 1 && !self.is_key_covered(primary_key, row_number_key)
     }
 
     fn is_key_covered(&self, primary_key: &[usize], key: usize) -> bool {
@@ -93,7 +92,7 @@ fn trace_keyed_origins(
     port: OutputPort,
     describe_source: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>,
 ) -> Option<Vec<KeyedOrigin>> {
-    let node = &graph.nodes[port.node.0];
+    let node = graph.producer(port);
     if port.output != EdgeOutput::Main {
         return None;
     }
@@ -104,13 +103,11 @@ fn trace_keyed_origins(
             Some(vec![origin_keyed_by_prefix(graph, port.node, window.keys.len())])
         }
         OperatorKind::TopN(top) if top.numbered || top.limit == 1 => {
-            let fields = &graph.nodes[port.node.0].schema.fields;
-            // The output of a numbered Top-N ends with the row number and the row kind.
-            let row_number = top.numbered.then(|| fields.len() - 2);
+            let row_number = top.numbered.then(|| node.row_number_column());
             let keys: Vec<usize> = top.keys.iter().copied().chain(row_number).collect();
             Some(vec![KeyedOrigin {
-                has_row_number: top.numbered,
-                ..origin_keyed_by_columns(port.node, fields, &keys)
+                row_number_key: top.numbered.then_some(top.keys.len()),
+                ..origin_keyed_by_columns(port.node, &node.schema.fields, &keys)
             }])
         }
         OperatorKind::Calc(calc) => {
@@ -159,7 +156,7 @@ fn origin_keyed_by_columns(node: NodeId, fields: &[Field], keys: &[usize]) -> Ke
         .collect();
 
     let key_names = keys.iter().map(|key| fields[*key].name.clone()).collect();
-    KeyedOrigin { path: vec![node], key_names, has_row_number: false, columns }
+    KeyedOrigin { path: vec![node], key_names, row_number_key: None, columns }
 }
 
 /// Describes how a source's rows are keyed by its table's primary key. Key columns that the query does not read have no
@@ -177,7 +174,7 @@ fn origin_keyed_by_primary_key(node: NodeId, source: &Source, primary_key: Vec<S
             used_keys: expr.columns().into_iter().filter_map(|column| key_positions[column]).collect(),
         })
         .collect();
-    KeyedOrigin { path: vec![node], key_names: primary_key, has_row_number: false, columns }
+    KeyedOrigin { path: vec![node], key_names: primary_key, row_number_key: None, columns }
 }
 
 fn propagate_through_calc(mut origin: KeyedOrigin, node: NodeId, calc: &Calc) -> KeyedOrigin {

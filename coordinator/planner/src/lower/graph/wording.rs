@@ -2,13 +2,14 @@
 //! with the new operators by these strings (see [`super::meaning`]). So they leave out whatever may change without
 //! invalidating state, such as column positions and TTLs.
 //!
-//! Expressions are formatted with `$0`, `$1`, … for their operands, which are then replaced by names.
+//! Expressions are formatted with `$0`, `$1`, … for their operands, which are then replaced by names. [`Figures`] is
+//! the operator that prepares time-series aggregates, such as a time-weighted average.
 //!
 //! Checkpoints store the strings, so a different string for the same SQL needs a new
 //! [`ef_proto::state_transfer::MEANING_VERSION`].
 
 use super::columns::as_column_index;
-use super::{OperatorGraph, id};
+use super::{LEFT_INPUT, OperatorGraph, RIGHT_INPUT, id};
 use crate::text::name::strip_options_hint;
 use ef_proto::connector::{KafkaTopics, SourceConnector};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
@@ -34,25 +35,45 @@ pub fn hash_if_too_long(description: String) -> String {
     }
 }
 
-/// Describes an expression over named columns. `with_modules` distinguishes the versions of a user-defined function.
-pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> String {
+/// Whether a description changes when a user-defined function gets a new version of its WebAssembly module.
+#[derive(Clone, Copy)]
+pub enum UdfVersions {
+    Distinguished,
+    Ignored,
+}
+
+impl UdfVersions {
+    /// Over insert-only rows, a new version simply applies to later rows. Over a changelog, its retractions would not
+    /// match the old version's rows.
+    pub fn for_stream(is_changelog: bool) -> UdfVersions {
+        if is_changelog { UdfVersions::Distinguished } else { UdfVersions::Ignored }
+    }
+}
+
+/// Describes an expression over named columns.
+pub fn describe_expr(expr: &Expr, columns: &[String], udf_versions: UdfVersions) -> String {
     // A wider integer has the same value. The planner adds such casts, as for AVG, only while a column is narrow.
     if let ExprKind::Cast { input, .. } = &expr.kind
         && matches!((&input.ty, &expr.ty), (DataType::Int8 | DataType::Int16 | DataType::Int32, DataType::Int64))
     {
-        return describe_expr(input, columns, with_modules);
+        return describe_expr(input, columns, udf_versions);
     }
     // Beside a time-series aggregate, the planner adds `is input row AND …` to each FILTER. Describe only the user's
     // part.
     if let ExprKind::Binary { op: BinaryOp::And, left, right } = &expr.kind
         && as_column_index(left).and_then(|column| columns.get(column)).is_some_and(|name| name == IS_INPUT_ROW)
     {
-        return describe_expr(right, columns, with_modules);
+        return describe_expr(right, columns, udf_versions);
     }
     if let Some(column) = as_column_index(expr) {
         return columns.get(column).cloned().unwrap_or_default();
     }
 
+    describe_operation(expr, columns, udf_versions)
+}
+
+/// Describes an expression that is not a plain column.
+fn describe_operation(expr: &Expr, columns: &[String], udf_versions: UdfVersions) -> String {
     // Each operand is described like a column, because the optimizer may or may not compute it in an earlier step.
     let mut expr = expr.clone();
     let mut operands = Vec::new();
@@ -60,7 +81,7 @@ pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> Str
     for child in expr.children_mut().into_iter().filter(|child| !matches!(child.kind, ExprKind::Literal(_))) {
         // A function's result may depend on the width of an integer, as with HEX.
         let ty = if is_call { format!(" as {}", child.ty) } else { String::new() };
-        operands.push(describe_expr(child, columns, with_modules) + &ty);
+        operands.push(describe_expr(child, columns, udf_versions) + &ty);
         *child = Expr::column(operands.len() - 1, child.ty.clone());
     }
 
@@ -72,7 +93,7 @@ pub fn describe_expr(expr: &Expr, columns: &[String], with_modules: bool) -> Str
         expr.ty = DataType::Int64;
     }
 
-    escape_literals_and_name_modules(&mut expr, with_modules);
+    escape_literals_and_name_modules(&mut expr, udf_versions);
     let text = escape_field_names(&id::format_expr_with_type(&expr));
     hash_if_too_long(id::replace_positions_with_names(&text, |operand| {
         operands.get(operand).map(|name| format!("`{name}`"))
@@ -92,17 +113,17 @@ fn escape_field_names(text: &str) -> String {
 }
 
 /// Keeps `$1` in a string from being read as a column, and makes the digests of modules visible.
-fn escape_literals_and_name_modules(expr: &mut Expr, with_modules: bool) {
+fn escape_literals_and_name_modules(expr: &mut Expr, udf_versions: UdfVersions) {
     match &mut expr.kind {
         ExprKind::Literal(LiteralValue::String(text)) => *text = text.replace('$', "$ "),
-        ExprKind::Call { function, .. } if with_modules => {
+        ExprKind::Call { function, .. } if matches!(udf_versions, UdfVersions::Distinguished) => {
             if let Some((name, digest)) = module::of_reference(function) {
                 *function = format!("{name} in {digest}");
             }
         }
         _ => {}
     }
-    expr.children_mut().into_iter().for_each(|child| escape_literals_and_name_modules(child, with_modules));
+    expr.children_mut().into_iter().for_each(|child| escape_literals_and_name_modules(child, udf_versions));
 }
 
 pub fn split_conjunction(condition: &Expr) -> Vec<&Expr> {
@@ -171,7 +192,7 @@ pub fn name_source_columns(source: &Source, output: &Schema) -> Vec<String> {
             // A constant string may be the local site's name, which differs between sites. Use the column's name
             // instead.
             ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
-            _ => describe_expr(expr, &physical, source.is_changelog()),
+            _ => describe_expr(expr, &physical, UdfVersions::for_stream(source.is_changelog())),
         })
         .collect()
 }
@@ -205,7 +226,8 @@ pub fn describe_row_storing_operator(kind: &OperatorKind, names: &[Vec<String>])
                 interval: None,
             },
         ) => {
-            let keys: Vec<_> = keys.iter().map(|(left, right)| (&names[0][*left], &names[1][*right])).collect();
+            let keys: Vec<_> =
+                keys.iter().map(|(left, right)| (&names[LEFT_INPUT][*left], &names[RIGHT_INPUT][*right])).collect();
             let terms =
                 if is_state_independent_of_condition(join) { BTreeSet::new() } else { describe_condition(join, names) };
             Some(format!("join {kind:?} on {keys:?} nulls {matches_nulls} where {terms:?}"))
@@ -250,10 +272,17 @@ pub fn is_state_independent_of_condition(join: &Join) -> bool {
 /// Describes the terms of a join's condition, apart from the keys, by the `names` of its inputs' columns.
 pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String> {
     // The condition reads the left columns without the row kind, then the right columns.
-    let mut joined_names = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
-    joined_names.extend(names[1].iter().map(|name| format!("right {name}")));
+    let mut joined_names = names[LEFT_INPUT].clone();
+    if join.left_retracting {
+        joined_names.pop();
+    }
+    joined_names.extend(names[RIGHT_INPUT].iter().map(|name| format!("right {name}")));
 
-    join.filter.iter().flat_map(split_conjunction).map(|term| describe_expr(term, &joined_names, true)).collect()
+    join.filter
+        .iter()
+        .flat_map(split_conjunction)
+        .map(|term| describe_expr(term, &joined_names, UdfVersions::Distinguished))
+        .collect()
 }
 
 /// Whether the operator stores no rows, but passes each on at once with further columns: the results of a model that it
@@ -279,9 +308,12 @@ pub fn describe_column_appender(kind: &OperatorKind, names: &[String], input: &S
         _ => Vec::new(),
     };
 
-    // `take` also resets each position in the cloned operator to 0, which keeps positions out of its `identity`.
-    let typed_names: Vec<String> =
-        columns.into_iter().map(std::mem::take).map(|column| format_typed_column(column, names, input)).collect();
+    let mut typed_names = Vec::new();
+    for position in columns {
+        typed_names.push(format_typed_column(*position, names, input));
+        // Erase the position in the cloned operator, so that it does not affect the `identity` string.
+        *position = 0;
+    }
     format!("{} of {typed_names:?}", kind.about().identity())
 }
 
@@ -317,7 +349,7 @@ pub fn hash_settings(graph: &OperatorGraph) -> Vec<u64> {
             OperatorKind::Learn(learn) => format!("{:?}", learn.learner),
             OperatorKind::Change(change) => format!("{change:?}"),
             OperatorKind::TopN(top) => format!("{} {:?}", top.numbered, top.ttl_ms),
-            kind if kind.has_state() => format!("{:?}", [0, 1].map(|input| kind.ttl_ms(input))),
+            kind if kind.has_state() => format!("{:?}", [LEFT_INPUT, RIGHT_INPUT].map(|input| kind.ttl_ms(input))),
             _ => String::new(),
         };
 
