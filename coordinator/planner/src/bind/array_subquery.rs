@@ -107,6 +107,11 @@ impl ArraySubquery<'_> {
         )?;
         *input = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
 
+        self.rewrite_value_over_aggregate_columns(input_width)
+    }
+
+    /// The subquery's value, reading the aggregates from the columns that follow the input's own.
+    fn rewrite_value_over_aggregate_columns(&self, input_width: usize) -> Result<Expr> {
         let value = self.value.clone().unalias().transform(|expr| match expr {
             Expr::Column(column) => Ok(Transformed::yes(ident(aggregate_column_name(
                 input_width + self.aggregate.schema.index_of_column(&column)?,
@@ -119,16 +124,11 @@ impl ArraySubquery<'_> {
     /// Checks the types of the subquery's expressions. Appends the values that they read, and the array, to `columns`.
     fn bind_aggregation(&self, input: &Arc<LogicalPlan>, columns: &mut Vec<Expr>) -> Result<ItemAggregation> {
         let input_width = columns.len();
-        let mut exprs = Vec::new();
-        for expr in self.aggregate.aggr_expr.iter().chain(self.filter) {
-            let bound = expr.clone().transform(|expr| {
-                let Expr::OuterReferenceColumn(_, column) = expr else { return Ok(Transformed::no(expr)) };
-                let name = format!("__ef_outer_{}", columns.len());
-                columns.push(Expr::Column(column).alias(&name));
-                Ok(Transformed::yes(ident(name)))
-            })?;
-            exprs.push(bound.data);
+        let mut calls = Vec::new();
+        for call in &self.aggregate.aggr_expr {
+            calls.push(extract_outer_columns(call, columns)?);
         }
+        let filter = self.filter.map(|filter| extract_outer_columns(filter, columns)).transpose()?;
 
         let outer_count = columns.len() - input_width;
         columns.push(outer_references_to_columns(self.items.array.clone())?.alias(ARRAY));
@@ -142,12 +142,13 @@ impl ArraySubquery<'_> {
             .chain(self.aggregate.input.schema().iter())
             .map(|(table, field)| (table.cloned(), field.clone()))
             .collect();
-        update_item_types(&mut fields[outer_count..], appended_schema.field(outer_count))?;
+        let array_field = appended_schema.field(outer_count);
+        let item_fields = &mut fields[outer_count..];
+        update_item_types(item_fields, array_field)?;
 
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        let mut calls = exprs.into_iter().map(|expr| coerce_and_simplify(expr, &schema)).collect::<Result<Vec<_>>>()?;
-        // The filter was bound together with the calls, as the last expression.
-        let filter = if self.filter.is_some() { calls.pop() } else { None };
+        let calls = calls.into_iter().map(|call| coerce_and_simplify(call, &schema)).collect::<Result<Vec<_>>>()?;
+        let filter = filter.map(|filter| coerce_and_simplify(filter, &schema)).transpose()?;
         Ok(ItemAggregation { outer_columns: outer_count, schema, filter, calls })
     }
 }
@@ -160,6 +161,17 @@ fn schema_after_union_coercion(projection: Projection) -> Result<DFSchemaRef> {
         return Ok(bound);
     }
     Ok(analyze(LogicalPlan::Projection(projection)).map_or(bound, |plan| plan.schema().clone()))
+}
+
+/// Appends a copy of each outer column that `expr` reads to `columns`, and returns `expr` over these copies.
+fn extract_outer_columns(expr: &Expr, columns: &mut Vec<Expr>) -> Result<Expr> {
+    let rewritten = expr.clone().transform(|expr| {
+        let Expr::OuterReferenceColumn(_, column) = expr else { return Ok(Transformed::no(expr)) };
+        let name = format!("__ef_outer_{}", columns.len());
+        columns.push(Expr::Column(column).alias(&name));
+        Ok(Transformed::yes(ident(name)))
+    })?;
+    Ok(rewritten.data)
 }
 
 fn aggregate_column_name(position: usize) -> String {

@@ -71,13 +71,12 @@ pub fn mark_explicit_group_keys(
     let mut counts = map_aggregates(&plan_with_counts()?, read_key_count)?.into_iter();
     let marked = plan.transform_down_with_subqueries(|plan| {
         let LogicalPlan::Aggregate(mut aggregate) = plan else { return Ok(Transformed::no(plan)) };
-        let dummy_position = Location { line: 1, column: 1 };
 
         // The written keys come first. Without a count, all keys are treated as written.
-        let written_key_count = counts.next().flatten().unwrap_or(usize::MAX);
+        let written_key_count = counts.next().flatten().unwrap_or(aggregate.group_expr.len());
         for key in aggregate.group_expr.iter_mut().take(written_key_count) {
             if let Expr::Column(column) = key {
-                column.spans_mut().add_span(Span::new(dummy_position, dummy_position));
+                mark_as_written(column);
             }
         }
         Ok(Transformed::yes(LogicalPlan::Aggregate(aggregate)))
@@ -100,19 +99,27 @@ fn map_aggregates<T>(plan: &LogicalPlan, read: impl Fn(&Aggregate) -> T) -> Resu
 fn has_possibly_implied_keys(aggregate: &Aggregate) -> bool {
     let mut columns = aggregate.group_expr.iter().filter_map(Expr::try_as_col);
     !aggregate.input.schema().functional_dependencies().is_empty()
-        && columns.any(|column| column.relation.is_none() && !has_sql_position(column))
+        && columns.any(|column| column.relation.is_none() && !is_marked_as_written(column))
 }
 
 /// None for an aggregation that is not from a GROUP BY of this query, such as that of a view.
 fn read_key_count(aggregate: &Aggregate) -> Option<usize> {
     aggregate.aggr_expr.iter().find_map(|call| {
         let Expr::AggregateFunction(call) = call else { return None };
-        call.params.args.first()?.as_literal()?.try_as_str()??.strip_prefix(COUNT_PREFIX)?.parse().ok()
+        let argument = call.params.args.first()?.as_literal()?;
+        let text = argument.try_as_str().flatten()?;
+        text.strip_prefix(COUNT_PREFIX)?.parse().ok()
     })
 }
 
-fn has_sql_position(column: &Column) -> bool {
+fn is_marked_as_written(column: &Column) -> bool {
     column.spans().first().is_some()
+}
+
+/// Any position in the SQL serves as the mark.
+fn mark_as_written(column: &mut Column) {
+    let dummy_position = Location { line: 1, column: 1 };
+    column.spans_mut().add_span(Span::new(dummy_position, dummy_position));
 }
 
 /// Removes the keys without a position in the SQL, unless the query reads them.
@@ -146,14 +153,15 @@ fn remove_unread_implied_keys(
     read_columns: &HashSet<Column>,
 ) -> Result<Transformed<LogicalPlan>> {
     let mut required = aggregate.group_expr.clone();
-    required
-        .retain(|key| key.try_as_col().is_none_or(|column| has_sql_position(column) || read_columns.contains(column)));
+    required.retain(|key| {
+        key.try_as_col().is_none_or(|column| is_marked_as_written(column) || read_columns.contains(column))
+    });
 
     // Keys that a rewrite of the SQL has added have no position either, but they do not follow from the others.
     let implied = add_group_by_exprs_from_dependencies(required.clone(), aggregate.input.schema())?;
 
-    let remaining: Vec<Expr> =
-        aggregate.group_expr.iter().filter(|key| required.contains(key) || !implied.contains(key)).cloned().collect();
+    let is_removable = |key: &Expr| implied.contains(key) && !required.contains(key);
+    let remaining: Vec<Expr> = aggregate.group_expr.iter().filter(|key| !is_removable(key)).cloned().collect();
     if remaining.is_empty()
         || remaining.len() == aggregate.group_expr.len()
         || !is_edition_at_least(PlannerEdition::Fourth)

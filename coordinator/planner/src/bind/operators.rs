@@ -25,16 +25,15 @@ impl ExprPlanner for FlinkExpressions {
     /// Decimals get Flink's precision and scale, and a string compared with a number is cast to a number. Incompatible
     /// operands are an error at the column's position.
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        // TIMESTAMPADD with hours or smaller units has been rewritten to a custom operator.
-        let mut adds_time = false;
-        if let BinaryOperator::Custom(name) = &expr.op
-            && (name == ADD_TIME || name == ADD_MILLIS)
-        {
-            if name == ADD_MILLIS {
-                expr.right = precision::mark_millisecond_interval(expr.right);
-            }
+        // TIMESTAMPADD with hours or smaller units arrives as a custom operator, because its result type may differ
+        // from that of `+`.
+        let adds_millis = is_custom_operator(&expr.op, ADD_MILLIS);
+        let adds_time = adds_millis || is_custom_operator(&expr.op, ADD_TIME);
+        if adds_millis {
+            expr.right = precision::mark_millisecond_interval(expr.right);
+        }
+        if adds_time {
             expr.op = BinaryOperator::Plus;
-            adds_time = true;
         }
 
         let (Ok(left_type), Ok(right_type)) = (expr.left.get_type(schema), expr.right.get_type(schema)) else {
@@ -138,6 +137,10 @@ impl ExprPlanner for FlinkExpressions {
 fn is_comparison(op: &BinaryOperator) -> bool {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq)
+}
+
+fn is_custom_operator(op: &BinaryOperator, name: &str) -> bool {
+    matches!(op, BinaryOperator::Custom(custom) if custom == name)
 }
 
 /// If Flink rejects the operator for these types, returns a hint on what it accepts.

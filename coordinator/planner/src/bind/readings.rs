@@ -15,6 +15,10 @@ use datafusion_common::Column;
 use datafusion_expr::LogicalPlan;
 use ef_proto::plan::{OperatorKind, Resample, SILENT_STEPS_MAX, SetEventTime};
 use ef_proto::schema::{DataType, Field};
+use std::ops::RangeFrom;
+
+/// The position of the time column among the arguments of both functions.
+const TIME_ARGUMENT: usize = 0;
 
 /// The `RESAMPLE` table function as an operator. Its arguments are the time column, the keys, and the linearly
 /// interpolated columns.
@@ -31,12 +35,13 @@ impl TableOperator for ResampleTableFunction {
     }
 
     fn event_time_argument(&self) -> Option<usize> {
-        Some(0)
+        Some(TIME_ARGUMENT)
     }
 
     fn may_set_column_to_null(&self, arg: Option<usize>) -> bool {
-        // Only the time (argument 0) and the keys that follow it keep their values beyond `max_age`.
-        arg.is_none_or(|arg| arg > self.key_count)
+        // Only the time and the keys keep their values beyond `max_age`.
+        let is_time_or_key = arg.is_some_and(|arg| arg <= TIME_ARGUMENT + self.key_count);
+        !is_time_or_key
     }
 
     fn added_columns(&self) -> &[Field] {
@@ -44,9 +49,9 @@ impl TableOperator for ResampleTableFunction {
     }
 
     fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
-        let (keys, linear) = args[1..].split_at(self.key_count);
+        let (keys, linear) = args[TIME_ARGUMENT + 1..].split_at(self.key_count);
         OperatorKind::Resample(Resample {
-            time: args[0],
+            time: args[TIME_ARGUMENT],
             keys: keys.into(),
             linear: linear.into(),
             ..self.resample.clone()
@@ -60,11 +65,11 @@ impl TableOperator for SetEventTime {
     }
 
     fn event_time_argument(&self) -> Option<usize> {
-        Some(0)
+        Some(TIME_ARGUMENT)
     }
 
     fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
-        OperatorKind::SetEventTime(SetEventTime { column: args[0], delay_ms: self.delay_ms })
+        OperatorKind::SetEventTime(SetEventTime { column: args[TIME_ARGUMENT], delay_ms: self.delay_ms })
     }
 }
 
@@ -108,8 +113,8 @@ fn bind_resample_columns(call: &TableCall, input: &LogicalPlan, time: Column) ->
 }
 
 fn read_resample_intervals(call: &TableCall, zone: Option<String>) -> Result<Resample, PlannerError> {
-    let step_ms = interval_argument_ms(call, "STEP", 1)?.unwrap_or(1);
-    let max_age_ms = interval_argument_ms(call, "MAX_AGE", 0)?;
+    let step_ms = interval_argument_ms(call, "STEP", 1..)?.unwrap_or(1);
+    let max_age_ms = interval_argument_ms(call, "MAX_AGE", 0..)?;
     let interpolates = !descriptor_columns(call, "LINEAR").is_empty();
     if interpolates && max_age_ms.is_none() {
         let hint =
@@ -119,7 +124,8 @@ fn read_resample_intervals(call: &TableCall, zone: Option<String>) -> Result<Res
 
     // By default, a key without new rows is repeated for `SILENT_STEPS_MAX` steps, but at least for `max_age`.
     let default_forget_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));
-    let forget_ms = interval_argument_ms(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(default_forget_ms);
+    let min_forget_ms = max_age_ms.unwrap_or(1);
+    let forget_ms = interval_argument_ms(call, "FORGET_AFTER", min_forget_ms..)?.unwrap_or(default_forget_ms);
     Ok(Resample { keys: vec![], time: 0, step_ms, zone, max_age_ms, forget_ms, linear: vec![] })
 }
 
@@ -134,13 +140,18 @@ pub fn plan_set_event_time(call: &TableCall, input: LogicalPlan) -> Result<Logic
     build_operator_node(
         call,
         input,
-        SetEventTime { column: 0, delay_ms: interval_argument_ms(call, "DELAY", 0)?.unwrap_or(0) },
+        SetEventTime { column: 0, delay_ms: interval_argument_ms(call, "DELAY", 0..)?.unwrap_or(0) },
         vec![time],
     )
 }
 
-/// The value of an INTERVAL parameter in milliseconds, if it is given. Fails if it is less than `min_ms`.
-fn interval_argument_ms(call: &TableCall, parameter: &str, min_ms: i64) -> Result<Option<i64>, PlannerError> {
+/// The value of an INTERVAL parameter in milliseconds, if it is given. Fails if it is outside `accepted_ms`.
+fn interval_argument_ms(
+    call: &TableCall,
+    parameter: &str,
+    accepted_ms: RangeFrom<i64>,
+) -> Result<Option<i64>, PlannerError> {
+    let min_ms = accepted_ms.start;
     let Some(arg) = call.args.iter().find(|arg| arg.parameter == parameter) else { return Ok(None) };
     match arg.value {
         ArgumentValue::Number(millis) if millis >= min_ms => Ok(Some(millis)),

@@ -55,14 +55,20 @@ struct CrossingsTableFunction {
     direction: Field,
 }
 
+impl CrossingsTableFunction {
+    const TIME_ARGUMENT: usize = 0;
+    const X_ARGUMENT: usize = 1;
+    const Y_ARGUMENT: usize = 2;
+    const FIRST_KEY_ARGUMENT: usize = 3;
+}
+
 impl TableOperator for CrossingsTableFunction {
     fn function_name(&self) -> &'static str {
         "CROSSINGS"
     }
 
     fn arg_type(&self, arg: usize) -> Option<&DataType> {
-        // Arguments 1 and 2 are the position's x and y.
-        matches!(arg, 1 | 2).then_some(&DataType::Float64)
+        matches!(arg, Self::X_ARGUMENT | Self::Y_ARGUMENT).then_some(&DataType::Float64)
     }
 
     fn added_columns(&self) -> &[Field] {
@@ -72,11 +78,11 @@ impl TableOperator for CrossingsTableFunction {
     fn build_operator(&self, args: Vec<usize>, _ttl_ms: Option<u64>) -> OperatorKind {
         let CrossingsTableFunction { margin, keep_ms, .. } = *self;
         OperatorKind::Crossings(Crossings {
-            time: args[0],
-            x: args[1],
-            y: args[2],
+            time: args[Self::TIME_ARGUMENT],
+            x: args[Self::X_ARGUMENT],
+            y: args[Self::Y_ARGUMENT],
             // The line column is the last of the keys.
-            keys: args[3..].into(),
+            keys: args[Self::FIRST_KEY_ARGUMENT..].into(),
             margin,
             keep_ms,
         })
@@ -140,17 +146,22 @@ pub fn plan_line_crossings_call(call: &TableCall, input: LogicalPlan) -> Result<
 
     // The operator reads the line from a column, so a literal is validated and then passed in a temporary one.
     CountingLine::parse(text).map_err(|problem| PlannerError::new(format!("CROSSINGS: {problem}"), line.span))?;
-    let input_with_line = set_or_drop_line_column(call, input, Some(text))?;
+    let mut input_columns = columns_except_line(&input);
+    input_columns.push(lit(text.as_str()).alias(LINE));
+    let input_with_line = project_columns(call, input, input_columns)?;
     args.push(Column::new_unqualified(LINE));
     let crossings = build_operator_node(call, input_with_line, operator, args)?;
-    set_or_drop_line_column(call, crossings, None)
+    let output_columns = columns_except_line(&crossings);
+    project_columns(call, crossings, output_columns)
 }
 
-fn set_or_drop_line_column(call: &TableCall, plan: LogicalPlan, line: Option<&str>) -> Result<LogicalPlan> {
-    let other_columns = plan.schema().columns().into_iter().filter(|column| column.name != LINE).map(Expr::Column);
-    let line_column = line.map(|line| lit(line).alias(LINE));
+fn columns_except_line(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().columns().into_iter().filter(|column| column.name != LINE).map(Expr::Column).collect()
+}
+
+fn project_columns(call: &TableCall, plan: LogicalPlan, columns: Vec<Expr>) -> Result<LogicalPlan> {
     LogicalPlanBuilder::from(plan)
-        .project(other_columns.chain(line_column))
+        .project(columns)
         .and_then(LogicalPlanBuilder::build)
         .map_err(|error| convert_datafusion_error(error, call.span))
 }

@@ -7,6 +7,10 @@ use arrow_schema::DataType as Arrow;
 use datafusion_common::DataFusionError;
 use datafusion_expr::type_coercion::binary::type_union_resolution;
 use datafusion_expr::{Signature, Volatility};
+use ef_proto::function::kinds::{
+    DIGITS as NUMBER_AS_STRING, SHARES as DOUBLE_OR_DOUBLE_ARRAY, TEXTS as STRING_ARRAY,
+    WAVEFORM as FLOATING_POINT_ARRAY, WORDS as SCALAR_AS_STRING,
+};
 use ef_proto::function::marks::VOLATILE;
 use ef_proto::function::{Builtin, decimal, kinds};
 use ef_proto::schema::DataType;
@@ -22,22 +26,26 @@ pub struct BuiltinUdf {
 /// `parameter_kind` requires arguments of one type (`SAME`), or arrays or maps of one type (`SAME_ARRAYS`,
 /// `SAME_MAPS`). The keys of maps count as their items.
 fn common_supertype(parameter_kind: u32, args: &[DataType]) -> Option<DataType> {
+    let unifies_whole_types = parameter_kind & kinds::SAME != 0;
+    let unifies_arrays = parameter_kind & kinds::SAME_ARRAYS != 0;
+    let unifies_maps = parameter_kind & kinds::SAME_MAPS != 0;
+
     let mut item_types = Vec::new();
     let mut map_value_types = Vec::new();
     for arg in args {
         match arg {
-            DataType::Array(item) if parameter_kind & kinds::SAME_ARRAYS != 0 => item_types.push(item.to_arrow()),
-            DataType::Map(key, value) if parameter_kind & kinds::SAME_MAPS != 0 => {
+            DataType::Array(item) if unifies_arrays => item_types.push(item.to_arrow()),
+            DataType::Map(key, value) if unifies_maps => {
                 item_types.push(key.to_arrow());
                 map_value_types.push(value.to_arrow());
             }
-            whole_type if parameter_kind & kinds::SAME != 0 => item_types.push(whole_type.to_arrow()),
+            whole_type if unifies_whole_types => item_types.push(whole_type.to_arrow()),
             _ => return None,
         }
     }
 
     Some(match unify_types(&item_types)? {
-        whole_type if parameter_kind & kinds::SAME != 0 => *whole_type,
+        whole_type if unifies_whole_types => *whole_type,
         item if map_value_types.is_empty() => DataType::Array(item),
         key => DataType::Map(key, unify_types(&map_value_types)?),
     })
@@ -61,7 +69,8 @@ impl BuiltinUdf {
         // The planner itself adds a first argument to these ML metric functions: the metric's name. The user did not
         // write it, so omit it from the error message.
         let is_metric = matches!(self.builtin, Builtin::MlLoss | Builtin::MlCell);
-        let found: Vec<String> = args.iter().skip(is_metric.into()).map(DataType::to_string).collect();
+        let hidden_argument_count = usize::from(is_metric);
+        let found: Vec<String> = args.iter().skip(hidden_argument_count).map(DataType::to_string).collect();
         let name = if is_metric { "a metric of a model".into() } else { self.builtin.shown() };
         DataFusionError::Plan(format!("{name} takes {accepted}, found ({})", found.join(", ")))
     }
@@ -99,19 +108,18 @@ impl BuiltinUdf {
     fn coerce_argument_type(&self, index: usize, ty: &DataType, has_decimal: bool) -> DataType {
         let has_kind = |kinds| self.parameter_has_kind(index, kinds);
         match ty {
-            // Parameters that take strings: `WORDS` converts any scalar, and `DIGITS` only numbers.
-            _ if has_kind(kinds::WORDS) && *ty != DataType::Null && !ty.is_nested() => DataType::String,
-            _ if has_kind(kinds::DIGITS) && ty.is_numeric() => DataType::String,
-            DataType::Array(_) if has_kind(kinds::TEXTS) => DataType::Array(Box::new(DataType::String)),
-            // `SHARES` takes a DOUBLE or an array of them, such as the fractions of PERCENTILE.
-            DataType::Array(item) if has_kind(kinds::SHARES) && item.is_numeric() => {
+            _ if has_kind(SCALAR_AS_STRING) && *ty != DataType::Null && !ty.is_nested() => DataType::String,
+            _ if has_kind(NUMBER_AS_STRING) && ty.is_numeric() => DataType::String,
+            DataType::Array(_) if has_kind(STRING_ARRAY) => DataType::Array(Box::new(DataType::String)),
+            DataType::Array(item) if has_kind(DOUBLE_OR_DOUBLE_ARRAY) && item.is_numeric() => {
                 DataType::Array(Box::new(DataType::Float64))
             }
-            // `WAVEFORM` takes an array of FLOAT or DOUBLE samples.
-            DataType::Array(item) if has_kind(kinds::WAVEFORM) && item.is_numeric() && **item != DataType::Float32 => {
+            DataType::Array(item)
+                if has_kind(FLOATING_POINT_ARRAY) && item.is_numeric() && **item != DataType::Float32 =>
+            {
                 DataType::Array(Box::new(DataType::Float64))
             }
-            _ if has_kind(kinds::SHARES | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
+            _ if has_kind(DOUBLE_OR_DOUBLE_ARRAY | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
             // Beside a decimal, an `EXACT` integer becomes a decimal with as many digits as its type holds.
             _ => match decimal::digits(ty) {
                 Some((precision, scale)) if has_decimal && has_kind(kinds::EXACT) => {

@@ -2,7 +2,7 @@
 
 use super::time_series::TIME_SERIES_UDAF;
 use ef_proto::function::Builtin;
-use ef_proto::function::marks::LATER;
+use ef_proto::function::marks::LATER as ADDED_IN_LATER_RELEASE;
 use ef_proto::plan::{AggregateFunction, TimeSeriesFunction};
 use std::collections::BTreeSet;
 
@@ -116,13 +116,13 @@ pub fn is_aggregate(name: &str) -> bool {
 }
 
 /// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins added
-/// in later releases, so that existing jobs keep working: those with the flag `LATER`, all time-series aggregates, and
+/// in later releases, so that existing jobs keep working: those flagged as such, all time-series aggregates, and
 /// all composed aggregates except LISTAGG.
 pub fn can_be_shadowed_by_udf(name: &str) -> bool {
-    Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
-        || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))
+    Builtin::by_sql(name).is_some_and(|function| function.is(ADDED_IN_LATER_RELEASE))
+        || AggregateFunction::by_sql(name).is_some_and(|function| function.is(ADDED_IN_LATER_RELEASE))
         || TimeSeriesFunction::by_sql(name).is_some()
-        || COMPOSED_AGGREGATES.contains(&name) && name != "LISTAGG"
+        || (COMPOSED_AGGREGATES.contains(&name) && name != "LISTAGG")
 }
 
 /// All callable function names, for "did you mean" suggestions.

@@ -66,11 +66,12 @@ fn object_result_fields(udf: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Vec<
         _ => Vec::new(),
     };
 
-    for pair in 0..args.arg_fields.len().saturating_sub(1) / 2 {
-        let Some(ScalarValue::Utf8(Some(name))) = args.scalar_arguments[2 * pair + 1] else {
+    for value_index in (2..args.arg_fields.len()).step_by(2) {
+        let name_index = value_index - 1;
+        let Some(ScalarValue::Utf8(Some(name))) = args.scalar_arguments[name_index] else {
             return reject_arguments(udf, args, "field names as string literals, such as 'x'");
         };
-        let new_field = Field::new(name, args.arg_fields[2 * pair + 2].data_type().clone(), true);
+        let new_field = Field::new(name, args.arg_fields[value_index].data_type().clone(), true);
         let existing = fields.iter_mut().find(|field| field.name() == name);
 
         match (udf.builtin, existing) {
@@ -115,7 +116,7 @@ pub fn simplify_builtin_call(
 ) -> Result<ExprSimplifyResult> {
     match (udf.builtin, args.as_slice()) {
         (Builtin::TypeOf, [value, ..]) => {
-            let field = value.to_field(context.schema().as_ref())?.1;
+            let (_, field) = value.to_field(context.schema().as_ref())?;
             let not_null = if field.is_nullable() || *field.data_type() == Arrow::Null { "" } else { " NOT NULL" };
             let ty = match field.metadata().get(FLINK_TYPE) {
                 Some(ty) => ty.clone(),
@@ -129,20 +130,32 @@ pub fn simplify_builtin_call(
             Ok(ExprSimplifyResult::Simplified(args.remove(0)))
         }
         (Builtin::JsonObject | Builtin::JsonArray, [Expr::Literal(ScalarValue::Utf8(Some(mode)), _), values @ ..])
-            if !mode.contains(' ') =>
+            if !has_json_signs(mode) =>
         {
-            // Append one sign per value to the ON NULL mode: `+` if the value is already JSON, as in 'NULL +-'. A mode
-            // with a space already has its signs. In JSON_OBJECT, keys and values alternate, so skip the keys.
-            let step = if udf.builtin == Builtin::JsonObject { 2 } else { 1 };
-            let values = values.iter().skip(step - 1).step_by(step);
-            let signs = values
-                .map(|value| Ok(if is_json_text(value, context)? { '+' } else { '-' }))
-                .collect::<Result<String>>()?;
-            args[0] = lit(format!("{mode} {signs}"));
+            let mode_with_signs = append_json_signs(mode, udf.builtin, values, context)?;
+            args[0] = lit(mode_with_signs);
             Ok(ExprSimplifyResult::Simplified(ScalarUDF::from(BuiltinUdf::new(udf.builtin)).call(args)))
         }
         _ => Ok(ExprSimplifyResult::Original(args)),
     }
+}
+
+/// The first argument of JSON_OBJECT and JSON_ARRAY is their ON NULL mode. This appends one sign per value to it, as in
+/// 'NULL +-'. The worker embeds a value with `+` unchanged, because it is already JSON, and encodes one with `-`.
+fn append_json_signs(mode: &str, function: Builtin, operands: &[Expr], context: &SimplifyContext) -> Result<String> {
+    let mut signs = String::new();
+    for (index, operand) in operands.iter().enumerate() {
+        let is_object_key = function == Builtin::JsonObject && index % 2 == 0;
+        if !is_object_key {
+            signs.push(if is_json_text(operand, context)? { '+' } else { '-' });
+        }
+    }
+    Ok(format!("{mode} {signs}"))
+}
+
+/// Whether an earlier pass of the optimizer has applied [`append_json_signs`].
+fn has_json_signs(mode: &str) -> bool {
+    mode.contains(' ')
 }
 
 fn is_json_text(value: &Expr, context: &SimplifyContext) -> Result<bool> {

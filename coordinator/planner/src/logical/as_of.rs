@@ -9,12 +9,16 @@ use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Extension, Join, LogicalPlan, Operator};
 use std::sync::Arc;
 
-/// Builds a temporal join node as of the event time `left_time`. If `left_time` is None, the node joins the newest row
-/// for each value of `primary_key`.
+/// The version of the right table's rows that a query asks for.
+pub enum RequestedVersion {
+    AtEventTime { left_time: Column },
+    Newest { primary_key: Vec<Column> },
+}
+
+/// Builds the node that replaces `join`. `conditions` replace the join's own filter.
 pub fn build_temporal_join(
     join: Join,
-    left_time: Option<Column>,
-    primary_key: Vec<Column>,
+    requested: RequestedVersion,
     conditions: Vec<Expr>,
     span: SqlSpan,
 ) -> Result<LogicalPlan> {
@@ -25,14 +29,14 @@ pub fn build_temporal_join(
     };
     let right_time = (0..join.right.schema().fields().len())
         .find(|index| column_time_attribute(&join.right, *index) == Ok(TimeAttributeKind::Event));
-    let joins_newest_row = left_time.is_none();
+    let joins_newest_row = matches!(requested, RequestedVersion::Newest { .. });
 
-    let versions = match (left_time, right_time) {
-        (None, _) => TemporalVersion::Newest(primary_key),
-        (Some(left), Some(right)) => {
-            TemporalVersion::ByTime(left, Column::from(join.right.schema().qualified_field(right)))
+    let versions = match (requested, right_time) {
+        (RequestedVersion::Newest { primary_key }, _) => TemporalVersion::Newest(primary_key),
+        (RequestedVersion::AtEventTime { left_time }, Some(right)) => {
+            TemporalVersion::ByTime(left_time, Column::from(join.right.schema().qualified_field(right)))
         }
-        (Some(_), None) => {
+        (RequestedVersion::AtEventTime { .. }, None) => {
             return reject_join(
                 span,
                 "FOR SYSTEM_TIME AS OF a table whose rows have no event time is not supported".into(),

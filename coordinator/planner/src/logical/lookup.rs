@@ -7,7 +7,7 @@
 //! If `t` is in an external server, the result is a lookup join: an ordinary join whose right side scans a
 //! [`LookupSource`]. Otherwise it is a temporal join, which keeps the rows of `t` in state.
 
-use super::as_of;
+use super::as_of::{self, RequestedVersion};
 use super::catalog::{CatalogTable, scanned_table};
 use super::time::{TimeAttributeKind, column_time_attribute};
 use crate::text::build;
@@ -65,10 +65,11 @@ pub fn add_as_of_marker(condition: ast::Expr, time: ast::Expr, time_span: SqlSpa
 /// Looks up the FOR SYSTEM_TIME AS OF marker function by the name that [`add_as_of_marker`] generated.
 pub fn find_as_of_marker_udf(name: &str) -> Option<Arc<ScalarUDF>> {
     let numbers: Vec<u64> = name.strip_prefix(PREFIX)?.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
-    let span = decode_span(numbers.get(..4)?)?;
-    let table = decode_span(numbers.get(4..)?)?;
+    let (time_numbers, table_numbers) = numbers.split_at(numbers.len() / 2);
+    let span = decode_span(time_numbers)?;
+    let table_span = decode_span(table_numbers)?;
     let signature = Signature::any(1, Volatility::Volatile);
-    Some(Arc::new(ScalarUDF::from(AsOfMarker { span, table, name: name.into(), signature })))
+    Some(Arc::new(ScalarUDF::from(AsOfMarker { span, table_span, name: name.into(), signature })))
 }
 
 fn encode_span(span: SqlSpan) -> String {
@@ -99,8 +100,8 @@ fn resolve_as_of_markers(join: Join) -> Result<Transformed<LogicalPlan>> {
     }
 
     if !is_lookup_table_scan(&join.right) {
-        let VersionColumns { event_time, key, span } = choose_version_columns(&join, &markers[0])?;
-        return as_of::build_temporal_join(join, event_time, key, conditions, span).map(Transformed::yes);
+        let (version, span) = choose_row_version(&join, &markers[0])?;
+        return as_of::build_temporal_join(join, version, conditions, span).map(Transformed::yes);
     }
 
     for marker in &markers {
@@ -124,24 +125,16 @@ fn is_lookup_table_scan(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The columns by which a temporal join selects the version of a row.
-struct VersionColumns {
-    /// The left side's event time. If there is none, the newest row of each `key` is joined.
-    event_time: Option<Column>,
-    key: Vec<Column>,
-    span: SqlSpan,
-}
-
 /// Decides whether a temporal join reads versions by event time, or the newest row of each key.
-fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, PlannerError> {
-    let Some((Expr::Column(column), &AsOfMarker { span, table: table_span, .. })) = as_marker_call(marker) else {
+fn choose_row_version(join: &Join, marker: &Expr) -> Result<(RequestedVersion, SqlSpan), PlannerError> {
+    let Some((Expr::Column(column), &AsOfMarker { span, table_span, .. })) = as_marker_call(marker) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN));
     };
 
     let index = join.left.schema().maybe_index_of_column(column);
     let time_kind = index.map(|index| column_time_attribute(&join.left, index));
     if let Some(Ok(TimeAttributeKind::Event)) = time_kind {
-        return Ok(VersionColumns { event_time: Some(column.clone()), key: vec![], span });
+        return Ok((RequestedVersion::AtEventTime { left_time: column.clone() }, span));
     }
 
     // Without event time, the newest row of each key is joined. That needs processing time and a unique key of the
@@ -152,7 +145,7 @@ fn choose_version_columns(join: &Join, marker: &Expr) -> Result<VersionColumns, 
     };
     let key = unique_key_columns(&join.right, table);
     if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (time_kind, key) {
-        return Ok(VersionColumns { event_time: None, key, span });
+        return Ok((RequestedVersion::Newest { primary_key: key }, span));
     }
 
     Err(cannot_be_looked_up_error(table, table_span))
@@ -271,7 +264,7 @@ fn check_lookup_uses_processing_time(join: &Join, marker: &Expr) -> Result<(), P
 struct AsOfMarker {
     span: SqlSpan,
     /// The position of the table in the SQL.
-    table: SqlSpan,
+    table_span: SqlSpan,
     name: String,
     signature: Signature,
 }

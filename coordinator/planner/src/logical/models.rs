@@ -1,7 +1,7 @@
 //! Machine learning models declared by `CREATE MODEL`, and the `ML_` table functions that run as one operator.
 //!
 //! A model is a fixed file, or an entry of the model registry, whose version may change while the job runs. To score a
-//! row means to compute the model's prediction for it.
+//! row means to compute the model's prediction for it. A rollout tries a new version on a share of the rows.
 //!
 //! Each table function holds a template of its operator. Column positions are known only after optimization, so
 //! `build_operator` receives them as one flat list, `args`, and distributes them to the template's fields.
@@ -9,6 +9,9 @@
 use super::nodes::TableOperator;
 use ef_proto::plan::{Bins, Change, Learn, LearnerConfig, ModelSpec, OperatorKind, Predict, PublishPolicy, Score};
 use ef_proto::schema::{DataType, Field};
+
+/// The entry in [`Score::metadata`] of an OUTPUT column that the model itself computes.
+pub const NO_METADATA_KEY: &str = "";
 
 /// A model declared by `CREATE MODEL`.
 #[derive(Clone, Debug)]
@@ -120,12 +123,14 @@ impl TableOperator for LearnTableFunction {
     }
 
     fn build_operator(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
-        let mut keys = args.split_off(self.learn.model.inputs.len());
+        let mut remaining = args.split_off(self.learn.model.inputs.len());
         // The template has `Some` for each optional column of the call. These columns precede the keys, in this order.
-        let label = self.learn.label.map(|_| keys.remove(0));
-        let time = self.learn.time.map(|_| keys.remove(0));
-        let reset = self.learn.reset.map(|_| keys.remove(0));
-        let site = self.learn.site.map(|_| keys.remove(0));
+        let mut take_next_if = |is_present: bool| is_present.then(|| remaining.remove(0));
+        let label = take_next_if(self.learn.label.is_some());
+        let time = take_next_if(self.learn.time.is_some());
+        let reset = take_next_if(self.learn.reset.is_some());
+        let site = take_next_if(self.learn.site.is_some());
+        let keys = remaining;
 
         // Without PARTITION BY keys the operator has a single state for all rows, which must not expire, so the state
         // TTL does not apply.
@@ -136,8 +141,7 @@ impl TableOperator for LearnTableFunction {
     fn build_federated_scoring_operator(&self, args: &[usize]) -> Option<Score> {
         let reference = self.learn.federation.as_ref()?.reference.clone();
         let model = self.learn.model.clone();
-        // An empty METADATA key means that the model itself computes the output column.
-        let metadata = vec![String::new(); model.outputs.len()];
+        let metadata = vec![NO_METADATA_KEY.to_owned(); model.outputs.len()];
         let args = args[..model.inputs.len()].to_vec();
         Some(Score { reference, model, metadata, split_keys: args.clone(), args, slow_ms: self.slow_ms })
     }

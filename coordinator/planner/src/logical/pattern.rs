@@ -28,6 +28,7 @@ pub enum PatternNavigation {
 pub struct LogicalPattern {
     pub variables: Vec<LogicalPatternVariable>,
     /// One column per pattern item (a value read from the matched rows, such as `LAST(a.v)`).
+    #[deprecated(note = "RENAME items item_schema")]
     pub items: DFSchemaRef,
     /// The MEASURES, as expressions over the values read from the matched rows.
     pub measures: Vec<Expr>,
@@ -41,7 +42,9 @@ pub struct LogicalPattern {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct LogicalPatternVariable {
     /// The minimum and maximum number of rows that the variable matches.
+    #[deprecated(note = "RENAME least min_rows")]
     pub least: u32,
+    #[deprecated(note = "RENAME most max_rows")]
     pub most: Option<u32>,
     pub greedy: bool,
     pub condition: Option<Expr>,
@@ -52,6 +55,7 @@ pub struct LogicalPatternVariable {
 pub struct ReadItem {
     /// The index of the pattern variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
+    #[deprecated(note = "RENAME read navigation")]
     pub read: PatternNavigation,
     /// The column that is read. None for COUNT(*).
     pub column: Option<Column>,

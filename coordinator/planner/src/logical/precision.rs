@@ -20,7 +20,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, Result, ScalarValue};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
-use datafusion_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use datafusion_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Union, lit};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
@@ -34,12 +34,12 @@ struct Precision {
     /// Whether lowering finds the same number by itself.
     is_known_to_lowering: bool,
     /// Whether added milliseconds or a UNION have increased the number, so that lowering might print too few digits.
-    is_raised: bool,
+    may_lose_digits: bool,
 }
 
 impl Precision {
     const fn from_digits(digits: usize) -> Precision {
-        Precision { digits, is_known_to_lowering: false, is_raised: false }
+        Precision { digits, is_known_to_lowering: false, may_lose_digits: false }
     }
 }
 
@@ -56,14 +56,14 @@ pub fn mark_millisecond_interval(interval: Expr) -> Expr {
     }
 }
 
-/// Whether an interval may come from `TIMESTAMPADD(MILLISECOND, …)`. If `is_folded`, constant folding has removed the
-/// cast of [`mark_millisecond_interval`], so any literal with a fraction of a second counts.
-fn is_millisecond_interval(interval: &Expr, is_folded: bool) -> bool {
+/// Whether an interval may come from `TIMESTAMPADD(MILLISECOND, …)`. Constant folding removes the
+/// cast of [`mark_millisecond_interval`], so after it any literal with a fraction of a second counts.
+fn is_millisecond_interval(interval: &Expr, are_constants_folded: bool) -> bool {
     match interval {
         Expr::Cast(marked) => interval_literal_nanos(&marked.expr).is_some(),
         // An amount that is not a literal is multiplied by one millisecond.
         Expr::ScalarFunction(product) => product.args.first().and_then(interval_literal_nanos) == Some(1_000_000),
-        _ => is_folded && interval_literal_nanos(interval).is_some_and(|nanos| nanos % 1_000_000_000 != 0),
+        _ => are_constants_folded && interval_literal_nanos(interval).is_some_and(|nanos| nanos % 1_000_000_000 != 0),
     }
 }
 
@@ -121,26 +121,28 @@ impl CastCorrection {
             _ => return None,
         };
 
-        let precision = PrecisionTracer { steps: 0, is_folded: false }.expr_precision(timestamp, node)?;
+        let precision = PrecisionTracer { steps: 0, are_constants_folded: false }.expr_precision(timestamp, node)?;
         let needs_truncation = precision.digits < stored_digits && !precision.is_known_to_lowering;
-        let is_needed = (needs_truncation || precision.is_raised) && is_edition_at_least(PlannerEdition::Third);
+        let is_needed = (needs_truncation || precision.may_lose_digits) && is_edition_at_least(PlannerEdition::Third);
         is_needed.then_some(CastCorrection { precision, needs_truncation, timestamp_type })
     }
 
     fn apply_to_cast(&self, mut cast: Expr) -> Result<Expr> {
-        if self.precision.is_raised
+        if self.precision.may_lose_digits
             && let Expr::ScalarFunction(call) = &mut cast
         {
             // Wrap the timestamp in a cast to its own type. Lowering does not look inside it, and so prints all digits.
-            call.args[0] =
-                opaque::build_opaque_cast(call.args[0].clone(), from_arrow_type(&self.timestamp_type)?, false)?;
+            let timestamp = &mut call.args[0];
+            let is_try_cast = false;
+            *timestamp =
+                opaque::build_opaque_cast(timestamp.clone(), from_arrow_type(&self.timestamp_type)?, is_try_cast)?;
         }
         if !self.needs_truncation {
             return Ok(cast);
         }
 
-        // `2025-12-31 00:00:00` has 19 characters. A period and the fraction may follow.
-        let length = if self.precision.digits == 0 { 19 } else { 20 + self.precision.digits as i32 };
+        let fraction_length = if self.precision.digits == 0 { 0 } else { ".".len() + self.precision.digits };
+        let length = ("2025-12-31 00:00:00".len() + fraction_length) as i32;
         Ok(call_builtin(Builtin::Substring, vec![cast, lit(1), lit(length)]))
     }
 }
@@ -157,7 +159,7 @@ fn string_cast_operand(expr: &Expr) -> Option<&Expr> {
 struct PrecisionTracer {
     steps: usize,
     /// Whether the traced expression belongs to a computed column, whose constants have been folded.
-    is_folded: bool,
+    are_constants_folded: bool,
 }
 
 impl PrecisionTracer {
@@ -184,8 +186,9 @@ impl PrecisionTracer {
                 let time = self
                     .expr_precision(&arithmetic.left, node)
                     .or_else(|| self.expr_precision(&arithmetic.right, node))?;
-                let is_raised = time.digits < 3 && is_millisecond_interval(&arithmetic.right, self.is_folded);
-                Some(if is_raised { Precision { is_raised, ..Precision::from_digits(3) } } else { time })
+                let may_lose_digits =
+                    time.digits < 3 && is_millisecond_interval(&arithmetic.right, self.are_constants_folded);
+                Some(if may_lose_digits { Precision { may_lose_digits, ..Precision::from_digits(3) } } else { time })
             }
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
@@ -247,26 +250,15 @@ impl PrecisionTracer {
                 self.greatest_value_precision(values.values.iter().filter_map(|row| row.get(index)), plan)
             }
             LogicalPlan::SubqueryAlias(alias) => self.output_column_precision(&alias.input, index),
-            LogicalPlan::Union(union) => {
-                let greatest =
-                    greatest_precision(union.inputs.iter().map(|input| self.output_column_precision(input, index)));
-                // Lowering takes the column for a TIMESTAMP(0) as soon as one input is.
-                let whole_second_inputs =
-                    union.inputs.iter().filter(|input| is_whole_seconds_column(input, index)).count();
-                let has_mixed_inputs = (1..union.inputs.len()).contains(&whole_second_inputs);
-                if has_mixed_inputs && greatest.is_none_or(|greatest| greatest.digits > 0) {
-                    return Some(Precision { is_raised: true, ..greatest.unwrap_or(Precision::from_digits(9)) });
-                }
-                greatest
-            }
+            LogicalPlan::Union(union) => self.union_column_precision(union, index),
             LogicalPlan::TableScan(_) => {
                 let declared = scanned_table(plan)?.find_column(&column.name)?;
                 match (declared.length_constraint, &declared.kind) {
                     (LengthConstraint::Digits(digits), _) => Some(Precision::from_digits(digits.into())),
                     (_, ColumnKind::Computed { expr, .. }) => {
-                        let was_folded = std::mem::replace(&mut self.is_folded, true);
+                        let was_folded = std::mem::replace(&mut self.are_constants_folded, true);
                         let precision = self.expr_precision(expr, plan);
-                        self.is_folded = was_folded;
+                        self.are_constants_folded = was_folded;
                         precision
                     }
                     _ => None,
@@ -277,6 +269,20 @@ impl PrecisionTracer {
             LogicalPlan::Extension(_) => self.input_column_precision(&Column::new_unqualified(column.name), plan),
             _ => self.input_column_precision(&column, plan),
         }
+    }
+
+    fn union_column_precision(&mut self, union: &Union, index: usize) -> Option<Precision> {
+        const ALL_DIGITS: Precision = Precision::from_digits(9);
+        let greatest = greatest_precision(union.inputs.iter().map(|input| self.output_column_precision(input, index)));
+
+        // If any input is a TIMESTAMP(0), lowering prints no fraction for the other inputs either.
+        let whole_second_inputs = union.inputs.iter().filter(|input| is_whole_seconds_column(input, index)).count();
+        let has_mixed_inputs = whole_second_inputs > 0 && whole_second_inputs < union.inputs.len();
+        let needed = greatest.unwrap_or(ALL_DIGITS);
+        if has_mixed_inputs && needed.digits > 0 {
+            return Some(Precision { may_lose_digits: true, ..needed });
+        }
+        greatest
     }
 }
 
@@ -297,7 +303,7 @@ fn greatest_precision(mut precisions: impl Iterator<Item = Option<Precision>>) -
         Some(Precision {
             digits: greatest.digits.max(other.digits),
             is_known_to_lowering: greatest.is_known_to_lowering && other.is_known_to_lowering,
-            is_raised: greatest.is_raised || other.is_raised,
+            may_lose_digits: greatest.may_lose_digits || other.may_lose_digits,
         })
     })
 }

@@ -75,13 +75,15 @@ fn argument_copy_count(expr: &Expr, index: usize) -> usize {
 /// Rejects a plan that is too deep or too large after views and WITH are inlined. Each reference copies the view's
 /// plan, so the size can grow exponentially.
 pub fn check_plan_size(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> {
-    if !is_within_plan_limits(plan, 0, &mut 0) {
+    let root_depth = 0;
+    let mut plan_nodes = 0;
+    if !is_within_plan_limits(plan, root_depth, &mut plan_nodes) {
         return Err(too_many_operators_error(statement));
     }
 
     let mut added_nodes = 0;
     check_type_and_expression_sizes(plan, statement)
-        .and_then(|()| check_size_after_merging(plan, &[], 0, &mut added_nodes))
+        .and_then(|()| check_size_after_merging(plan, &[], root_depth, &mut added_nodes))
         .map_err(|error| error.with_fallback_span(statement))
 }
 
@@ -160,21 +162,32 @@ fn check_size_after_merging(
     // Nodes that compute no columns pass those of their inputs through, in order.
     let mut forwarded_uses = if outputs.is_empty() && !is_aggregate { output_uses } else { &[] };
     for input in plan.inputs() {
-        let mut input_uses = vec![0; input.schema().fields().len()];
-        input_uses.iter_mut().zip(forwarded_uses).for_each(|(uses, forwarded)| *uses = *forwarded);
+        let input_uses = count_input_column_uses(input, forwarded_uses, &uses_by_column);
         if matches!(plan, LogicalPlan::Join(_)) {
             // The right input's columns follow those of the left input.
             forwarded_uses = forwarded_uses.get(input_uses.len()..).unwrap_or_default();
-        }
-        for (column, count) in &uses_by_column {
-            if let Some(index) = input.schema().maybe_index_of_column(column) {
-                input_uses[index] = count.saturating_add(input_uses[index]);
-            }
         }
         check_size_after_merging(input, &input_uses, merged_depth, added_nodes)?;
     }
 
     check_subqueries_after_merging(plan, added_nodes)
+}
+
+/// For each column of `input`, adds up its uses by position (`forwarded_uses`) and by name (`uses_by_column`).
+fn count_input_column_uses(
+    input: &LogicalPlan,
+    forwarded_uses: &[usize],
+    uses_by_column: &HashMap<&Column, usize>,
+) -> Vec<usize> {
+    let mut input_uses = forwarded_uses.to_vec();
+    input_uses.resize(input.schema().fields().len(), 0);
+
+    for (column, count) in uses_by_column {
+        if let Some(index) = input.schema().maybe_index_of_column(column) {
+            input_uses[index] = count.saturating_add(input_uses[index]);
+        }
+    }
+    input_uses
 }
 
 /// Counts how often the conditions use each input column once they are pushed past a node that computes `outputs` and

@@ -66,9 +66,17 @@ pub fn build_unnest_placeholder_scan(array: Expr, with_ordinality: bool, span: S
 pub fn repeat_rows(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
-    let outer = false;
+    let keeps_rows_without_items = false;
     let with_ordinality = false;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], outer, with_ordinality, None, span)?;
+    let node = UnnestNode::try_new(
+        input,
+        Column::new_unqualified(ARRAY),
+        vec![],
+        keeps_rows_without_items,
+        with_ordinality,
+        None,
+        span,
+    )?;
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
@@ -128,7 +136,7 @@ fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     let filter = filter.filter(|filter| *filter != lit(true));
     check_join_supported(join_type, filter.as_ref(), source.span)?;
 
-    let outer = join_type == JoinType::Left;
+    let keeps_rows_without_items = join_type == JoinType::Left;
     let array = outer_references_to_columns(source.array.clone())?;
     let with_ordinality = source.with_ordinality;
     let span = source.span;
@@ -138,7 +146,15 @@ fn join_to_unnest_node(join: Join) -> Result<LogicalPlan> {
     let columns = left.schema().columns().into_iter().map(Expr::Column);
     let exprs: Vec<Expr> = columns.chain([array.alias(ARRAY)]).collect();
     let input = LogicalPlanBuilder::from(Arc::unwrap_or_clone(left)).project(exprs)?.build()?;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, with_ordinality, None, span)?;
+    let node = UnnestNode::try_new(
+        input,
+        Column::new_unqualified(ARRAY),
+        added,
+        keeps_rows_without_items,
+        with_ordinality,
+        None,
+        span,
+    )?;
     let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
     match filter {
         Some(filter) => LogicalPlanBuilder::from(plan).filter(filter)?.build(),
@@ -164,6 +180,7 @@ pub struct UnnestNode {
     array: Column,
     added: Vec<(Option<TableReference>, FieldRef)>,
     /// LEFT JOIN: a row without items is emitted once, with NULLs.
+    #[deprecated(note = "RENAME outer keeps_rows_without_items")]
     pub outer: bool,
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
     pub with_ordinality: bool,
@@ -178,6 +195,7 @@ pub struct UnnestNode {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct ItemAggregation {
     /// The number of outer columns, which the subquery reads from the enclosing query's row.
+    #[deprecated(note = "RENAME outer_columns outer_column_count")]
     pub outer_columns: usize,
     /// Those columns, and then the item's.
     pub schema: DFSchemaRef,
@@ -190,7 +208,7 @@ impl UnnestNode {
         input: LogicalPlan,
         array: Column,
         mut added: Vec<(Option<TableReference>, FieldRef)>,
-        outer: bool,
+        keeps_rows_without_items: bool,
         with_ordinality: bool,
         aggregation: Option<Arc<ItemAggregation>>,
         span: SqlSpan,
@@ -207,7 +225,16 @@ impl UnnestNode {
         let fields = input.schema().iter().take(forwarded_count).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(UnnestNode { input: Arc::new(input), array, added, outer, with_ordinality, aggregation, schema, span })
+        Ok(UnnestNode {
+            input: Arc::new(input),
+            array,
+            added,
+            outer: keeps_rows_without_items,
+            with_ordinality,
+            aggregation,
+            schema,
+            span,
+        })
     }
 
     /// The number of input columns that are passed on.
@@ -268,11 +295,9 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        Some(vec![required_input_columns(
-            output_columns,
-            (self.forwarded_column_count()..self.input.schema().fields().len()).collect(),
-            self.forwarded_column_count(),
-        )])
+        let forwarded_count = self.forwarded_column_count();
+        let outer_columns_and_array = (forwarded_count..self.input.schema().fields().len()).collect();
+        Some(vec![required_input_columns(output_columns, outer_columns_and_array, forwarded_count)])
     }
 }
 

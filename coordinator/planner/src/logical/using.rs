@@ -58,7 +58,10 @@ pub fn resolve_using_join_columns(plan: LogicalPlan) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| resolve_using_columns_in_node(node).map(Transformed::yes))?;
 
     // The remaining markers are in LATERAL subqueries, which read columns of the preceding tables.
-    Ok(resolved.data.transform_up_with_subqueries(|node| replace_markers_with_columns(node, None))?.data)
+    Ok(resolved
+        .data
+        .transform_up_with_subqueries(|node| replace_markers_with_columns(node, MarkerResolution::Unwrap))?
+        .data)
 }
 
 fn is_right_or_full_using_join(node: &LogicalPlan) -> bool {
@@ -70,9 +73,11 @@ fn resolve_using_columns_in_node(node: LogicalPlan) -> Result<LogicalPlan> {
     let (node, original_columns) = project_sort_columns(node)?;
     let schema = merge_schema(&node.inputs());
     let with_resolved_subqueries = node.map_subqueries(|subquery| {
-        subquery.transform_up_with_subqueries(|inner| replace_markers_with_columns(inner, Some(&schema)))
+        subquery.transform_up_with_subqueries(|inner| {
+            replace_markers_with_columns(inner, MarkerResolution::Against(&schema))
+        })
     })?;
-    let node = replace_markers_with_columns(with_resolved_subqueries.data, Some(&schema))?.data;
+    let node = replace_markers_with_columns(with_resolved_subqueries.data, MarkerResolution::Against(&schema))?.data;
 
     if let LogicalPlan::Join(join) = &node
         && is_right_or_full_using_join(&node)
@@ -125,24 +130,35 @@ fn marker_argument(expr: &Expr) -> Option<&Expr> {
     }
 }
 
-/// Replaces the marker calls around qualified names by columns. `schema` is that of the node's input or of the
-/// enclosing query; None removes all marker calls.
-fn replace_markers_with_columns(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<LogicalPlan>> {
+/// How markers are replaced by columns.
+#[derive(Clone, Copy)]
+enum MarkerResolution<'a> {
+    /// Read the unmerged copies in this schema, which is that of a node's input or of the enclosing query.
+    Against(&'a DFSchema),
+    /// Read each column as it was written.
+    Unwrap,
+}
+
+/// Replaces the marker calls around qualified names by columns.
+fn replace_markers_with_columns(
+    node: LogicalPlan,
+    resolution: MarkerResolution<'_>,
+) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let node = node.map_expressions(|expr| {
         let name = names.save(&expr);
         let resolved = expr.transform_up(|expr| {
             let column = match marker_argument(&expr) {
                 None => return Ok(Transformed::no(expr)),
-                Some(Expr::Column(column)) => Expr::Column(prefer_unmerged_column(column, schema)),
+                Some(Expr::Column(column)) => Expr::Column(prefer_unmerged_column(column, resolution)),
                 // A correlated column reference may belong to a query further out than the one that `schema` describes.
                 Some(Expr::OuterReferenceColumn(_, column))
-                    if schema.is_some_and(|schema| !schema.has_column(column)) =>
+                    if matches!(resolution, MarkerResolution::Against(schema) if !schema.has_column(column)) =>
                 {
                     return Ok(Transformed::no(expr));
                 }
                 Some(Expr::OuterReferenceColumn(field, column)) => {
-                    Expr::OuterReferenceColumn(field.clone(), prefer_unmerged_column(column, schema))
+                    Expr::OuterReferenceColumn(field.clone(), prefer_unmerged_column(column, resolution))
                 }
                 // The dotted name turned out to be a field of a ROW column, not a table-qualified column, so leave it
                 // unchanged.
@@ -160,9 +176,12 @@ fn unmerged_column(column: &Column) -> Column {
     Column::new_unqualified(format!("{} alone", column.flat_name()))
 }
 
-fn prefer_unmerged_column(column: &Column, schema: Option<&DFSchema>) -> Column {
+fn prefer_unmerged_column(column: &Column, resolution: MarkerResolution<'_>) -> Column {
     let unmerged = unmerged_column(column);
-    if schema.is_some_and(|schema| schema.has_column(&unmerged)) { unmerged } else { column.clone() }
+    match resolution {
+        MarkerResolution::Against(schema) if schema.has_column(&unmerged) => unmerged,
+        _ => column.clone(),
+    }
 }
 
 /// Adds the projection that overwrites each left USING column with the merged value, and appends the unmerged copies.

@@ -9,7 +9,7 @@ mod learn;
 
 use super::measures;
 use crate::bind::columns::{find_column, ident_span};
-use crate::logical::models::{CatalogModel, ChangeTableFunction, DriftBinsTableFunction};
+use crate::logical::models::{CatalogModel, ChangeTableFunction, DriftBinsTableFunction, NO_METADATA_KEY};
 use crate::logical::nodes::{OperatorNode, TableOperator};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::statement::table_functions::MlFunction;
@@ -30,17 +30,30 @@ type Result<T> = std::result::Result<T, PlannerError>;
 /// Keys in the CONFIG argument of `ML_PREDICT` that Flink uses for remote models. They are accepted and ignored.
 const IGNORED_FLINK_SETTINGS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", "timeout"];
 
-/// A column passed to an `ML_` table function, and the type to cast it to, if any.
-type ColumnArgument = (Column, Option<DataType>);
+/// Stands for a column's position until the plan has been optimized.
+const UNRESOLVED_POSITION: usize = 0;
+
+/// A column passed to an `ML_` table function.
+struct ColumnArgument {
+    column: Column,
+    cast_type: Option<DataType>,
+}
+
+impl ColumnArgument {
+    fn without_cast(column: Column) -> ColumnArgument {
+        ColumnArgument { column, cast_type: None }
+    }
+}
 
 /// A call of an `ML_` table function, with its planned input.
 struct ModelFunctionCall<'a> {
     call: &'a TableCall,
     input: LogicalPlan,
-    /// The column lists of the call's `DESCRIPTOR(…)` arguments, in call order.
+    /// The column lists of the call's `DESCRIPTOR(…)` arguments: the label or watched value, if the function has one,
+    /// then the model's inputs.
     descriptors: Vec<(&'a [Ident], SqlSpan)>,
     /// The string argument: the task of `ML_EVALUATE`, or the detector of `ML_CHANGE`.
-    text: Option<(&'a str, SqlSpan)>,
+    task_or_detector: Option<(&'a str, SqlSpan)>,
     config: &'a [(String, String)],
     config_span: SqlSpan,
 }
@@ -53,8 +66,14 @@ pub fn plan_model_function_call(
     models: &BTreeMap<String, Arc<CatalogModel>>,
     zone: Option<String>,
 ) -> Result<LogicalPlan> {
-    let mut model_call =
-        ModelFunctionCall { call, input, descriptors: Vec::new(), text: None, config: &[], config_span: call.span };
+    let mut model_call = ModelFunctionCall {
+        call,
+        input,
+        descriptors: Vec::new(),
+        task_or_detector: None,
+        config: &[],
+        config_span: call.span,
+    };
     let mut model = None;
     // Only `ML_DRIFT` has a window size, in milliseconds.
     let mut window_size = (0, call.span);
@@ -62,7 +81,7 @@ pub fn plan_model_function_call(
         match &arg.value {
             ArgumentValue::Model(name) => model = Some(find_model_version(models, name, arg.span)?),
             ArgumentValue::Descriptor(idents) => model_call.descriptors.push((idents, arg.span)),
-            ArgumentValue::Text(text) => model_call.text = Some((text, arg.span)),
+            ArgumentValue::Text(text) => model_call.task_or_detector = Some((text, arg.span)),
             ArgumentValue::StringMap(pairs) => {
                 model_call.config = pairs;
                 model_call.config_span = arg.span;
@@ -105,6 +124,12 @@ fn find_model_version(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, 
     *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
     // A fixed version cannot be trained.
     Ok(CatalogModel { training: None, ..model })
+}
+
+/// The position of the first OUTPUT column that the model computes, as opposed to a METADATA column like its version.
+fn first_computed_output_index(declared: &CatalogModel) -> usize {
+    let Some(scoring) = &declared.scoring else { return 0 };
+    scoring.score.metadata.iter().take_while(|key| key.as_str() != NO_METADATA_KEY).count()
 }
 
 /// Whether both types are numbers, or arrays of numbers with the same number of axes.
@@ -162,7 +187,7 @@ impl ModelFunctionCall<'_> {
         }
 
         let cast_type = if column_type == *ty { None } else { Some(ty.clone()) };
-        Ok((column, cast_type))
+        Ok(ColumnArgument { column, cast_type })
     }
 
     /// The single column in the call's first `DESCRIPTOR(…)` argument. `role`, such as "label", is for error messages.
@@ -183,7 +208,11 @@ impl ModelFunctionCall<'_> {
 
     /// The columns of PARTITION BY.
     fn partition_columns(&self) -> Result<Vec<ColumnArgument>> {
-        self.call.partition_by.iter().map(|ident| Ok((find_column(&self.input, ident)?, None))).collect()
+        self.call
+            .partition_by
+            .iter()
+            .map(|ident| find_column(&self.input, ident).map(ColumnArgument::without_cast))
+            .collect()
     }
 
     /// The value of each of these keys in the CONFIG map argument of an `ML_` function. Any other key is an error.
@@ -211,14 +240,14 @@ impl ModelFunctionCall<'_> {
         self.check_model_can_predict(declared)?;
 
         let mut arguments = self.bind_model_inputs(&declared.model)?;
-        // During a rollout, the split keys decide which model version gets a row. A model file has no versions, so its
-        // keys are only checked.
+        // While a new model version is tried on a share of the rows, the split keys decide which version gets a row. A
+        // model file has no versions, so its keys are only checked.
         let [split_keys] = self.read_config_values(["split-key"])?;
         for key in split_keys.into_iter().flat_map(|split_keys| split_keys.split(',')) {
             let column = find_column(&self.input, &Ident::new(key.trim()))
                 .map_err(|error| error.with_fallback_span(self.config_span))?;
             if declared.scoring.is_some() {
-                arguments.push((column, None));
+                arguments.push(ColumnArgument::without_cast(column));
             }
         }
 
@@ -251,7 +280,7 @@ impl ModelFunctionCall<'_> {
     /// Plans `ML_EVALUATE`: scores the rows with the model, and compares its first output with the label column.
     fn plan_ml_evaluate(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let (_, label, _) = self.first_descriptor_column("label")?;
-        let is_regression = match self.text {
+        let is_regression = match self.task_or_detector {
             None => matches!(declared.model.outputs.fields[0].ty, DataType::Float32 | DataType::Float64),
             Some((task, _)) if task.eq_ignore_ascii_case("regression") => true,
             Some((task, _)) if task.eq_ignore_ascii_case("classification") => false,
@@ -261,9 +290,7 @@ impl ModelFunctionCall<'_> {
             }
         };
 
-        // The prediction is the first output that is not METADATA, that is, whose METADATA key is empty.
-        let metadata = declared.scoring.iter().flat_map(|scoring| &scoring.score.metadata);
-        let prediction_index = self.input.schema().fields().len() + metadata.take_while(|key| !key.is_empty()).count();
+        let prediction_index = self.input.schema().fields().len() + first_computed_output_index(declared);
         let scored = self.plan_ml_predict(declared)?;
         let prediction = scored.schema().columns().swap_remove(prediction_index);
         measures::plan_evaluation_metrics(scored, label, prediction, is_regression)
@@ -301,7 +328,7 @@ impl ModelFunctionCall<'_> {
             return Err(self.error_at(message, ident_span(ident)).hint("accepted: a number"));
         }
 
-        let (detector, default_delta) = match self.text {
+        let (detector, default_delta) = match self.task_or_detector {
             None | Some(("adwin", _)) => (ChangeDetectorKind::Adwin, 0.002),
             Some(("page-hinkley", _)) => (ChangeDetectorKind::PageHinkley, 0.005),
             Some((other, span)) => {
@@ -314,9 +341,11 @@ impl ModelFunctionCall<'_> {
         let delta = self.parse_positive_setting(delta)?.unwrap_or(default_delta);
         let threshold = self.parse_positive_setting(threshold)?.unwrap_or(50.0);
 
-        let change = Change { detector, value: 0, keys: vec![], ttl_ms: None, delta, threshold };
+        let change = Change { detector, value: UNRESOLVED_POSITION, keys: vec![], ttl_ms: None, delta, threshold };
         let operator = ChangeTableFunction { change, added: Field::new("changed", DataType::Boolean, true) };
-        self.build_operator_node(Arc::new(operator), [vec![(column, None)], self.partition_columns()?].concat())
+        let mut arguments = vec![ColumnArgument::without_cast(column)];
+        arguments.extend(self.partition_columns()?);
+        self.build_operator_node(Arc::new(operator), arguments)
     }
 
     /// Builds the logical plan node of an `ML_` function. A projection before it casts the argument columns, and one
@@ -328,8 +357,8 @@ impl ModelFunctionCall<'_> {
     ) -> Result<LogicalPlan> {
         let mut args = Vec::new();
         let mut casts = Vec::new();
-        for (column, ty) in arguments {
-            let Some(ty) = ty else {
+        for ColumnArgument { column, cast_type } in arguments {
+            let Some(ty) = cast_type else {
                 args.push(column);
                 continue;
             };

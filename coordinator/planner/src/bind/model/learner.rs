@@ -25,13 +25,15 @@ const CLASSES_MAX: usize = 256;
 /// Maximum number of values in a training window. Limited because the window is stored in every checkpoint.
 const WINDOW_VALUES_MAX: u64 = 8 << 20;
 
-/// A window of event time holds several times the rows of one fit, because later fits sample other rows.
+/// The limit for an event-time window. It is lower, because such a window stores several times as many rows as one
+/// training run samples.
 const TIME_WINDOW_VALUES_MAX: u64 = 1 << 20;
 
-/// The most numbers in an encoded row: in general, for an algorithm that keeps their products, and for naive Bayes,
-/// whose graph grows with their square.
+/// Maximum number of columns in an encoded row.
 const COLUMNS_MAX: usize = 8192;
+/// The limit for algorithms that store a value for each pair of columns.
 const COVARIANCE_COLUMNS_MAX: usize = 128;
+/// The limit for naive Bayes, whose ONNX graph grows with the square of the number of columns.
 const BAYES_COLUMNS_MAX: usize = 512;
 
 /// The most values in the table of Q-learning.
@@ -40,8 +42,11 @@ const TABLE_VALUES_MAX: u64 = 1 << 16;
 /// The most numbers that a monitor holds for one key during its warm-up.
 const WARM_UP_VALUES_MAX: u64 = 1 << 20;
 
-/// A monitor's warm-up has at least this many moving means, so that some can be held back.
-const WARM_UP_MEANS_MIN: u64 = 3;
+/// `warm_up_rows` of a detector without a warm-up.
+const NO_WARM_UP: u64 = 0;
+
+/// A monitor's warm-up spans at least this many smoothing windows, so that some can be held out from training.
+const WARM_UP_WINDOWS_MIN: u64 = 3;
 
 pub fn parse_training_spec(
     inspector: &dyn ModelInspector,
@@ -73,7 +78,7 @@ pub fn parse_training_spec(
     learner.has_distance =
         algorithm == KMeans && model.outputs.fields.iter().any(|output| learner_outputs::is_float(&output.ty));
     let bindings =
-        learner_outputs::bind_output_columns(model, &learner).map_err(|message| options.error("", message))?;
+        learner_outputs::bind_output_columns(model, &learner).map_err(|message| options.error(WHOLE_MODEL, message))?;
     let has_versions = algorithm != QLearning && !algorithm.is_monitor();
     let publish =
         if has_versions { Some(publishing::read_publish_policy(options, &learner, is_federated)?) } else { None };
@@ -146,7 +151,7 @@ fn read_algorithm_options(
         read_training_window_options(learner, model, federated_rows, options)?;
         read_hyperparameters(learner, is_federated, options)?;
     }
-    check_encoded_row_size(learner, model, is_federated).map_err(|message| options.error("", message))
+    check_encoded_row_size(learner, model, is_federated).map_err(|message| options.error(WHOLE_MODEL, message))
 }
 
 fn read_training_window_options(
@@ -269,7 +274,7 @@ fn read_anomaly_settings(
 
     // With a training window, each version is fitted to recent rows: there is no warm-up, and it always adapts.
     if learner.has_window() {
-        return Ok(AnomalySettings { threshold, warm_up_rows: 0, adapt: Always });
+        return Ok(AnomalySettings { threshold, warm_up_rows: NO_WARM_UP, adapt: Always });
     }
 
     let adapt = ADAPT.choice(options, [("never", Never), ("normal", Normal), ("always", Always)])?;
@@ -328,7 +333,7 @@ fn read_novelty_settings(options: &mut TableOptions) -> Result<AnomalySettings, 
 }
 
 fn check_monitor_warm_up(learner: &LearnerConfig, model: &ModelSpec, rows: u64) -> Result<(), String> {
-    let rows_min = WARM_UP_MEANS_MIN * learner.smoothing_rows.unwrap_or(1);
+    let rows_min = WARM_UP_WINDOWS_MIN * learner.smoothing_rows.unwrap_or(1);
     if rows < rows_min {
         let reason = learner.smoothing_rows.map(|rows| format!(" for 'smoothing.rows' = '{rows}'")).unwrap_or_default();
         return Err(format!("'warm-up.rows' is {rows}, but must be at least {rows_min}{reason}"));
@@ -358,7 +363,7 @@ fn read_q_learning_options(
              narrow the inputs with options like 'range.{}' = '0, 3'",
             model.inputs.fields[0].name
         );
-        return Err(options.error("", message));
+        return Err(options.error(WHOLE_MODEL, message));
     }
 
     learner.rate = LEARNING_RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
@@ -387,10 +392,11 @@ fn check_encoded_row_size(learner: &LearnerConfig, model: &ModelSpec, is_federat
         ));
     }
 
-    // A covariance matrix needs more rows than columns. 0 rows means that the model has no warm-up.
+    // A covariance matrix needs more rows than columns.
     if learner.algorithm == Mahalanobis
         && let Some(AnomalySettings { warm_up_rows, .. }) = learner.anomalies
-        && (1..=columns as u64).contains(&warm_up_rows)
+        && warm_up_rows != NO_WARM_UP
+        && warm_up_rows <= columns as u64
     {
         return Err(format!("'warm-up.rows' is {warm_up_rows}, but must exceed the {columns} numbers in a row"));
     }

@@ -3,6 +3,7 @@
 //! Training needs a fixed number of numeric values per row. So a STRING input must list its categories, and an ARRAY
 //! input needs a length. Q-learning has a table entry for each combination of inputs, so it needs their ranges.
 
+use super::learner_options::WHOLE_MODEL;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::plan::{InputEncoding, ModelSpec};
 use ef_proto::schema::{DataType, Field};
@@ -41,8 +42,8 @@ pub fn parse_distinct_values(text: &str, count_min: usize, count_max: usize) -> 
 /// The encoding of each input, or none if all are numbers.
 pub fn read_input_encodings(model: &ModelSpec, options: &mut TableOptions) -> Result<Vec<InputEncoding>, OptionError> {
     let mut encodings = Vec::new();
-    // All arrays share one length. Reading an option consumes it, so it is read at the first array; 0 means not yet.
-    let mut length = 0;
+    // All arrays share one length. Reading an option consumes it, so it is read only at the first array.
+    let mut array_length = None;
     for Field { name, ty, .. } in &model.inputs.fields {
         encodings.push(match ty {
             DataType::String => {
@@ -51,9 +52,11 @@ pub fn read_input_encodings(model: &ModelSpec, options: &mut TableOptions) -> Re
                 InputEncoding { categories, length: 0 }
             }
             DataType::Array(item) if is_integer_or_float(item) => {
-                if length == 0 {
-                    length = LENGTH.get(options, parse_array_length)?;
-                }
+                let length = match array_length {
+                    Some(length) => length,
+                    None => LENGTH.get(options, parse_array_length)?,
+                };
+                array_length = Some(length);
                 InputEncoding { categories: Vec::new(), length }
             }
             _ if is_integer_or_float(ty) || *ty == DataType::Boolean => InputEncoding::default(),
@@ -62,7 +65,7 @@ pub fn read_input_encodings(model: &ModelSpec, options: &mut TableOptions) -> Re
                     "INPUT `{name}` is {ty}, expected DOUBLE, FLOAT or an integer type, an ARRAY of these, BOOLEAN or \
                      STRING"
                 );
-                return Err(options.error("", message));
+                return Err(options.error(WHOLE_MODEL, message));
             }
         });
     }
@@ -89,7 +92,7 @@ pub fn read_input_ranges(model: &ModelSpec, options: &mut TableOptions) -> Resul
             }
             _ => {
                 let message = format!("INPUT `{name}` is {ty}, but 'q-learning' needs an integer type or BOOLEAN");
-                return Err(options.error("", message));
+                return Err(options.error(WHOLE_MODEL, message));
             }
         };
         lowest_values.push(lowest);

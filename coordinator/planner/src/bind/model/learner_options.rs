@@ -10,6 +10,9 @@ const ALGORITHMS: &str = "'control-chart', 'novelty', 'mahalanobis', 'isolation-
     'naive-bayes', 'linear-regression', 'logistic-regression', 'softmax-regression', 'k-means', 'standard-scaler', \
     'q-learning' or 'patch-memory'";
 
+/// The option key of an error that concerns the whole model. Such an error points at the model's name.
+pub(super) const WHOLE_MODEL: &str = "";
+
 pub(super) const FRACTION: &str = "a number from 0 to 1";
 
 pub(super) const POSITIVE: &str = "a number greater than 0";

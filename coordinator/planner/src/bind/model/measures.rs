@@ -21,17 +21,22 @@ fn call_aggregate(name: &str, value: Expr) -> Expr {
     LIBRARY.aggregates[name].call(vec![value])
 }
 
-/// The plan that groups by `keys`, and its columns: the keys, then the aggregates.
-fn group_and_aggregate(
-    input: LogicalPlan,
-    keys: Vec<Expr>,
-    aggregates: Vec<Expr>,
-) -> Result<(LogicalPlanBuilder, Vec<Expr>)> {
+/// A plan that ends with an aggregation, and its output columns.
+struct GroupedPlan {
+    plan: LogicalPlanBuilder,
+    key_columns: Vec<Expr>,
+    result_columns: Vec<Expr>,
+}
+
+fn group_and_aggregate(input: LogicalPlan, keys: Vec<Expr>, aggregates: Vec<Expr>) -> Result<GroupedPlan> {
+    let key_count = keys.len();
     let named =
         aggregates.into_iter().enumerate().map(|(index, aggregate)| aggregate.alias(format!("__ef_measure_{index}")));
-    let grouped = LogicalPlanBuilder::from(input).aggregate(keys, named)?;
-    let columns = grouped.schema().columns().into_iter().map(Expr::Column).collect();
-    Ok((grouped, columns))
+    let plan = LogicalPlanBuilder::from(input).aggregate(keys, named)?;
+
+    let mut key_columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+    let result_columns = key_columns.split_off(key_count);
+    Ok(GroupedPlan { plan, key_columns, result_columns })
 }
 
 /// Plans `ML_EVALUATE`: a single updating row, with Flink's column `result` and Flink's metric names.
@@ -68,9 +73,9 @@ fn plan_regression_metrics(rows: LogicalPlan, label: &Expr, prediction: &Expr) -
         call_aggregate("avg", relative_error),
         call_aggregate("var_pop", label_value),
     ];
-    let (plan, columns) = group_and_aggregate(rows, vec![], aggregates)?;
+    let GroupedPlan { plan, result_columns, .. } = group_and_aggregate(rows, vec![], aggregates)?;
 
-    let [mae, mse, mape, variance] = std::array::from_fn(|index| columns[index].clone());
+    let [mae, mse, mape, variance] = std::array::from_fn(|index| result_columns[index].clone());
     let rmse = call_builtin(Builtin::Sqrt, vec![mse.clone()]);
     let r2 = lit(1.0) - mse.clone() / null_if_zero(variance);
     project_metrics_as_map(plan, vec![("MAE", mae), ("MSE", mse), ("RMSE", rmse), ("MAPE", mape), ("R2", r2)])
@@ -79,11 +84,11 @@ fn plan_regression_metrics(rows: LogicalPlan, label: &Expr, prediction: &Expr) -
 fn plan_classification_metrics(rows: LogicalPlan, label: &Expr, prediction: &Expr) -> Result<LogicalPlan> {
     let accuracy = call_aggregate("avg", build_row_loss("ML_ACCURACY", label, prediction));
     let confusion_cell = call_builtin(Builtin::MlCell, vec![lit("ML_F1"), label.clone(), prediction.clone()]);
-    let (plan, columns) =
+    let GroupedPlan { plan, result_columns, .. } =
         group_and_aggregate(rows, vec![], vec![accuracy, call_aggregate("ml_counts", confusion_cell)])?;
 
-    let confusion_matrix = &columns[1];
-    let mut metrics = vec![("Accuracy", columns[0].clone())];
+    let [accuracy, confusion_matrix] = std::array::from_fn(|index| result_columns[index].clone());
+    let mut metrics = vec![("Accuracy", accuracy)];
     for (name, function) in [("Precision", "ML_PRECISION"), ("Recall", "ML_RECALL"), ("F1", "ML_F1")] {
         metrics
             .push((name, call_builtin(Builtin::MlMetric, vec![lit(function), confusion_matrix.clone(), lit("macro")])));
@@ -160,20 +165,33 @@ fn assign_tumbling_windows(
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
+/// `windowed` is the result of [`assign_tumbling_windows`].
 fn aggregate_drift_metrics(windowed: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<Expr> = windowed.schema().columns().into_iter().map(Expr::Column).collect();
-    // `shares` holds each bin's share of the training data. The skipped column is the input's time attribute.
-    let [feature, version, shares, bin, _, start, end, time] = std::array::from_fn(|index| inputs[index].clone());
-    let keys = vec![start, end, time, feature, version, shares];
-    let (plan, columns) = group_and_aggregate(windowed, keys, vec![call_aggregate("ml_counts", bin)])?;
+    // `training_shares` holds each bin's share of the training data.
+    let [feature, version, training_shares, bin, _row_time, window_start, window_end, window_time] =
+        std::array::from_fn(|index| inputs[index].clone());
+    let keys = vec![window_start, window_end, window_time, feature, version, training_shares];
+    let GroupedPlan { plan, key_columns, result_columns } =
+        group_and_aggregate(windowed, keys, vec![call_aggregate("ml_counts", bin)])?;
 
-    let key_names = WINDOW_COLUMNS.into_iter().chain(["feature", "version"]);
-    let named_keys = columns.iter().zip(key_names).map(|(column, name)| column.clone().alias(name));
-    // The last of the six keys, and the aggregate that follows them.
-    let shares = &columns[5];
-    let bin_counts = &columns[6];
-    // PSI is the population stability index.
-    let metrics = ["psi", "missing"]
-        .map(|name| call_builtin(Builtin::MlDrift, vec![lit(name), bin_counts.clone(), shares.clone()]).alias(name));
-    plan.project(named_keys.chain(metrics))?.build()
+    let [window_start, window_end, window_time, feature, version, training_shares] =
+        std::array::from_fn(|index| key_columns[index].clone());
+    let bin_counts = &result_columns[0];
+    let drift_metric = |name: &str| {
+        call_builtin(Builtin::MlDrift, vec![lit(name), bin_counts.clone(), training_shares.clone()]).alias(name)
+    };
+
+    let [start_name, end_name, time_name] = WINDOW_COLUMNS;
+    let outputs = [
+        window_start.alias(start_name),
+        window_end.alias(end_name),
+        window_time.alias(time_name),
+        feature.alias("feature"),
+        version.alias("version"),
+        // The population stability index.
+        drift_metric("psi"),
+        drift_metric("missing"),
+    ];
+    plan.project(outputs)?.build()
 }

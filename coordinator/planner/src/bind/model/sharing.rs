@@ -56,20 +56,30 @@ impl ModelCallSharing {
         }
 
         // The first pass finds the input columns that each copy needs, and the second keeps them in all copies.
-        let mut needed = vec![Vec::new(); self.calls.len()];
-        for _ in 0..2 {
-            let columns_to_keep = needed.clone();
-            for (insert_index, plan) in &self.queries {
-                let BoundInsert { plan: optimized, span, .. } = &mut inserts[*insert_index];
-                let planned = self
-                    .mark_shared_calls(plan, &columns_to_keep)
-                    .and_then(|plan| optimize(plan, has_session_time_zone));
-                *optimized = planned.map_err(|error| convert_datafusion_error(error, *span))?;
-                collect_needed_input_columns(optimized, &mut needed)
-                    .map_err(|error| convert_datafusion_error(error, *span))?;
-            }
-        }
+        let no_columns = vec![Vec::new(); self.calls.len()];
+        let needed_columns = self.reoptimize_queries(inserts, &no_columns, has_session_time_zone)?;
+        self.reoptimize_queries(inserts, &needed_columns, has_session_time_zone)?;
         Ok(())
+    }
+
+    /// Optimizes the queries without pruning each call's `columns_to_keep`. Returns, for each call, the input columns
+    /// that remain in any of its copies.
+    fn reoptimize_queries(
+        &self,
+        inserts: &mut [BoundInsert],
+        columns_to_keep: &[Vec<Column>],
+        has_session_time_zone: bool,
+    ) -> Result<Vec<Vec<Column>>, PlannerError> {
+        let mut needed = columns_to_keep.to_vec();
+        for (insert_index, plan) in &self.queries {
+            let BoundInsert { plan: optimized, span, .. } = &mut inserts[*insert_index];
+            let planned =
+                self.mark_shared_calls(plan, columns_to_keep).and_then(|plan| optimize(plan, has_session_time_zone));
+            *optimized = planned.map_err(|error| convert_datafusion_error(error, *span))?;
+            collect_needed_input_columns(optimized, &mut needed)
+                .map_err(|error| convert_datafusion_error(error, *span))?;
+        }
+        Ok(needed)
     }
 
     /// Marks the repeated calls in a plan. `columns` has the input columns to keep for each.

@@ -4,6 +4,7 @@
 //! choices, such as the minimum score of a detection. A model file takes both kinds from the SQL. A model in the
 //! registry stores its graph options with each version, so the SQL may set only job options.
 
+use super::learner_options::WHOLE_MODEL;
 use crate::contract::inspector::ModelInspector;
 use ef_proto::connector::{OptionError, TableOptions};
 use ef_proto::model_steps::{
@@ -73,13 +74,21 @@ fn check_image_options_match_inputs(
 ) -> Result<(), OptionError> {
     let has_image = inputs.fields.iter().any(|input| input.ty == DataType::Bytes);
     if has_image && inputs.len() > 1 {
-        return Err(options.error("", "an INPUT of type BYTES is an image, and must be the only one".into()));
+        return Err(options.error(WHOLE_MODEL, "an INPUT of type BYTES is an image, and must be the only one".into()));
     }
-    // The steps for images are the preset and those with a dotted name, such as 'image.fit'.
-    match steps.keys().find(|name| !has_image && (name.contains('.') || *name == PRESET.name)) {
+    if has_image {
+        return Ok(());
+    }
+
+    match steps.keys().find(|name| is_image_option(name)) {
         Some(name) => {
             Err(options.error(name, format!("option '{name}' is for a model whose INPUT is an image, of type BYTES")))
         }
         None => Ok(()),
     }
+}
+
+/// The steps for images are the preset and those with a dotted name, such as 'image.fit'.
+fn is_image_option(name: &str) -> bool {
+    name.contains('.') || name == PRESET.name
 }

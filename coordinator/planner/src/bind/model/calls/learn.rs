@@ -7,7 +7,7 @@
 //! With PARTITION BY, each key has its own model in state. Without it, the single model can be published to the model
 //! registry as versions. A federated model is trained from statistics that the sites send instead of rows.
 
-use super::{ColumnArgument, ModelFunctionCall, Result};
+use super::{ColumnArgument, ModelFunctionCall, Result, UNRESOLVED_POSITION};
 use crate::logical::models::{CatalogModel, LearnTableFunction, TrainingSpec};
 use crate::logical::time::{TimeAttributeKind, column_time_attribute};
 use datafusion_expr::LogicalPlan;
@@ -16,12 +16,9 @@ use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// The keys of the call's CONFIG map. The value of each is the name of a column.
-const SETTINGS: [&str; 2] = ["reset", "site"];
-
-/// Records only whether the call has the column. The 0 is replaced by its position after optimization.
+/// Records only whether the call has the column. Its position is known after optimization.
 fn placeholder_position(column: &Option<ColumnArgument>) -> Option<usize> {
-    column.is_some().then_some(0)
+    column.is_some().then_some(UNRESOLVED_POSITION)
 }
 
 impl ModelFunctionCall<'_> {
@@ -40,9 +37,12 @@ impl ModelFunctionCall<'_> {
         let inputs = self.bind_model_inputs(&declared.model)?;
         let keys = self.partition_columns()?;
         let label = self.find_label_column(&training)?;
-        let reset = self.find_reset_column(&training)?;
-        let site = self.find_site_column(&training, !keys.is_empty())?;
-        if !keys.is_empty() {
+        let has_keys = !keys.is_empty();
+
+        let [reset_name, site_name] = self.read_config_values(["reset", "site"])?;
+        let reset = reset_name.map(|name| self.find_reset_column(name, &training)).transpose()?;
+        let site = site_name.map(|name| self.find_site_column(name, &training, has_keys)).transpose()?;
+        if has_keys {
             self.check_supports_partition_by(&training)?;
         }
 
@@ -65,13 +65,14 @@ impl ModelFunctionCall<'_> {
             label: placeholder_position(&label),
             keys: vec![],
             ttl_ms: None,
-            publish: if keys.is_empty() { publish } else { None },
+            publish: if has_keys { None } else { publish },
             time: placeholder_position(&time),
             reset: placeholder_position(&reset),
             site: placeholder_position(&site),
             federation,
         };
 
+        // `LearnTableFunction::build_operator` expects this order.
         let arguments = inputs.into_iter().chain(label).chain(time).chain(reset).chain(site).chain(keys).collect();
         self.build_operator_node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), arguments)
     }
@@ -105,14 +106,11 @@ impl ModelFunctionCall<'_> {
             );
         }
         let cast_type = matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64);
-        Ok(Some((column, cast_type)))
+        Ok(Some(ColumnArgument { column, cast_type }))
     }
 
-    fn find_reset_column(
-        &self,
-        TrainingSpec { learner, federated_rows, .. }: &TrainingSpec,
-    ) -> Result<Option<ColumnArgument>> {
-        let [Some(name), _] = self.read_config_values(SETTINGS)? else { return Ok(None) };
+    fn find_reset_column(&self, name: &str, training: &TrainingSpec) -> Result<ColumnArgument> {
+        let TrainingSpec { learner, federated_rows, .. } = training;
         let has_warm_up = learner.algorithm == LearningAlgorithm::Mahalanobis || learner.algorithm.is_monitor();
         if !has_warm_up || learner.has_window() || federated_rows.is_some() {
             let hint = "accepted: 'algorithm' = 'control-chart', 'novelty', or 'mahalanobis' without 'window.time' \
@@ -123,16 +121,14 @@ impl ModelFunctionCall<'_> {
             .find_column_and_type(&Ident::new(name.trim()))
             .map_err(|error| error.with_fallback_span(self.config_span))?
         {
-            (column, DataType::Boolean) => Ok(Some((column, None))),
+            (column, DataType::Boolean) => Ok(ColumnArgument::without_cast(column)),
             (_, ty) => self.reject_call(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
         }
     }
 
-    fn find_site_column(&self, training: &TrainingSpec, has_keys: bool) -> Result<Option<ColumnArgument>> {
-        let [_, Some(name)] = self.read_config_values(SETTINGS)? else { return Ok(None) };
-
-        let is_central = training.publish.is_some() && training.federated_rows.is_none() && !has_keys;
-        if !is_central || training.model.takes_image() || training.learner.learns_outliers {
+    fn find_site_column(&self, name: &str, training: &TrainingSpec, has_keys: bool) -> Result<ColumnArgument> {
+        let pools_rows_of_all_sites = training.publish.is_some() && training.federated_rows.is_none() && !has_keys;
+        if !pools_rows_of_all_sites || training.model.takes_image() || training.learner.learns_outliers {
             let hint = "accepted: a model of numbers that publishes versions, without PARTITION BY, 'federated' or \
                         'outliers' = 'learn'";
             return self.reject_call("the setting 'site' has no effect on this model".into(), hint);
@@ -142,7 +138,7 @@ impl ModelFunctionCall<'_> {
             .find_column_and_type(&Ident::new(name.trim()))
             .map_err(|error| error.with_fallback_span(self.config_span))?
         {
-            (column, DataType::String) => Ok(Some((column, None))),
+            (column, DataType::String) => Ok(ColumnArgument::without_cast(column)),
             (_, ty) => self.reject_call(format!("the site column `{name}` is {ty}"), "accepted: STRING"),
         }
     }
@@ -175,6 +171,6 @@ impl ModelFunctionCall<'_> {
                 "'window.time' and 'publish.every' need event time, but the input of ML_LEARN has no time attribute";
             return self.reject_call(message.into(), "accepted: an input with the column of a WATERMARK FOR");
         };
-        Ok((time, None))
+        Ok(ColumnArgument::without_cast(time))
     }
 }
