@@ -230,6 +230,7 @@ fn assemble_plan(
         config,
         modules,
         given: deferred_options,
+        // These three serve to restore the state of earlier revisions and planner versions, and are set later.
         heirs: Vec::new(),
         earlier: Vec::new(),
         state_description: String::new(),

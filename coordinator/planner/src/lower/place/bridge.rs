@@ -131,8 +131,8 @@ impl<'a> BridgeColumnNamer<'a> {
         let targets = sink_targets::trace_columns_to_sinks(graph, drops_nulls)?;
         let mut namer =
             BridgeColumnNamer { graph, ids, inherited_names, targets, schemas: Vec::with_capacity(graph.nodes.len()) };
-        for node in &graph.nodes {
-            let schema = namer.name_output_columns(node);
+        for (index, node) in graph.nodes.iter().enumerate() {
+            let schema = namer.name_output_columns(index, node);
             namer.schemas.push(schema);
         }
         Ok(namer)
@@ -153,14 +153,16 @@ impl<'a> BridgeColumnNamer<'a> {
     fn port_schema(&self, port: OutputPort) -> Schema {
         match port.output {
             EdgeOutput::Main => self.schemas[port.node.0].clone(),
-            EdgeOutput::Late => name_fields_by_position(&self.port_schema(self.graph.nodes[port.node.0].inputs[0][0])),
+            EdgeOutput::Late => {
+                // Late rows have the columns of the window aggregate's input.
+                let window_input = self.graph.nodes[port.node.0].inputs[0][0];
+                name_fields_by_position(&self.port_schema(window_input))
+            }
             EdgeOutput::Errors => error_schema(),
         }
     }
 
-    fn name_output_columns(&self, node: &GraphNode) -> Schema {
-        // Nodes are named in the graph's order.
-        let node_index = self.schemas.len();
+    fn name_output_columns(&self, node_index: usize, node: &GraphNode) -> Schema {
         match &node.kind {
             // A source's columns keep their table's names, which are stable because the operator id already identifies
             // the table.
@@ -205,13 +207,15 @@ impl<'a> BridgeColumnNamer<'a> {
 
     fn name_array_aggregate_columns(&self, node: &GraphNode, aggregate: &ArrayAggregate) -> Schema {
         let names: Vec<String> = self.first_input_schema(node).fields.into_iter().map(|field| field.name).collect();
-        let (passed, consumed) = names.split_at(aggregate.passed);
+        // The output has the forwarded input columns, then one result for each aggregate call.
+        let (forwarded, consumed) = names.split_at(aggregate.passed);
         let description = format!("{} of {consumed:?}", node.kind.about().identity());
         rename_fields(&node.schema, &|index, _| {
-            passed
-                .get(index)
-                .cloned()
-                .unwrap_or_else(|| hash_to_name(&format!("{} {description}", index - passed.len())))
+            if index < forwarded.len() {
+                forwarded[index].clone()
+            } else {
+                hash_to_name(&format!("{} {description}", index - forwarded.len()))
+            }
         })
     }
 

@@ -8,7 +8,10 @@
 //! the index of a tier, with 0 for the lowest.
 
 use super::solver::place_operators_unchecked;
-use super::{OperatorPlacement, PlacementRules, find_common_placement, list_feeding_ports, skip_changelog_adapters};
+use super::{
+    OperatorPlacement, PlacementRules, STREAM_INPUT, TABLE_INPUT, find_common_placement, list_feeding_ports,
+    skip_changelog_adapters,
+};
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, id};
 use crate::text::error::PlannerError;
@@ -22,6 +25,9 @@ use ef_proto::plan::{ColumnOrigin, EdgeOutput, OperatorKind, Sink, Source, Tempo
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The sink level of an operator that reaches no sink: higher than every tier.
+const NO_SINK_LEVEL: usize = usize::MAX;
+
 /// Marks the broadcast joins whose rows go to a table in a lower tier than the joined one.
 pub fn mark_joins_that_copy_their_table(
     graph: &mut OperatorGraph,
@@ -30,8 +36,8 @@ pub fn mark_joins_that_copy_their_table(
 ) -> Result<(), PlannerError> {
     let placements = place_operators_unchecked(graph, rules, tiers)?;
     // For each operator, the lowest level of the tables that its rows reach.
-    let mut lowest_sink_levels = vec![usize::MAX; graph.nodes.len()];
-    // Walk backwards from the sinks. The initial `usize::MAX` remains for operators that reach none.
+    let mut lowest_sink_levels = vec![NO_SINK_LEVEL; graph.nodes.len()];
+    // Walk backwards from the sinks.
     for index in (0..graph.nodes.len()).rev() {
         if matches!(graph.nodes[index].kind, OperatorKind::Sink(_)) {
             lowest_sink_levels[index] = placements[index].level;
@@ -106,7 +112,7 @@ pub fn list_copied_tables(
         let Some(placement) = find_broadcast_table_placement(graph, placements, index).cloned() else { continue };
 
         let site_column = find_column_joined_with_site_name(graph, catalog, node, join)?;
-        let ports = node.inputs[1].clone();
+        let ports = node.inputs[TABLE_INPUT].clone();
         // The table's primary key. It is empty if the table has none.
         let key = join.shared.clone().unwrap_or_default();
         let mut schema = graph.schema(ports[0]);
@@ -119,14 +125,17 @@ pub fn list_copied_tables(
         let producers = list_upstream_nodes(graph, &ports);
         let source_tables: Vec<&str> =
             producers.iter().filter_map(|producer| source_table_name(&graph.nodes[*producer])).collect();
-        // A table that is computed from the rows of sites is complete at once, because they may be waiting for it.
-        let completion = if producers.iter().any(|producer| placements[*producer] != placement) {
+        // A join holds its rows until the table is complete. If the table is computed from the rows of sites, the two
+        // could wait for each other, so it counts as complete at once.
+        let depends_on_sites = producers.iter().any(|producer| placements[*producer] != placement);
+        let completion = if depends_on_sites {
             TableCompletion::AtOnce
         } else {
             choose_completion_signal(graph, catalog, &ports, &source_tables)
         };
         let name = format_table_name(graph, &producers, &source_tables);
 
+        // `build_source_node` fills in the site.
         let options = BroadcastOptions { site: String::new(), site_column, completion };
         tables.insert(NodeId(index), BroadcastTable { id, placement, ports, name, schema, key, options });
     }
@@ -141,9 +150,9 @@ fn find_column_joined_with_site_name(
     join: &TemporalJoin,
 ) -> Result<Option<usize>, PlannerError> {
     let mut site_column = None;
-    for (left, right) in &join.keys {
-        if is_site_name_column(graph, catalog, &node.inputs[0], *left)? {
-            site_column = Some(*right);
+    for (stream_column, table_column) in &join.keys {
+        if is_site_name_column(graph, catalog, &node.inputs[STREAM_INPUT], *stream_column)? {
+            site_column = Some(*table_column);
         }
     }
     Ok(site_column)

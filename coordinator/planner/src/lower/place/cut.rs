@@ -14,8 +14,8 @@ use super::part_builder::{JobPartBuilder, LocalOperators};
 use super::placed::PlacedGraph;
 use super::solver::{place_operators, place_operators_unchecked};
 use super::{
-    LevelLimit, OperatorPlacement, PlacementRules, broadcast, images, is_changelog_adapter, list_feeding_ports,
-    residency, tiers,
+    DividedJob, LevelLimit, OperatorPlacement, PlacementRules, broadcast, images, is_changelog_adapter,
+    list_feeding_ports, residency, tiers,
 };
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{OperatorGraph, OutputPort, meaning, sink_targets};
@@ -59,7 +59,8 @@ pub fn extract_job_part(
     // A trial placement shows whether operators must be moved or copied to an intermediate tier whose table they write.
     let default_placements = place_operators_unchecked(&graph, rules, &spec.tiers)?;
     let Some(copies) = TieredCopies::new(&graph, &default_placements, rules) else {
-        return place_and_extract_part(graph, ids, rules, spec, &[]);
+        let no_level_limits = [];
+        return place_and_extract_part(graph, ids, rules, spec, &no_level_limits);
     };
 
     // Copying has renumbered the nodes, so renumber everything that is indexed by node.
@@ -91,8 +92,9 @@ fn place_and_extract_part(
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
     let placements = place_without_needless_table_copies(&mut graph, rules, &spec.tiers, limits)?;
-    residency::check_column_residency(&graph, rules, Some((&placements, spec)))?;
-    let counted_images = images::check::check_image_residency(&graph, rules, Some((&placements, spec)))?;
+    let divided = DividedJob { placements: &placements, spec };
+    residency::check_column_residency(&graph, rules, Some(&divided))?;
+    let counted_images = images::check::check_image_residency(&graph, rules, Some(&divided))?;
 
     let top_level = spec.tiers.len() - 1;
     let is_divided = placements.iter().any(|placement| placement.level < top_level);
@@ -101,7 +103,8 @@ fn place_and_extract_part(
     }
 
     let merge_level = spec.tiers.iter().position(|tier| Some(*tier) == rules.merge_tier);
-    let placed = PlacedGraph::new(graph, ids, placements, spec.slices, merge_level, &counted_images);
+    let pre_aggregates = spec.slices;
+    let placed = PlacedGraph::new(graph, ids, placements, pre_aggregates, merge_level, &counted_images);
     let meanings = meaning::describe_operator_states(&placed.graph, &placed.ids);
 
     let crossings = list_tier_crossings(&placed, spec);

@@ -7,13 +7,16 @@
 //! of them.
 //!
 //! A *level* is the index of a tier, with 0 for the lowest. Each copy has a *limit*: the highest level at which it may
-//! run, or None for the usual placement.
+//! run.
 
-use super::{LevelLimit, OperatorPlacement, PlacementRules, list_feeding_ports};
+use super::{LevelLimit, OperatorPlacement, PlacementRules, TABLE_INPUT, list_feeding_ports};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{EdgeOutput, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The limit of the copy that keeps the operator's usual placement.
+const NO_LIMIT: LevelLimit = None;
 
 /// A job's operators, with a copy of each for every tier that needs it.
 pub struct TieredCopies {
@@ -81,9 +84,9 @@ fn redirect_ports_to_copies(
         let copies = &copies_by_original[port.node.0];
         if port.output == EdgeOutput::Main {
             // A broadcast table stays in its tier.
-            let input_limit = if reader.stream_inputs().any(|stream| stream == port) { limit } else { None };
+            let input_limit = if reader.stream_inputs().any(|stream| stream == port) { limit } else { NO_LIMIT };
             // An input that already runs low enough has no copy for this limit.
-            let copy = copies.get(&input_limit).unwrap_or_else(|| &copies[&None]);
+            let copy = copies.get(&input_limit).unwrap_or_else(|| &copies[&NO_LIMIT]);
             redirected.push(OutputPort { node: *copy, ..*port });
         } else {
             // A side table gets the late or undecodable rows of every copy.
@@ -146,22 +149,25 @@ fn list_needed_level_limits(
             // A sink moves its input down to its own tier if rows come from still lower, and nothing upstream is fixed
             // higher.
             let pulls_input_down = is_below_input && lowest[index].source < level && lowest[index].allowed <= level;
-            needed[index] = BTreeSet::from([pulls_input_down.then_some(level)]);
+            let limit = if pulls_input_down { Some(level) } else { NO_LIMIT };
+            needed[index] = BTreeSet::from([limit]);
         } else if needed[index].is_empty() {
-            needed[index].insert(None);
+            needed[index].insert(NO_LIMIT);
         }
 
         // The table of a broadcast join keeps its usual placement, and is sent down to the join.
         if node.kind.joins_copy() {
-            for table in &node.inputs[1] {
-                needed[table.node.0].insert(None);
+            for table in &node.inputs[TABLE_INPUT] {
+                needed[table.node.0].insert(NO_LIMIT);
             }
         }
 
         // An input inherits a limit only if it would otherwise exceed it.
         for limit in needed[index].clone() {
             for port in node.stream_inputs().filter(|port| port.output == EdgeOutput::Main) {
-                needed[port.node.0].insert(limit.filter(|limit| placements[port.node.0].level > *limit));
+                let NodeId(input) = port.node;
+                let exceeds_limit = limit.is_some_and(|max_level| placements[input].level > max_level);
+                needed[input].insert(if exceeds_limit { limit } else { NO_LIMIT });
             }
         }
     }

@@ -22,15 +22,19 @@ mod solver;
 pub mod tiers;
 pub mod uplink;
 
-use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
+use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
 use crate::bind::bound::BoundInsert;
-use crate::contract::options::PlanOptions;
+use crate::contract::options::{JobPartSpec, PlanOptions};
 use crate::logical::catalog::SqlCatalog;
 use crate::text::error::SqlSpan;
 use ef_proto::connector::DataResidency;
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::{EdgeOutput, OperatorKind};
 use std::collections::BTreeMap;
+
+/// The inputs of a broadcast join, as indices into [`GraphNode::inputs`].
+const STREAM_INPUT: usize = 0;
+const TABLE_INPUT: usize = 1;
 
 /// Where an operator runs: a tier, and a selection of its sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +47,28 @@ pub struct OperatorPlacement {
 
 /// The level that a copy of an operator must not exceed. None: it is placed by the usual rules.
 pub type LevelLimit = Option<usize>;
+
+/// A job of which sites run parts, with the placement of each operator.
+pub struct DividedJob<'a> {
+    placements: &'a [OperatorPlacement],
+    spec: &'a JobPartSpec,
+}
+
+impl DividedJob<'_> {
+    /// The sending and the receiving tier, if the edge from `port` to the operator `reader` leaves a site.
+    fn find_tier_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
+        let from = &self.placements[port.node.0];
+        let to = &self.placements[reader];
+        (from != to).then(|| (self.spec.tiers[from.level], self.spec.tiers[to.level]))
+    }
+
+    /// Whether sites send partial results to this operator, instead of their rows.
+    fn is_pre_aggregated_at_sites(&self, node: &GraphNode) -> bool {
+        let OperatorKind::WindowAggregate(window) = &node.kind else { return false };
+        let sends_partial_results = self.spec.slices;
+        sends_partial_results && phases::can_run_in_two_phases(window)
+    }
+}
 
 /// Everything in the SQL that restricts where operators run.
 #[derive(Clone, Copy)]

@@ -8,7 +8,9 @@
 use super::bridge::{BridgeColumnNamer, TierCrossing};
 use super::broadcast::{self, BroadcastTable};
 use super::placed::PlacedGraph;
-use super::{OperatorPlacement, PlacementRules, is_changelog_adapter, list_feeding_ports, row_time, uplink};
+use super::{
+    OperatorPlacement, PlacementRules, TABLE_INPUT, is_changelog_adapter, list_feeding_ports, row_time, uplink,
+};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns};
 use crate::text::error::PlannerError;
@@ -20,6 +22,9 @@ use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The `'watermark.max-behind'` that turns the limit off.
+const UNLIMITED_MAX_BEHIND: u64 = 0;
 
 /// The operators of one tier and site, including the ends of its bridges.
 #[derive(Default)]
@@ -132,8 +137,7 @@ impl<'a> JobPartBuilder<'a> {
         let mut node = self.job_graph.nodes[original.0].clone();
         for (input, ports) in node.inputs.iter_mut().enumerate() {
             *ports = match self.broadcast_tables.get(&original) {
-                // The table is the right input of a broadcast join.
-                Some(table) if input == 1 => vec![self.get_or_add_broadcast_source(&table.clone())],
+                Some(table) if input == TABLE_INPUT => vec![self.get_or_add_broadcast_source(&table.clone())],
                 _ => ports.iter().map(|port| self.resolve_local_port(*port, placement)).collect(),
             };
         }
@@ -145,7 +149,8 @@ impl<'a> JobPartBuilder<'a> {
     fn push_node(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
         // Rows buffered by an earlier revision of the job may lack columns, so make all columns nullable. Sinks keep
         // their NOT NULL constraints and enforce them.
-        if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
+        let writes_table = matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout);
+        if !writes_table {
             node.schema.fields.iter_mut().for_each(|field| field.nullable = true);
         }
         self.local.graph.nodes.push(node);
@@ -159,19 +164,13 @@ impl<'a> JobPartBuilder<'a> {
             return *existing;
         }
 
-        let id = self.bridge_ids[&(port, self.spec.tiers[placement.level])];
+        let from = self.spec.tiers[self.placements[port.node.0].level];
+        let to = self.spec.tiers[placement.level];
+        let id = self.bridge_ids[&(port, to)];
         let physical = self.namer.bridge_schema(port);
         let source = Source {
-            table: format!(
-                "{} from {}",
-                self.format_rows_label(port),
-                self.spec.tiers[self.placements[port.node.0].level]
-            ),
-            connector: SourceConnector::Bridge(self.build_bridge_source_options(
-                port,
-                self.spec.tiers[placement.level],
-                id,
-            )),
+            table: format!("{} from {}", self.format_rows_label(port), from),
+            connector: SourceConnector::Bridge(self.build_bridge_source_options(port, to, id)),
             format: None,
             project: columns::select_all_columns(&physical),
             physical,
@@ -191,6 +190,7 @@ impl<'a> JobPartBuilder<'a> {
     fn build_bridge_source_options(&self, port: OutputPort, to: Tier, id: OperatorId) -> BridgeSourceOptions {
         BridgeSourceOptions {
             stream: self.stream_name(id),
+            // Without an address, sites connect through the worker's own gRPC service.
             listen: String::new(),
             // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
             // are not held up.
@@ -211,6 +211,7 @@ impl<'a> JobPartBuilder<'a> {
         let bridge = BridgeSinkOptions {
             stream: self.stream_name(id),
             site: self.spec.site.clone(),
+            // Without an address, the site's coordinator relays the rows to its parent.
             address: String::new(),
             log_bytes: log_bytes.unwrap_or(BridgeSinkOptions::LOG_BYTES),
             drops_oldest,
@@ -247,11 +248,12 @@ impl<'a> JobPartBuilder<'a> {
             .min()
     }
 
-    /// The most lenient `'watermark.max-behind'` that an upstream source table sets. 0 means no limit.
+    /// The most lenient `'watermark.max-behind'` that an upstream source table sets.
     fn upstream_max_behind_ms(&self, port: OutputPort) -> Option<u64> {
         let inputs = self.job_graph.nodes[port.node.0].stream_inputs();
-        let limits = inputs.filter_map(|port| self.upstream_max_behind_ms(*port));
-        limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
+        let mut limits: Vec<u64> = inputs.filter_map(|port| self.upstream_max_behind_ms(*port)).collect();
+        limits.extend(self.max_behinds_ms.get(&port.node).copied());
+        if limits.contains(&UNLIMITED_MAX_BEHIND) { Some(UNLIMITED_MAX_BEHIND) } else { limits.into_iter().max() }
     }
 
     /// The sources whose watermarks this bridge carries, if one of them can become idle and also feeds another bridge
@@ -316,35 +318,35 @@ impl<'a> JobPartBuilder<'a> {
         nodes.iter().any(|node| predicate(&self.job_graph.nodes[node.0].kind))
     }
 
-    /// A display label for the rows of an output, which names the source tables they come from.
+    /// A display label for the rows of an output, such as `late rows of readings`. If several outputs upstream have a
+    /// prefix, the one that is visited last applies.
     fn format_rows_label(&self, port: OutputPort) -> String {
         let mut prefix = "";
         let mut tables = BTreeSet::new();
         let mut unvisited = vec![port];
         while let Some(port) = unvisited.pop() {
             let node = &self.job_graph.nodes[port.node.0];
-            prefix = match port.output {
-                EdgeOutput::Main => prefix,
-                EdgeOutput::Late => "late rows of ",
-                EdgeOutput::Errors if !matches!(node.kind, OperatorKind::Source(_)) => "rejected rows of ",
-                EdgeOutput::Errors => "undecodable rows of ",
-            };
-
-            match &node.kind {
-                OperatorKind::Source(source) => {
-                    tables.insert(source.table.as_str());
-                }
-                OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
-                    prefix = "slices of "
-                }
-                OperatorKind::Learn(learn) if learn.at_sites().is_some() => {
-                    prefix = if learn.model.takes_image() { "vectors of " } else { "sums of " }
-                }
-                _ => {}
+            prefix = find_label_prefix(&node.kind, port.output).unwrap_or(prefix);
+            if let OperatorKind::Source(source) = &node.kind {
+                tables.insert(source.table.as_str());
             }
             unvisited.extend(node.stream_inputs());
         }
         format!("{prefix}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// What an output carries, unless it is ordinary rows.
+fn find_label_prefix(kind: &OperatorKind, output: EdgeOutput) -> Option<&'static str> {
+    match (kind, output) {
+        (OperatorKind::WindowAggregate(window), _) if window.phase == AggregationPhase::Slices => Some("slices of "),
+        (OperatorKind::Learn(learn), _) if learn.at_sites().is_some() => {
+            Some(if learn.model.takes_image() { "vectors of " } else { "sums of " })
+        }
+        (OperatorKind::Source(_), EdgeOutput::Errors) => Some("undecodable rows of "),
+        (_, EdgeOutput::Errors) => Some("rejected rows of "),
+        (_, EdgeOutput::Late) => Some("late rows of "),
+        (_, EdgeOutput::Main) => None,
     }
 }
 

@@ -39,12 +39,12 @@ impl PlacedGraph {
     ) -> PlacedGraph {
         let mut placed = PlacedGraph::default();
 
-        for ((mut node, id), placement) in graph.nodes.into_iter().zip(ids).zip(placements) {
+        for (index, (mut node, placement)) in graph.nodes.into_iter().zip(placements).enumerate() {
+            let id = ids[index];
             // The added operators shift the ids of all later nodes.
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.new_node_ids[port.node.0]);
 
-            let original = NodeId(placed.new_node_ids.len());
-            if let Some(columns) = counted_images.get(&original) {
+            if let Some(columns) = counted_images.get(&NodeId(index)) {
                 for (number, port) in node.inputs[0].iter_mut().enumerate() {
                     *port = placed.add_calc_that_empties_columns(
                         *port,

@@ -10,11 +10,10 @@
 //! error.
 
 use super::restrictions::{RestrictedValue, RestrictionTracer};
-use super::{OperatorPlacement, PlacementRules, list_feeding_ports};
+use super::{DividedJob, PlacementRules, list_feeding_ports};
 use crate::bind::bound::{BoundInsert, InsertTarget};
-use crate::contract::options::JobPartSpec;
 use crate::logical::catalog::CatalogTable;
-use crate::lower::graph::{OperatorGraph, OutputPort, phases};
+use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -28,7 +27,7 @@ use std::collections::BTreeSet;
 pub fn check_column_residency(
     graph: &OperatorGraph,
     rules: &PlacementRules,
-    divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
+    divided: Option<&DividedJob>,
 ) -> Result<(), PlannerError> {
     if rules.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
@@ -47,7 +46,7 @@ pub fn check_column_residency(
 struct ResidencyChecker<'a> {
     graph: &'a OperatorGraph,
     rules: &'a PlacementRules<'a>,
-    divided: Option<(&'a [OperatorPlacement], &'a JobPartSpec)>,
+    divided: Option<&'a DividedJob<'a>>,
     tracer: RestrictionTracer<'a>,
 }
 
@@ -58,7 +57,7 @@ impl ResidencyChecker<'_> {
             // Partial results of a two-phase window aggregate must not leave the tier if their input must not, because
             // a partial result may cover a single row.
             OperatorKind::WindowAggregate(window)
-                if self.divided.is_some_and(|(_, spec)| spec.slices) && phases::can_run_in_two_phases(window) =>
+                if self.divided.is_some_and(|job| job.is_pre_aggregated_at_sites(node)) =>
             {
                 self.tracer.trace_aggregate(node, &window.keys, &window.aggregates)
             }
@@ -73,12 +72,10 @@ impl ResidencyChecker<'_> {
         Ok(())
     }
 
-    /// The tier that a value leaves and the one that it enters, if the edge is a bridge or ends in a higher table.
+    /// The tier that a value leaves and the one that it enters, if the edge leaves a site or ends in a higher table.
     fn find_tier_crossing(&self, value: &RestrictedValue, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
-        if let Some((placements, spec)) = self.divided
-            && placements[port.node.0] != placements[reader]
-        {
-            return Some((spec.tiers[placements[port.node.0].level], spec.tiers[placements[reader].level]));
+        if let Some(crossing) = self.divided.and_then(|job| job.find_tier_crossing(port, reader)) {
+            return Some(crossing);
         }
         if !matches!(self.graph.nodes[reader].kind, OperatorKind::Sink(_)) {
             return None;
@@ -180,21 +177,22 @@ impl ResidencyChecker<'_> {
     /// The SQL position where an operator's queries refer to a column, preferably outside a WHERE, for an error
     /// message.
     fn find_column_span(&self, kind: &OperatorKind, index: usize, column: &str) -> Option<SqlSpan> {
-        let mut references = BTreeSet::new();
+        let mut in_filters = BTreeSet::<SqlSpan>::new();
+        let mut outside_filters = BTreeSet::<SqlSpan>::new();
         for insert in self.list_inserts_of_operator(kind, index) {
             let _ = insert.plan.apply_with_subqueries(|plan| {
                 let is_filter = matches!(plan, LogicalPlan::Filter(_));
+                let references = if is_filter { &mut in_filters } else { &mut outside_filters };
                 for expr in plan.expressions() {
                     let columns = expr.column_refs().into_iter().filter(|reference| reference.name == column);
                     let spans =
                         columns.map(|reference| first_column_span(&datafusion_expr::Expr::Column(reference.clone())));
-                    references.extend(spans.filter(SqlSpan::is_known).map(|span| (is_filter, span)));
+                    references.extend(spans.filter(SqlSpan::is_known));
                 }
                 Ok(TreeNodeRecursion::Continue)
             });
         }
-        // `false` sorts first, so references outside filters take precedence.
-        references.first().map(|(_, span)| *span)
+        outside_filters.first().or(in_filters.first()).copied()
     }
 }
 

@@ -56,16 +56,20 @@ fn find_source_time_column(source: &Source) -> Option<BridgeRowTime> {
 fn list_window_time_columns(aggregate: &WindowAggregate, column_count: usize) -> Vec<BridgeRowTime> {
     // The step and size of aligned windows. None for sessions.
     let grid = aggregate.window.grid();
-    let end = BridgeRowTime { column: column_count - 2, offset_ms: -1, zone: aggregate.zone.clone(), slice_ms: None };
+    let end_column = column_count - 2;
+    let end = BridgeRowTime { column: end_column, offset_ms: -1, zone: aggregate.zone.clone(), slice_ms: None };
 
     match aggregate.phase {
         // A local phase runs in the same tier as its global phase.
         AggregationPhase::Local => Vec::new(),
+        // These emit a partial result for each *slice*: one step of the windows.
         AggregationPhase::Slices | AggregationPhase::Merge => {
             vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..end }]
         }
         AggregationPhase::Single | AggregationPhase::Global => {
-            let window_time = BridgeRowTime { column: column_count - 1, offset_ms: 0, zone: None, slice_ms: None };
+            let start_column = end_column - 1;
+            let time_column = end_column + 1;
+            let window_time = BridgeRowTime { column: time_column, offset_ms: 0, zone: None, slice_ms: None };
             let mut times = vec![end.clone(), window_time];
 
             // The start determines the end only if all windows have the same size.
@@ -73,7 +77,7 @@ fn list_window_time_columns(aggregate: &WindowAggregate, column_count: usize) ->
                 && !grid.cumulates
                 && aggregate.window.calendar().is_none()
             {
-                times.push(BridgeRowTime { column: column_count - 3, offset_ms: grid.size_ms - 1, ..end });
+                times.push(BridgeRowTime { column: start_column, offset_ms: grid.size_ms - 1, ..end });
             }
             times
         }

@@ -21,7 +21,7 @@ pub fn place_operators(
     tiers: &[Tier],
     limits: &[LevelLimit],
 ) -> Result<Vec<OperatorPlacement>, PlannerError> {
-    let solver = PlacementSolver::solve(graph, rules, tiers, Some(limits))?;
+    let solver = PlacementSolver::solve(graph, rules, tiers, limits, UnreachableTables::Reject)?;
     solver.check_tier_crossings()?;
     Ok(solver.placements)
 }
@@ -32,11 +32,17 @@ pub fn place_operators_unchecked(
     rules: &PlacementRules,
     tiers: &[Tier],
 ) -> Result<Vec<OperatorPlacement>, PlannerError> {
-    Ok(PlacementSolver::solve(graph, rules, tiers, None)?.placements)
+    Ok(PlacementSolver::solve(graph, rules, tiers, &[], UnreachableTables::Accept)?.placements)
 }
 
 fn format_sites(sites: &SiteSelector) -> String {
     if sites.is_empty() { "all sites".to_string() } else { format!("sites {sites}") }
+}
+
+/// How to treat a table that is declared where its rows cannot reach it.
+enum UnreachableTables {
+    Reject,
+    Accept,
 }
 
 struct PlacementSolver<'a> {
@@ -50,15 +56,15 @@ struct PlacementSolver<'a> {
 }
 
 impl<'a> PlacementSolver<'a> {
-    /// Without `limits`, tables are placed as declared, even where their rows cannot reach them.
     fn solve(
         graph: &'a OperatorGraph,
         rules: &'a PlacementRules<'a>,
         tiers: &'a [Tier],
-        limits: Option<&[LevelLimit]>,
+        limits: &[LevelLimit],
+        unreachable_tables: UnreachableTables,
     ) -> Result<PlacementSolver<'a>, PlannerError> {
         let mut solver = PlacementSolver { graph, rules, tiers, placements: Vec::new(), site_columns: Vec::new() };
-        let accepts_unreachable_tables = limits.is_none();
+        let accepts_unreachable_tables = matches!(unreachable_tables, UnreachableTables::Accept);
 
         for (index, node) in graph.nodes.iter().enumerate() {
             let mut placement = match solver.place_operator(index, node) {
@@ -68,7 +74,7 @@ impl<'a> PlacementSolver<'a> {
             };
 
             // Move the operator down to its limit, provided that no input is higher than that.
-            if let Some(Some(level)) = limits.and_then(|limits| limits.get(index).copied())
+            if let Some(level) = limits.get(index).copied().flatten()
                 && placement.level > level
                 && solver.input_placements(node).all(|(_, input)| input.level <= level)
             {
@@ -133,7 +139,7 @@ impl<'a> PlacementSolver<'a> {
             kind => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => self.keys_determine_site(node, keys),
                 // A join can run at the sites if it compares the site keys of both inputs.
-                [_, _] => self.joins_on_site_keys(node),
+                [_left, _right] => self.joins_on_site_keys(node),
                 _ => true,
             },
         }
@@ -151,8 +157,8 @@ impl<'a> PlacementSolver<'a> {
         join_keys.iter().any(|(left, right)| left_columns.contains(left) && right_columns.contains(right))
     }
 
-    /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays
-    /// in the top tier, where jobs of earlier releases have its state.
+    /// Whether a deduplication reads images or tracked objects, or feeds a table in the tier of its input. Any other
+    /// one stays in the top tier, where jobs of earlier releases have its state.
     fn is_deduplication_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
         self.graph.is_downstream_of_images_or_tracks(NodeId(index)) || self.feeds_lowest_tier(index, node)
     }
@@ -190,7 +196,8 @@ impl<'a> PlacementSolver<'a> {
     /// used instead.
     fn declared_placement(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
         let tier = table.and_then(|table| table.tier).or(self.rules.job_tier);
-        match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
+        let tiers_below_top = &self.tiers[..self.tiers.len() - 1];
+        match tiers_below_top.iter().position(|known| Some(*known) == tier) {
             Some(level) => {
                 OperatorPlacement { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() }
             }

@@ -144,20 +144,23 @@ impl RelationLowering<'_> {
         let late_output = relation.late_row_columns.is_some();
         let input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
 
+        let key_inputs = &input.positions[..key_count];
+        let window_inputs = &input.positions[key_count..first_call_input];
+        let call_inputs = &input.positions[first_call_input..];
+
         let mut schema = build_aggregate_schema(&grouping.keys, &calls);
         let first_window_column = schema.len();
         let window_types = bound_types(is_timestamp_ltz, windowing.zone.is_some());
         schema.fields.extend(WINDOW_COLUMNS.iter().zip(window_types).map(|(name, ty)| Field::new(*name, ty, false)));
 
-        let (window, time) =
-            resolve_window_and_time(fused_window, &windowing, &input.positions[key_count..first_call_input]);
+        let (window, time) = resolve_window_and_time(fused_window, &windowing, window_inputs);
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window,
             time,
             ltz: is_timestamp_ltz,
             zone: windowing.zone.clone(),
-            keys: input.positions[..key_count].to_vec(),
-            aggregates: build_plan_calls(&calls, &input.positions[first_call_input..]),
+            keys: key_inputs.to_vec(),
+            aggregates: build_plan_calls(&calls, call_inputs),
             phase: AggregationPhase::Single,
             late_output,
         });
@@ -171,7 +174,8 @@ impl RelationLowering<'_> {
         let mut output = PendingRelation::new_insert_only(vec![port], schema);
         output.roles[first_window_column..].copy_from_slice(&WINDOW_ROLES);
         output.windowing = Some(windowing);
-        output.select_base_columns(key_columns.into_iter().chain(key_count..first_window_column));
+        let result_columns = key_count..first_window_column;
+        output.select_base_columns(key_columns.into_iter().chain(result_columns));
         output.names = list_output_fields(keys, calls);
         Ok(output)
     }
@@ -274,6 +278,7 @@ impl PendingRelation {
             exprs.extend(call.filter.as_mut());
         }
 
+        // Make these expressions the relation's columns. Materializing turns each into a reference to its new column.
         let mut columns: Vec<Expr> = exprs.iter().map(|expr| (**expr).clone()).collect();
         columns.extend(extra_columns.iter().map(|index| self.base.column(*index)));
         self.names = columns
@@ -287,8 +292,8 @@ impl PendingRelation {
 
         self.columns = columns;
         self.materialize(graph)?;
-        for (expr, column) in exprs.into_iter().zip(&self.columns) {
-            *expr = column.clone();
+        for (position, expr) in exprs.into_iter().enumerate() {
+            *expr = self.columns[position].clone();
         }
         Ok(())
     }

@@ -71,12 +71,12 @@ pub struct RelationLowering<'a> {
     pub versioned_side: Option<Arc<LogicalPlan>>,
     /// Whether the plan node being translated is the right side of a temporal join, or feeds one only through nodes
     /// that pass row updates on unchanged.
-    pub feeds_versions: bool,
+    pub feeds_versioned_side: bool,
     /// Whether that temporal join is a broadcast join.
-    pub is_broadcast: bool,
+    pub in_broadcast_join: bool,
     /// Whether an expression reads a STRING or BYTES column between the current node and that join. Debezium may omit
     /// such a value, which must then be restored first.
-    pub computes_versions: bool,
+    pub reads_omittable_values: bool,
     /// Whether the current node feeds an operator that trains or judges a model. That may see a row only once its label
     /// (the true outcome) is final, so an interval join holds the row until its time bound has passed.
     pub needs_labels: bool,
@@ -96,9 +96,9 @@ impl<'a> RelationLowering<'a> {
             lookup_constraints: BTreeMap::new(),
             feeds_filter: false,
             versioned_side: None,
-            feeds_versions: false,
-            is_broadcast: false,
-            computes_versions: false,
+            feeds_versioned_side: false,
+            in_broadcast_join: false,
+            reads_omittable_values: false,
             needs_labels: false,
             uses_geometries: false,
             updating_window: UpdatingWindow::default(),
@@ -110,32 +110,42 @@ impl<'a> RelationLowering<'a> {
         relation.ttl_ms.or(self.settings.state_ttl_ms).filter(|ms| *ms > 0)
     }
 
-    /// Lowers a plan node and its inputs. A flag about the consumer stays set only through nodes such as filters and
-    /// projections, and is cleared while any other node is lowered.
+    /// Lowers a plan node and its inputs.
     pub fn lower_plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
-        use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
-
         let outer_feeds_filter = self.feeds_filter;
-        let outer_feeds_versions = self.feeds_versions;
-        let outer_computes_versions = self.computes_versions;
+        let outer_feeds_versioned_side = self.feeds_versioned_side;
+        let outer_reads_omittable_values = self.reads_omittable_values;
 
-        self.feeds_filter &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
-        let is_versioned_side = self.versioned_side.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
-        self.feeds_versions = (self.feeds_versions || is_versioned_side) && versions::passes_row_versions_through(plan);
-        self.computes_versions =
-            self.feeds_versions && (self.computes_versions || versions::computes_from_string_or_bytes(plan));
-
-        let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
-        if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
-            self.updating_window = UpdatingWindow::Refused;
-        }
-
+        self.update_consumer_flags(plan);
         let lowered = self.lower_node_by_kind(plan);
 
+        // `updating_window` is not restored: the GROUP BY that set it reads back whether a window TVF has used it.
         self.feeds_filter = outer_feeds_filter;
-        self.feeds_versions = outer_feeds_versions;
-        self.computes_versions = outer_computes_versions;
+        self.feeds_versioned_side = outer_feeds_versioned_side;
+        self.reads_omittable_values = outer_reads_omittable_values;
         lowered
+    }
+
+    /// A flag about the consumer stays set through nodes such as filters and projections. Any other node clears it.
+    fn update_consumer_flags(&mut self, plan: &LogicalPlan) {
+        let is_row_wise =
+            matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_));
+        self.feeds_filter &= is_row_wise || matches!(plan, LogicalPlan::Window(_));
+
+        let is_versioned_side = self.versioned_side.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
+        if (is_versioned_side || self.feeds_versioned_side) && versions::passes_row_versions_through(plan) {
+            self.feeds_versioned_side = true;
+            self.reads_omittable_values = self.reads_omittable_values || versions::computes_from_string_or_bytes(plan);
+        } else {
+            self.feeds_versioned_side = false;
+            self.reads_omittable_values = false;
+        }
+
+        let is_window_tvf =
+            matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
+        if !is_window_tvf && !is_row_wise {
+            self.updating_window = UpdatingWindow::Refused;
+        }
     }
 
     /// Translates a plan node for a consumer that accepts no updates. If its output is a changelog with only
@@ -192,11 +202,11 @@ impl<'a> RelationLowering<'a> {
     }
 
     fn current_scan_usage(&self) -> source::ScanUsage {
-        if !self.feeds_versions {
+        if !self.feeds_versioned_side {
             source::ScanUsage::Rows
-        } else if self.is_broadcast && self.feeds_filter {
+        } else if self.in_broadcast_join && self.feeds_filter {
             source::ScanUsage::FilteredCopy
-        } else if self.computes_versions {
+        } else if self.reads_omittable_values {
             source::ScanUsage::ComputedVersions
         } else {
             source::ScanUsage::Versions

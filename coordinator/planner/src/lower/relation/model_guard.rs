@@ -8,11 +8,14 @@ use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::plan::{Guard, Score};
 use ef_proto::schema::DataType;
 
+/// The version and the number of judged rows.
+const COLUMNS_BEFORE_GUARDS: usize = 2;
+
 /// Builds the operator that counts the rows written to the table. The table's sink itself gets no rows. `late_labels`
 /// is whether an interval join upstream holds each row until its true outcome is known.
 pub fn build_model_guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
-    let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
+    let guards: Vec<String> = fields.iter().skip(COLUMNS_BEFORE_GUARDS).map(|field| field.name.clone()).collect();
     if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
         let reason = "the declared columns do not match those required for a 'model-guard' table";
         let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";

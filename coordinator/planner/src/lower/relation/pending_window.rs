@@ -18,6 +18,12 @@ use ef_proto::schema::Schema;
 use std::collections::BTreeSet;
 
 impl PendingRelation {
+    /// Where the window columns begin in `base`. Unlike [`Self::upstream_column_count`], this still holds after
+    /// `pending_window` has been taken to resolve it.
+    pub fn first_pending_window_column(&self) -> usize {
+        self.base.len() - WINDOW_ROLES.len()
+    }
+
     /// Whether a TUMBLE, HOP or CUMULATE is pending, and neither the filter nor an expensive column reads its window
     /// columns.
     pub fn can_compute_before_windowing(&self) -> bool {
@@ -84,8 +90,9 @@ impl PendingRelation {
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
         let calcs = std::mem::take(&mut assign.pending_calcs);
-        let window_fields = self.base.fields.split_off(self.base.len() - WINDOW_ROLES.len());
-        let window_roles = self.roles.split_off(self.base.len());
+        let upstream_count = self.first_pending_window_column();
+        let window_fields = self.base.fields.split_off(upstream_count);
+        let window_roles = self.roles.split_off(upstream_count);
 
         // Start again from the columns before the first Calc, and replay each Calc with the window columns appended.
         // The first `materialize` also creates the window's operator.
@@ -94,8 +101,7 @@ impl PendingRelation {
         windowed.base.fields.extend_from_slice(&window_fields);
         windowed.pending_window = Some(assign);
         for PendingRelation { columns, names, filter, .. } in calcs {
-            let window_columns =
-                select_all_columns(&windowed.base).split_off(windowed.base.len() - window_fields.len());
+            let window_columns = select_all_columns(&windowed.base).split_off(windowed.first_pending_window_column());
             windowed.columns = columns.into_iter().chain(window_columns).collect();
             windowed.names = names.into_iter().chain(window_fields.iter().cloned()).collect();
             windowed.filter = filter;
@@ -137,7 +143,7 @@ impl PendingRelation {
             needed.extend(&late_columns.columns);
         }
 
-        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let upstream_count = self.first_pending_window_column();
         needed.retain(|column| *column < upstream_count);
         // Keep one column, so that rows can be counted.
         if needed.is_empty() {
@@ -152,7 +158,7 @@ impl PendingRelation {
         needed_columns: &[usize],
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let upstream_count = self.first_pending_window_column();
         let upstream_schema = Schema::new(self.base.fields[..upstream_count].to_vec());
         let mut input = PendingRelation::new_insert_only(self.ports.clone(), upstream_schema);
         input.select_base_columns(needed_columns.iter().copied());
@@ -181,7 +187,7 @@ impl PendingRelation {
         needed_columns: &[usize],
         upstream_count: usize,
     ) {
-        // Maps an input column to its position after unused columns are removed. The three window columns stay last.
+        // A column that is read but not among `needed_columns` is a window column. These stay last.
         let new_index = |column: usize| match needed_columns.binary_search(&column) {
             Ok(position) => position,
             Err(_) => column + needed_columns.len() - upstream_count,
@@ -198,7 +204,7 @@ impl PendingRelation {
     /// Removes the pending window TVF, because the following aggregate assigns rows to windows itself.
     pub fn discard_pending_window(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(assign) = self.pending_window.take() else { return Ok(()) };
-        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let upstream_count = self.first_pending_window_column();
         self.base.fields.truncate(upstream_count);
         self.roles.truncate(upstream_count);
         for mut calc in assign.pending_calcs {

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of expression nodes that may be duplicated when projections and filters are merged into one Calc
 /// operator.
-const REPEATED_MAX: usize = 1000;
+const REPEATED_NODES_MAX: usize = 1000;
 
 /// A window table function (TUMBLE, HOP, …) whose operator has not been created yet. If a matching GROUP BY follows,
 /// the aggregate assigns rows to windows itself and no operator is needed.
@@ -92,6 +92,12 @@ pub struct MaterializedInput {
     pub late_row_columns: Option<LateRowColumns>,
 }
 
+/// What a Calc does with the row kind column of a changelog.
+enum RowKindColumn {
+    Keep,
+    Drop,
+}
+
 /// A list of named expressions that will become the columns of a relation.
 pub struct ProjectionBuilder {
     pub exprs: Vec<Expr>,
@@ -157,6 +163,11 @@ impl PendingRelation {
         self.base.len() - if self.pending_window.is_some() { WINDOW_ROLES.len() } else { 0 }
     }
 
+    /// The input column that holds the result of a pending ROW_NUMBER().
+    pub fn pending_row_number_column(&self) -> usize {
+        self.base.len() - 1
+    }
+
     /// The time role (event time, window bound or plain) of an output column.
     pub fn column_time_role(&self, column: usize) -> ColumnTimeRole {
         self.expr_time_role(&self.columns[column])
@@ -218,7 +229,7 @@ impl PendingRelation {
     }
 
     /// Whether to postpone creating a Calc, at the cost of duplicating expensive expressions, because a later condition
-    /// such as `rn <= 3` may still limit the ROW_NUMBER() below it. `REPEATED_MAX` bounds the duplication.
+    /// such as `rn <= 3` may still limit the ROW_NUMBER() below it. The duplication is bounded.
     fn should_wait_for_row_limit(&self, use_counts: &[usize]) -> bool {
         if !self.pending_row_number.as_ref().is_some_and(PendingRowNumber::is_waiting_for_limit) {
             return false;
@@ -226,7 +237,7 @@ impl PendingRelation {
 
         let repeated_nodes: usize =
             use_counts.iter().zip(&self.columns).map(|(count, column)| count * count_expr_nodes(column)).sum();
-        repeated_nodes <= REPEATED_MAX
+        repeated_nodes <= REPEATED_NODES_MAX
     }
 
     /// The depth of an expression over the output columns once the pending projection is inlined.
@@ -271,7 +282,7 @@ impl PendingRelation {
         }
 
         let predicate = self.inline_projection(predicate);
-        let row_number_column = self.base.len() - 1;
+        let row_number_column = self.pending_row_number_column();
         let remaining = match &mut self.pending_row_number {
             Some(numbering) => numbering.extract_limit(predicate, row_number_column),
             None => Some(predicate),
@@ -286,8 +297,7 @@ impl PendingRelation {
     pub fn materialize(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.materialize_pending_window(graph)?;
         self.materialize_row_number(graph)?;
-        let drops_row_kind = false;
-        self.materialize_calc(graph, drops_row_kind)
+        self.materialize_calc(graph, RowKindColumn::Keep)
     }
 
     pub fn materialize_projection(
@@ -302,12 +312,19 @@ impl PendingRelation {
     /// Turns a changelog without retractions into plain rows, for operators that take no updates.
     pub fn drop_needless_row_kind(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.materialize_row_number(graph)?;
-        let drops_row_kind = self.is_changelog && self.is_insert_only_changelog;
-        if drops_row_kind { self.materialize_calc(graph, drops_row_kind) } else { Ok(()) }
+        if self.is_changelog && self.is_insert_only_changelog {
+            self.materialize_calc(graph, RowKindColumn::Drop)?;
+        }
+        Ok(())
     }
 
     /// Creates the Calc operator for the pending filter and projection, unless they change nothing.
-    fn materialize_calc(&mut self, graph: &mut OperatorGraph, drops_row_kind: bool) -> Result<(), PlannerError> {
+    fn materialize_calc(&mut self, graph: &mut OperatorGraph, row_kind: RowKindColumn) -> Result<(), PlannerError> {
+        let drops_row_kind = matches!(row_kind, RowKindColumn::Drop);
+        if drops_row_kind {
+            self.is_changelog = false;
+        }
+
         let visible_count = self.columns.len();
         let mut projection =
             ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
@@ -324,7 +341,6 @@ impl PendingRelation {
         let roles: Vec<ColumnTimeRole> = columns.iter().map(|column| self.expr_time_role(column)).collect();
         let schema = projection_schema(&columns, &self.names);
         if self.filter.is_some() || columns != select_all_columns(&self.base) || drops_row_kind {
-            self.is_changelog &= !drops_row_kind;
             self.add_calc_node(columns, &schema, graph);
         }
 

@@ -19,6 +19,14 @@ use ef_proto::plan::{
 };
 use ef_proto::schema::{DataType, Field, Schema};
 
+/// The input of the aggregate that collects the sessions. Its first columns are the partition keys.
+struct SessionInput {
+    ports: Vec<OutputPort>,
+    time: TimeDomain,
+    /// The column that holds the whole row as one value.
+    row_column: usize,
+}
+
 impl PendingRelation {
     /// Creates the operators for pending session windows. Their output has the window columns, then `needed_columns`.
     pub fn materialize_session_windows(
@@ -27,8 +35,7 @@ impl PendingRelation {
         needed_columns: &[usize],
         graph: &mut OperatorGraph,
     ) -> Result<(), PlannerError> {
-        // While the window is pending, its three columns are the last ones of `base`.
-        let upstream_count = self.base.len() - WINDOW_ROLES.len();
+        let upstream_count = self.first_pending_window_column();
         let window_fields = self.base.fields.split_off(upstream_count);
 
         let rows = self.collect_and_unnest_sessions(assign, needed_columns, window_fields, graph)?;
@@ -48,12 +55,13 @@ impl PendingRelation {
         let row = self.pack_columns_into_row(needed_columns);
         let row_type = row.ty.clone();
         let rows_field = Field::new("rows", DataType::Array(Box::new(row_type.clone())), true);
-        let input = self.materialize_session_input(&assign, row, graph)?;
+        let SessionInput { ports, time, row_column } = self.materialize_session_input(&assign, row, graph)?;
+        let window_start = &window_fields[0];
 
         let collect_rows = AggregateCall {
             function: AggregateFunction::ArrayAgg,
             own: None,
-            arg: Some(input.base.len() - 1),
+            arg: Some(row_column),
             arg_ty: row_type,
             filter: None,
             distinct: false,
@@ -61,11 +69,8 @@ impl PendingRelation {
         };
         let kind = OperatorKind::WindowAggregate(WindowAggregate {
             window: assign.window,
-            time: match assign.time {
-                TimeDomain::Event { .. } => TimeDomain::Event { column: key_count },
-                TimeDomain::Processing => TimeDomain::Processing,
-            },
-            ltz: assign.zone.is_some() || matches!(window_fields[0].ty, DataType::TimestampLtz(_)),
+            time,
+            ltz: assign.zone.is_some() || matches!(window_start.ty, DataType::TimestampLtz(_)),
             zone: assign.zone,
             keys: (0..key_count).collect(),
             aggregates: vec![collect_rows],
@@ -75,11 +80,12 @@ impl PendingRelation {
 
         let mut session_fields: Vec<Field> =
             assign.partition_by.iter().map(|index| self.base.fields[*index].clone()).collect();
+        let array_column = session_fields.len();
         session_fields.push(rows_field);
         session_fields.extend(window_fields);
         let session_schema = Schema::new(session_fields);
-        let sessions = graph.get_or_add_insert_only_node(kind, vec![input.ports], session_schema.clone());
-        Ok(unnest_session_rows(sessions, &session_schema, key_count, graph))
+        let sessions = graph.get_or_add_insert_only_node(kind, vec![ports], session_schema.clone());
+        Ok(unnest_session_rows(sessions, &session_schema, array_column, graph))
     }
 
     fn replace_base_with_session_rows(
@@ -111,18 +117,19 @@ impl PendingRelation {
         Expr::call(Builtin::MakeRow.name(), values, DataType::Row(fields))
     }
 
-    /// The input of the aggregate that collects the sessions: the partition keys, the time, and the whole row as one
-    /// value.
     fn materialize_session_input(
         &mut self,
         assign: &PendingWindowAssign,
         row: Expr,
         graph: &mut OperatorGraph,
-    ) -> Result<PendingRelation, PlannerError> {
+    ) -> Result<SessionInput, PlannerError> {
         let mut columns = assign.partition_by.clone();
+        let mut time = TimeDomain::Processing;
         if let TimeDomain::Event { column } = assign.time {
+            time = TimeDomain::Event { column: columns.len() };
             columns.push(column);
         }
+        let row_column = columns.len();
 
         let mut input = PendingRelation::new_insert_only(self.ports.clone(), self.base.clone());
         input.names = columns.iter().map(|index| self.base.fields[*index].clone()).collect();
@@ -139,7 +146,7 @@ impl PendingRelation {
         }
 
         input.materialize(graph)?;
-        Ok(input)
+        Ok(SessionInput { ports: input.ports, time, row_column })
     }
 }
 

@@ -35,6 +35,7 @@ impl RelationLowering<'_> {
         schema.fields.extend(output_fields.iter().skip(visible_count).cloned());
         // The new event time replaces all earlier time attributes and windows.
         if let Some(time_arg) = time_arg {
+            // Such a function may also make the input's columns nullable.
             for (field, output_field) in schema.fields.iter_mut().zip(&output_fields) {
                 field.nullable |= output_field.nullable;
             }
@@ -102,7 +103,8 @@ impl RelationLowering<'_> {
             // the row.
             OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
             // If several queries share this call, one of them must not delay the rows of the others.
-            _ => outer_needs_labels && node.shared.is_none(),
+            _ if node.shared.is_some() => false,
+            _ => outer_needs_labels,
         };
 
         let input = self.lower_requiring_insert_only(&node.input, node.operator.function_name(), node.span);

@@ -97,15 +97,19 @@ impl RelationLowering<'_> {
         let upstream_count = relation.upstream_column_count();
         let mut input_exprs = group_by.list_non_window_keys(&relation);
         let key_count = input_exprs.len();
-        input_exprs.extend(group_by.list_call_inputs());
+        let time_index = input_exprs.len();
+        input_exprs.push(name_input(&group_by.series_calls[0].time, "time"));
+        let first_value_index = input_exprs.len();
+        input_exprs.extend(group_by.series_calls.iter().map(|call| name_input(&call.value, "value")));
+        input_exprs.extend(group_by.regular_call_inputs().map(|arg| name_input(arg, "argument")));
         let input = relation.clone().materialize_columns(&input_exprs, &mut self.graph)?;
 
-        // `input.positions` follows `input_exprs`: the keys, the time, then the value of each time-series call.
         let mut key_columns = input.positions[..key_count].to_vec();
         key_columns.sort_unstable();
         key_columns.dedup();
-        let time = input.positions[key_count];
-        let value_columns = &input.positions[key_count + 1..];
+        let time = input.positions[time_index];
+        let value_columns = &input.positions[first_value_index..][..group_by.series_calls.len()];
+
         // Aligned windows, unlike sessions, are divided into slices.
         let has_slices = relation.pending_window.as_ref().is_some_and(|assign| assign.window.grid().is_some());
         let operator = Figures {
@@ -160,6 +164,10 @@ impl RelationLowering<'_> {
         }
         Ok(output)
     }
+}
+
+fn name_input(expr: &Expr, name: &str) -> (Expr, Field) {
+    (expr.clone(), Field::new(name, expr.ty.clone(), true))
 }
 
 /// Points the calls at the columns of `input`, and adds `is_input_row` to their filters.
@@ -236,15 +244,9 @@ impl TimeSeriesGroupBy {
             .collect()
     }
 
-    /// The time, the value of each time-series call, and the arguments and filters of the regular calls.
-    fn list_call_inputs(&self) -> Vec<(Expr, Field)> {
-        let mut inputs = vec![(&self.series_calls[0].time, "time")];
-        inputs.extend(self.series_calls.iter().map(|call| (&call.value, "value")));
-        for call in &self.regular_calls {
-            inputs.extend(call.arg.iter().chain(&call.filter).map(|arg| (arg, "argument")));
-        }
-
-        inputs.into_iter().map(|(expr, name)| (expr.clone(), Field::new(name, expr.ty.clone(), true))).collect()
+    /// The arguments and filters of the regular calls.
+    fn regular_call_inputs(&self) -> impl Iterator<Item = &Expr> {
+        self.regular_calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter))
     }
 
     /// For each partial value, appends its column to `schema`, and a regular call that aggregates that column.
@@ -305,7 +307,7 @@ impl TimeSeriesGroupBy {
 
     fn computes_from_window_columns(&self, relation: &PendingRelation) -> bool {
         let computed_keys = self.keys.iter().map(|(key, _)| key).filter(|key| as_column_index(key).is_none());
-        let args = self.regular_calls.iter().flat_map(|call| call.arg.iter().chain(&call.filter));
+        let args = self.regular_call_inputs();
         let values = self.series_calls.iter().map(|call| &call.value);
 
         computed_keys

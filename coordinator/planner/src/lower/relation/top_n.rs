@@ -63,7 +63,7 @@ impl RelationLowering<'_> {
             numbering.descending_time = descending_time;
         }
 
-        let row_number_column = output.base.len() - 1;
+        let row_number_column = output.pending_row_number_column();
         output.names = convert_fields(&window.schema);
         output.select_base_columns((0..visible_count).chain([row_number_column]));
         if !is_filtered && output.pending_row_number.as_ref().is_some_and(PendingRowNumber::is_operator_determined) {
@@ -75,8 +75,8 @@ impl RelationLowering<'_> {
     /// Lowers `ORDER BY … LIMIT n OFFSET m`. Without an order, keeps the rows that arrive first.
     pub fn lower_limit(&mut self, limit: &Limit) -> Result<PendingRelation, PlannerError> {
         let offset = limit.skip.as_deref().map_or(Some(0), expr::as_unsigned_literal);
-        let (Some(offset), Some(Some(row_count))) = (offset, limit.fetch.as_deref().map(expr::as_unsigned_literal))
-        else {
+        let row_count = limit.fetch.as_deref().and_then(expr::as_unsigned_literal);
+        let (Some(offset), Some(row_count)) = (offset, row_count) else {
             return Err(PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
                 .hint("accepted: LIMIT and OFFSET with numbers"));
         };
@@ -155,8 +155,10 @@ impl RelationLowering<'_> {
 fn append_row_number(relation: &mut PendingRelation, numbering: PendingRowNumber) {
     // In a window Top-N the time attributes are preserved, because rows are emitted when their window closes.
     if numbering.window.is_none() {
-        let has_event_time = relation.windowing.as_ref().is_none_or(|windowing| !windowing.is_processing_time);
-        relation.retain_time_attributes(|role, _| role == ColumnTimeRole::Rowtime || has_event_time);
+        // The `window_time` of a processing-time window must not become an event time.
+        let has_processing_time_windows =
+            relation.windowing.as_ref().is_some_and(|windowing| windowing.is_processing_time);
+        relation.retain_time_attributes(|role, _| role == ColumnTimeRole::Rowtime || !has_processing_time_windows);
     }
 
     relation.pending_row_number = Some(numbering);
@@ -166,9 +168,9 @@ fn append_row_number(relation: &mut PendingRelation, numbering: PendingRowNumber
     relation.roles.push(ColumnTimeRole::Plain);
 }
 
-/// `row_number > offset`. The row number is the last column of `base`.
+/// `row_number > offset`.
 fn build_offset_filter(relation: &PendingRelation, offset: u64) -> Expr {
-    let number = Expr::column(relation.base.len() - 1, DataType::Int64);
+    let number = Expr::column(relation.pending_row_number_column(), DataType::Int64);
     let last_skipped = Expr::literal(LiteralValue::Int(i64::try_from(offset).unwrap_or(i64::MAX)), DataType::Int64);
     Expr::binary(BinaryOp::Gt, number, last_skipped, DataType::Boolean)
 }

@@ -13,7 +13,7 @@ use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
-use crate::lower::place::{PlacementRules, tiers};
+use crate::lower::place::{PlacementRules, STREAM_INPUT, tiers};
 use crate::lower::relation::federated;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
@@ -34,9 +34,8 @@ pub fn move_image_operators_to_sites(
 
     let mut learners = Vec::new();
     for (index, node) in graph.nodes.iter().enumerate().filter(|(_, node)| !node.inputs.is_empty()) {
-        let Some(tier) =
-            images.find_lowest_restricted_tier(images.lineage.input_lineage(node, 0).list_column_dependencies())
-        else {
+        let first_input = images.lineage.input_lineage(node, 0);
+        let Some(tier) = images.find_lowest_restricted_tier(first_input.list_column_dependencies()) else {
             continue;
         };
         match &node.kind {
@@ -50,9 +49,9 @@ pub fn move_image_operators_to_sites(
             // Pin a broadcast join to the workers of its stream input. It would otherwise follow its table to a higher
             // tier.
             kind if kind.shared_input().is_some() && options.has_remote_workers(tier) => {
-                let stream = tiers::derive_placement_constraints(graph, constraints, job_tier)
-                    .swap_remove(node.inputs[0][0].node.0);
-                constraints.insert(NodeId(index), stream);
+                let NodeId(stream_producer) = node.inputs[STREAM_INPUT][0].node;
+                let derived = tiers::derive_placement_constraints(graph, constraints, job_tier);
+                constraints.insert(NodeId(index), derived[stream_producer].clone());
             }
             _ => {}
         }
@@ -70,6 +69,7 @@ pub fn move_image_operators_to_sites(
 fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catalog: &SqlCatalog, site: &str) {
     let Some(scoring) = catalog.models.get(&learn.model.name).and_then(|model| model.scoring.as_ref()) else { return };
     let mut score = Score {
+        // No output has a METADATA key, because the model computes them all.
         metadata: vec![String::new(); learn.model.outputs.len()],
         args: learn.args.clone(),
         split_keys: learn.args.clone(),
@@ -77,6 +77,7 @@ fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catal
     };
     score.model.bindings.clone_from(&learn.model.bindings);
 
+    // `add_federated_learner` derives both halves from this: the one at the sites, and the one that merges.
     let federation = Federation { merges: false, site: String::new(), min_rows: 1, reference: score.reference.clone() };
     let rows = graph.nodes[index].inputs[0].clone();
     graph.nodes[index].kind = OperatorKind::Score(score);
@@ -139,8 +140,7 @@ pub fn list_withheld_reports(
 fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Dependency> {
     let node = &images.lineage.graph.nodes[index];
     let inputs = images.lineage.input_lineages(node);
-    // The empty path stands for the table's whole record.
-    let record = ValueLineage::from_table_path(table_name(&node.kind).unwrap_or_default(), Vec::new());
+    let record = ValueLineage::from_whole_record(table_name(&node.kind).unwrap_or_default());
 
     let quoted: Vec<&ValueLineage> = match &node.kind {
         OperatorKind::Source(source) if node.kind.reads_images() => {

@@ -1,8 +1,8 @@
 //! Enforces `'residency.images'`, which keeps a table's images in the tier that reads them, such as the gateways. A job
 //! is rejected if an image could reach a higher tier or be stored in state, or if the option has no effect.
 //!
-//! Each column has [`Dependency`]s on parts of tables. A derivation less than `Influence` means that the column may
-//! contain that part; `Influence` means that it only depends on it, as a number or a condition does.
+//! Each column has [`Dependency`]s on parts of tables. It either may hold such a part's content, or is only
+//! *influenced* by it, as a number or a condition is.
 //!
 //! A tier is run either by *sites*, which have their own coordinators and send rows over *bridges*, or by *remote
 //! workers* of a higher tier's coordinator. Jobs with state from before the planner's fourth *edition* are exempt from
@@ -12,9 +12,8 @@ use super::operators::{RowLineage, list_key_columns, list_stored_columns};
 use super::tables::{ImageTable, JobImages, OPTION, table_name};
 use super::value::{Blurring, Dependency, Derivation, ValueLineage};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
-use crate::contract::options::JobPartSpec;
-use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
-use crate::lower::place::{OperatorPlacement, PlacementRules, list_feeding_ports, tiers};
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
+use crate::lower::place::{DividedJob, PlacementRules, list_feeding_ports, tiers};
 use crate::text::error::PlannerError;
 use ef_proto::connector::{ImageResidency, SinkConnector};
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -30,7 +29,7 @@ pub type CountedImages = BTreeMap<NodeId, Vec<usize>>;
 pub fn check_image_residency(
     graph: &OperatorGraph,
     rules: &PlacementRules,
-    divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
+    divided: Option<&DividedJob>,
 ) -> Result<CountedImages, PlannerError> {
     let mut counted = CountedImages::new();
     let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(counted) };
@@ -58,7 +57,7 @@ pub fn check_image_residency(
 struct ImageChecker<'a> {
     graph: &'a OperatorGraph,
     rules: &'a PlacementRules<'a>,
-    divided: Option<(&'a [OperatorPlacement], &'a JobPartSpec)>,
+    divided: Option<&'a DividedJob<'a>>,
     images: JobImages<'a>,
     /// The workers that run each operator, unless sites do.
     constraints: Vec<PlacementConstraint>,
@@ -67,15 +66,12 @@ struct ImageChecker<'a> {
 impl ImageChecker<'_> {
     /// The tiers at both ends of an edge that leaves a site.
     fn find_tier_crossing(&self, port: OutputPort, reader: usize) -> Option<(Tier, Tier)> {
-        let (placements, spec) = self.divided?;
-        let from = &placements[port.node.0];
-        (*from != placements[reader]).then(|| (spec.tiers[from.level], spec.tiers[placements[reader].level]))
+        self.divided?.find_tier_crossing(port, reader)
     }
 
     /// Whether sites send only the partial results of this operator.
     fn is_pre_aggregated_at_sites(&self, node: &GraphNode) -> bool {
-        self.divided.is_some_and(|(_, spec)| spec.slices)
-            && matches!(&node.kind, OperatorKind::WindowAggregate(window) if phases::can_run_in_two_phases(window))
+        self.divided.is_some_and(|job| job.is_pre_aggregated_at_sites(node))
     }
 
     /// The image columns that an aggregate in a higher tier only counts, as in `COUNT(image)`. Sites can send an empty
@@ -125,7 +121,7 @@ impl ImageChecker<'_> {
         };
         for column in counted {
             let value = &mut rows.columns[column];
-            *value = ValueLineage::new(value.id, value.dependencies_beyond(Derivation::Cropped));
+            *value = ValueLineage::new(value.id, value.influences_beyond(Derivation::Cropped));
         }
         rows
     }
@@ -140,21 +136,14 @@ impl ImageChecker<'_> {
     ) -> Result<(), PlannerError> {
         let kind = &self.graph.nodes[reader].kind;
         let rows = self.trace_sent_rows(port, reader, emptied_columns);
-        let table_tier = table_name(kind).and_then(|name| self.images.tables.get(name)).and_then(|table| table.tier);
 
         for dependency in rows.list_column_dependencies().chain(&rows.conditions) {
             let Some(table) = self.images.find_restricted_image_table(dependency) else { continue };
-            // A sink sends all columns to its table, but a lookup only its keys.
-            let reaches_table = match kind {
-                OperatorKind::LookupJoin(join) => {
-                    list_key_columns(join).any(|key| rows.columns[key].dependencies.contains(dependency))
-                }
-                _ => matches!(kind, OperatorKind::Sink(_)),
-            };
+
             let reader_tier = if self.is_read_by_remote_workers(table) {
                 self.constraints[reader].tier
-            } else if reaches_table {
-                table_tier.or(self.rules.job_tier)
+            } else if is_sent_to_table(dependency, &rows, kind) {
+                self.accessed_table_tier(kind)
             } else {
                 None
             };
@@ -162,15 +151,18 @@ impl ImageChecker<'_> {
             let crossing = self.find_tier_crossing(port, reader);
             let Some(route) = describe_escape_route(table, kind, crossing, reader_tier) else { continue };
 
-            let is_refused_in_all_editions = crossing.is_some()
-                && table.reads_images
-                && dependency.derivation < Derivation::Influence
-                && (table.rule == ImageResidency::Stay || dependency.blurring == Blurring::None);
+            let is_refused_in_all_editions = crossing.is_some() && is_obvious_leak(table, dependency);
             if is_refused_in_all_editions || is_edition_at_least(PlannerEdition::Fourth) {
                 return Err(self.image_leak_error(table, dependency, port, reader, &route));
             }
         }
         Ok(())
+    }
+
+    /// The tier of the table that an operator writes or looks up.
+    fn accessed_table_tier(&self, kind: &OperatorKind) -> Option<Tier> {
+        let table = table_name(kind).and_then(|name| self.images.tables.get(name));
+        table.and_then(|table| table.tier).or(self.rules.job_tier)
     }
 
     fn is_read_by_remote_workers(&self, table: &ImageTable) -> bool {
@@ -237,7 +229,7 @@ impl ImageChecker<'_> {
 
             // Images from a camera or the format `image` are never stored. Other restricted values are refused only on
             // remote workers, which do not keep their own checkpoints.
-            let hint = if table.reads_images && dependency.derivation < Derivation::Influence {
+            let hint = if table.reads_images && dependency.may_hold_content() {
                 match node.kind {
                     OperatorKind::TopN(_) => {
                         "accepted: the first row of each key in the order of a column AS PROCTIME(), which \
@@ -272,6 +264,7 @@ impl ImageChecker<'_> {
             OperatorKind::Crossings(crossings) => crossings.keys.clone(),
             OperatorKind::Learn(learn) => learn.keys.clone(),
             OperatorKind::Change(change) => change.keys.clone(),
+            // A deduplication that keeps the first row to arrive stores only the keys that it has seen.
             OperatorKind::TopN(first) if first.inserts && first.time == Some(TimeDomain::Processing) => {
                 first.keys.clone()
             }
@@ -286,7 +279,7 @@ impl ImageChecker<'_> {
 
     fn check_residency_option_has_effect(&self, table: &ImageTable) -> Result<(), PlannerError> {
         // Without tiers, all of a job runs where its images are.
-        let has_tiers = self.divided.is_some_and(|(_, spec)| spec.tiers.len() > 1)
+        let has_tiers = self.divided.is_some_and(|job| job.spec.tiers.len() > 1)
             || self.images.tables.values().any(|table| table.tier.is_some());
         let has_bridge = self.graph.nodes.iter().any(|node| is_bridge_sink(&node.kind));
 
@@ -314,6 +307,24 @@ impl ImageChecker<'_> {
 
 fn is_bridge_sink(kind: &OperatorKind) -> bool {
     matches!(kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
+}
+
+/// A sink sends all columns to its table, but a lookup only its keys.
+fn is_sent_to_table(dependency: &Dependency, rows: &RowLineage, reader: &OperatorKind) -> bool {
+    match reader {
+        OperatorKind::Sink(_) => true,
+        OperatorKind::LookupJoin(join) => {
+            list_key_columns(join).any(|key| rows.columns[key].dependencies.contains(dependency))
+        }
+        _ => false,
+    }
+}
+
+/// Whether the value holds an image from a camera or the format `image`, which must stay or is not blurred at all.
+fn is_obvious_leak(table: &ImageTable, dependency: &Dependency) -> bool {
+    table.reads_images
+        && dependency.may_hold_content()
+        && (table.rule == ImageResidency::Stay || dependency.blurring == Blurring::None)
 }
 
 /// How the images of `table` would leave their tier or site on the way to `reader`. None if they stay.

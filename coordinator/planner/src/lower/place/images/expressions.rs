@@ -3,7 +3,7 @@
 //!
 //! Each dependency has a [`Derivation`], in the order `Exact`, `Whole`, `Cropped`, `Piece`, `Influence`.
 //! `derive_dependencies(d)` raises an operand's dependencies to at least `d`: `TO_BASE64(image)` is the `Whole` image.
-//! `dependencies_beyond(d)` drops those up to `d` as harmless: `MD5(image)` reveals nothing, but the digest of a
+//! `influences_beyond(d)` drops those up to `d` as harmless: `MD5(image)` reveals nothing, but the digest of a
 //! `Piece`, such as one byte, does.
 //!
 //! A function that is not listed here, such as a user-defined one, may reveal any piece of its arguments.
@@ -95,16 +95,16 @@ impl ExpressionTracer {
         self.images.extend(image.list_contained_parts());
 
         let mut dependencies = match function {
-            Builtin::ImageWidth | Builtin::ImageHeight => image.dependencies_beyond(Piece),
+            Builtin::ImageWidth | Builtin::ImageHeight => image.influences_beyond(Piece),
             Builtin::ImageCrop => image.derive_dependencies(Cropped),
             _ => image.derive_dependencies(Whole),
         };
         if function == Builtin::ImageBlur {
-            // Blurring only counts if a model has detected the blurred objects (the second argument) in this very
-            // image.
-            let is_proven = [Some(image.id), Some(image.original)].contains(&args[1].detected_in);
+            // Blurring only counts if a model has detected the blurred objects in this very image.
+            let objects = &args[1];
+            let is_proven = objects.detected_in == Some(image.id) || objects.detected_in == Some(image.original);
             let blurring = if is_proven { Blurring::Proven } else { Blurring::Unproven };
-            for dependency in dependencies.iter_mut().filter(|dependency| dependency.derivation < Influence) {
+            for dependency in dependencies.iter_mut().filter(|dependency| dependency.may_hold_content()) {
                 dependency.blurring = dependency.blurring.max(blurring);
             }
         }
@@ -143,16 +143,16 @@ fn trace_operation(expr: &Expr, operands: &[ValueLineage]) -> Vec<Dependency> {
         }
         ExprKind::Field { index, .. } => operands[0].dependencies_at_path(&[index.to_string()], Whole),
         ExprKind::Case { .. } => derive_all_dependencies(operands, Exact),
-        ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].dependencies_beyond(Cropped),
+        ExprKind::Unary { op: UnaryOp::IsNull | UnaryOp::IsNotNull, .. } => operands[0].influences_beyond(Cropped),
         ExprKind::Binary { op: BinaryOp::Concat, .. } => derive_all_dependencies(operands, Whole),
         // Comparing a whole value with a constant, or with a constant prefix, counts as harmless.
         ExprKind::Binary { op: BinaryOp::Eq | BinaryOp::NotEq, right, .. }
             if matches!(right.kind, ExprKind::Literal(_)) =>
         {
-            operands[0].dependencies_beyond(Whole)
+            operands[0].influences_beyond(Whole)
         }
         ExprKind::Like { pattern, .. } if as_string_literal(pattern).is_some_and(is_prefix_pattern) => {
-            operands[0].dependencies_beyond(Whole)
+            operands[0].influences_beyond(Whole)
         }
         _ => derive_all_dependencies(operands, Piece),
     }
@@ -162,32 +162,34 @@ fn trace_call(function: &str, args: &[Expr], values: &[ValueLineage]) -> Vec<Dep
     use Builtin::*;
 
     let Some((first, others)) = values.split_first() else { return Vec::new() };
-    let constant = args.get(1).and_then(as_string_literal);
+    let second_literal = args.get(1).and_then(as_string_literal);
 
     let mut dependencies = match Builtin::by_name(function) {
-        _ if DIGESTS.contains(&function) => first.dependencies_beyond(Whole),
+        _ if DIGESTS.contains(&function) => first.influences_beyond(Whole),
         _ if function == "coalesce" => return derive_all_dependencies(values, Exact),
-        _ if function == "nullif" && constant.is_some() => first.derive_dependencies(Exact),
+        _ if function == "nullif" && second_literal.is_some() => first.derive_dependencies(Exact),
         Some(MakeArray) => return derive_all_dependencies(values, Exact),
         Some(Concat | ConcatWs) => return derive_all_dependencies(values, Whole),
-        Some(OctetLength | CharLength | Cardinality | IsJson | JsonExists) => first.dependencies_beyond(Cropped),
+        Some(OctetLength | CharLength | Cardinality | IsJson | JsonExists) => first.influences_beyond(Cropped),
         Some(Encode | Decode | Element) => first.derive_dependencies(Exact),
         Some(ToBase64 | FromBase64 | Unbase64 | Hex | Unhex | FromHex) => first.derive_dependencies(Whole),
         Some(ElementAt) if matches!(args[0].ty, DataType::Array(_)) => first.derive_dependencies(Exact),
-        Some(ElementAt) => match constant {
+        Some(ElementAt) => match second_literal {
             Some(key) => first.dependencies_at_path(&[key.into()], Whole),
             None => first.derive_dependencies(Whole),
         },
-        Some(JsonValue | JsonQuery | JsonItems) => match constant.and_then(parse_json_path) {
+        Some(JsonValue | JsonQuery | JsonItems) => match second_literal.and_then(parse_json_path) {
             Some(path) => first.dependencies_at_path(&path, Piece),
             None => first.derive_dependencies(Piece),
         },
         // These remove the header of a data URL.
-        Some(SplitIndex | Replace | RegexpReplace) if constant.is_some_and(is_data_url_header_end) => {
+        Some(SplitIndex | Replace | RegexpReplace) if second_literal.is_some_and(is_data_url_header_end) => {
             first.derive_dependencies(Whole)
         }
         Some(Substring) if args.len() == 2 && is_data_url_header_length(&args[1]) => first.derive_dependencies(Whole),
-        _ if function == "strpos" && constant.is_some_and(is_data_url_header_end) => first.dependencies_beyond(Whole),
+        _ if function == "strpos" && second_literal.is_some_and(is_data_url_header_end) => {
+            first.influences_beyond(Whole)
+        }
         _ => return derive_all_dependencies(values, Piece),
     };
     dependencies.extend(derive_all_dependencies(others, Influence));
@@ -218,20 +220,21 @@ fn is_data_url_header_length(expr: &Expr) -> bool {
 
 /// The keys of a path like `$.frames[0].image`. None if it has a wildcard for keys, quotes or a filter.
 fn parse_json_path(path: &str) -> Option<Vec<String>> {
-    let steps = path.trim_start_matches("lax ").trim_start_matches("strict ").strip_prefix('$')?;
+    let mut steps = path.trim_start_matches("lax ").trim_start_matches("strict ").strip_prefix('$')?.split('.');
 
-    let mut keys = Vec::new();
-    for (position, step) in steps.split('.').enumerate() {
-        let (key, indexes) = step.split_once('[').unwrap_or((step, ""));
-        let is_plain = key.chars().all(|character| character.is_alphanumeric() || "_-".contains(character))
-            && indexes.chars().all(|character| character.is_ascii_digit() || "[]".contains(character));
-        // Only the first step, between `$` and the first dot, has no key.
-        if !is_plain || key.is_empty() != (position == 0) {
-            return None;
-        }
-        if position > 0 {
-            keys.push(key.to_owned());
-        }
+    // The step between `$` and the first dot may have array indexes, but no key.
+    let root_key = parse_json_step_key(steps.next()?)?;
+    if !root_key.is_empty() {
+        return None;
     }
-    Some(keys)
+
+    steps.map(|step| parse_json_step_key(step).filter(|key| !key.is_empty()).map(str::to_owned)).collect()
+}
+
+/// The key of a step like `frames[0]`. None if the step has anything but a plain key and numeric indexes.
+fn parse_json_step_key(step: &str) -> Option<&str> {
+    let (key, indexes) = step.split_once('[').unwrap_or((step, ""));
+    let is_plain = key.chars().all(|character| character.is_alphanumeric() || "_-".contains(character))
+        && indexes.chars().all(|character| character.is_ascii_digit() || "[]".contains(character));
+    is_plain.then_some(key)
 }

@@ -2,7 +2,7 @@
 //! tier. Data can leak through a column's value, or through the *conditions* that decide whether a row exists.
 //!
 //! Each dependency on a table has a derivation, in the order `Exact`, `Whole`, `Cropped`, `Piece`, `Influence`.
-//! `derive_dependencies(d)` raises a value's dependencies to at least `d`. `dependencies_beyond(d)` drops those up to
+//! `derive_dependencies(d)` raises a value's dependencies to at least `d`. `influences_beyond(d)` drops those up to
 //! `d` as harmless: counting whole or cropped images reveals nothing about them.
 
 use super::expressions::ExpressionTracer;
@@ -82,9 +82,7 @@ impl<'a> JobLineage<'a> {
         let quoted = match &node.kind {
             // The format `image` leaves a bad image out of its bad row.
             OperatorKind::Source(_) if node.kind.reads_images() => Vec::new(),
-            OperatorKind::Source(source) => {
-                ValueLineage::from_table_path(&source.table, Vec::new()).derive_dependencies(Piece)
-            }
+            OperatorKind::Source(source) => ValueLineage::from_whole_record(&source.table).derive_dependencies(Piece),
             _ => inputs
                 .iter()
                 .flat_map(|input| &input.columns)
@@ -117,7 +115,7 @@ impl<'a> JobLineage<'a> {
                 let array = &inputs[0].columns[unnest.column];
                 let items = self.trace_array_items(node, array, unnest.column);
                 let columns = [&inputs[0].columns[..unnest.column], &items].concat();
-                RowLineage { columns, conditions: array.dependencies_beyond(Cropped).into_iter().collect() }
+                RowLineage { columns, conditions: array.influences_beyond(Cropped).into_iter().collect() }
             }
             OperatorKind::ArrayAggregate(aggregate) => self.trace_array_aggregate(node, aggregate, &inputs[0].columns),
             _ => RowLineage {
@@ -149,8 +147,7 @@ impl<'a> JobLineage<'a> {
     }
 
     fn trace_lookup(&mut self, join: &LookupJoin, input: &[ValueLineage]) -> RowLineage {
-        // Leave out the row kind, which is the last column of a changelog.
-        let mut columns = input[..input.len() - usize::from(join.takes_changelog())].to_vec();
+        let mut columns = if join.takes_changelog() { without_row_kind(input) } else { input }.to_vec();
         let row = self.tracer.create_id();
         for mut table_column in trace_table_columns(&join.table, &join.right) {
             table_column.rederive_ids_for_row(row);
@@ -199,7 +196,7 @@ impl<'a> JobLineage<'a> {
         for call in &aggregate.aggregates {
             let mut result = self.trace_aggregate(call, &arguments.columns);
             result.dependencies.extend(arguments.conditions.clone());
-            result.dependencies.extend(input[array].dependencies_beyond(Cropped));
+            result.dependencies.extend(input[array].influences_beyond(Cropped));
             columns.push(result);
         }
         RowLineage { columns, conditions: BTreeSet::new() }
@@ -208,7 +205,7 @@ impl<'a> JobLineage<'a> {
     fn trace_aggregate(&mut self, call: &AggregateCall, input: &[ValueLineage]) -> ValueLineage {
         let is_user_defined = call.own.is_some();
         let mut dependencies = match call.arg {
-            Some(arg) if call.function == AggregateFunction::Count => input[arg].dependencies_beyond(Cropped),
+            Some(arg) if call.function == AggregateFunction::Count => input[arg].influences_beyond(Cropped),
             Some(arg) => input[arg].derive_dependencies(if is_user_defined { Piece } else { Whole }),
             None => Vec::new(),
         };
@@ -270,41 +267,64 @@ impl<'a> JobLineage<'a> {
 
         // Assume that the operator uses every number that depends on a table, as a time, a rank or a filter.
         for (input, requirement) in inputs.iter().zip(node.kind.about().facts().inputs) {
-            conditions.extend(input.columns.iter().flat_map(|column| column.dependencies_beyond(Piece)));
+            conditions.extend(input.columns.iter().flat_map(|column| column.influences_beyond(Piece)));
             if let InputDistribution::ByKey(keys) = requirement.rows {
-                conditions.extend(keys.iter().flat_map(|key| input.columns[*key].dependencies_beyond(Whole)));
+                conditions.extend(keys.iter().flat_map(|key| input.columns[*key].influences_beyond(Whole)));
             }
         }
 
-        // The (input, column) of each sort column, pattern column or equi-join key.
-        let compared: Vec<(usize, usize)> = match &node.kind {
-            OperatorKind::TopN(top) if top.time.is_none() => top.order.iter().map(|order| (0, order.column)).collect(),
-            OperatorKind::Match(pattern) => pattern.columns().map(|column| (0, column)).collect(),
-            kind => kind.pairs().iter().flat_map(|(left, right)| [(0, *left), (1, *right)]).collect(),
-        };
-        conditions.extend(
-            compared.iter().flat_map(|(input, column)| inputs[*input].columns[*column].derive_dependencies(Influence)),
-        );
-
-        // The operator's expressions read the joined row in a join, and the pattern's items in MATCH_RECOGNIZE.
-        let mut operands = inputs[0].columns.clone();
-        if let Some(right) = inputs.get(1) {
-            let has_row_kind = self.graph.nodes[node.inputs[0][0].node.0].changelog;
-            operands.truncate(operands.len() - usize::from(has_row_kind));
-            operands.extend_from_slice(&right.columns);
-        } else if let OperatorKind::Match(pattern) = &node.kind {
-            let items = pattern.items.iter().map(|item| match &item.kind {
-                PatternItemKind::First(picked) | PatternItemKind::Last(picked) => operands[picked.column].clone(),
-                PatternItemKind::Aggregate(call) => self.trace_aggregate(call, &operands),
-            });
-            operands = items.collect();
+        for value in list_compared_values(&node.kind, inputs) {
+            conditions.extend(value.derive_dependencies(Influence));
         }
 
+        let operands = self.trace_expression_operands(node, inputs);
+        // An operator lists its expressions only for mutation, hence the clone.
         for expr in node.kind.clone().about_mut().expressions() {
             conditions.extend(self.tracer.trace_expr(expr, &operands).derive_dependencies(Influence));
         }
         conditions
     }
+
+    /// What the operator's expressions read: the joined row, the items of a MATCH_RECOGNIZE, or else the input row.
+    fn trace_expression_operands(&mut self, node: &GraphNode, inputs: &[RowLineage]) -> Vec<ValueLineage> {
+        let first_input = inputs[0].columns.as_slice();
+        if let [_, right, ..] = inputs {
+            let left_port = node.inputs[0][0];
+            let is_left_changelog = self.graph.nodes[left_port.node.0].changelog;
+            let left = if is_left_changelog { without_row_kind(first_input) } else { first_input };
+            return [left, right.columns.as_slice()].concat();
+        }
+
+        let OperatorKind::Match(pattern) = &node.kind else { return first_input.to_vec() };
+        pattern
+            .items
+            .iter()
+            .map(|item| match &item.kind {
+                PatternItemKind::First(picked) | PatternItemKind::Last(picked) => first_input[picked.column].clone(),
+                PatternItemKind::Aggregate(call) => self.trace_aggregate(call, first_input),
+            })
+            .collect()
+    }
+}
+
+/// The operator's sort columns, pattern columns or equi-join keys.
+fn list_compared_values<'a>(kind: &OperatorKind, inputs: &'a [RowLineage]) -> Vec<&'a ValueLineage> {
+    let first_input = &inputs[0].columns;
+    match kind {
+        OperatorKind::TopN(top) if top.time.is_none() => {
+            top.order.iter().map(|order| &first_input[order.column]).collect()
+        }
+        OperatorKind::Match(pattern) => pattern.columns().map(|column| &first_input[column]).collect(),
+        _ => {
+            let join_keys = kind.pairs();
+            join_keys.iter().flat_map(|(left, right)| [&first_input[*left], &inputs[1].columns[*right]]).collect()
+        }
+    }
+}
+
+/// The row kind is the last column of a changelog.
+fn without_row_kind(changelog_columns: &[ValueLineage]) -> &[ValueLineage] {
+    &changelog_columns[..changelog_columns.len() - 1]
 }
 
 pub fn trace_table_columns(table: &str, schema: &Schema) -> Vec<ValueLineage> {

@@ -60,6 +60,13 @@ pub struct Dependency {
     pub blurring: Blurring,
 }
 
+impl Dependency {
+    /// Whether the value may hold the part's content, instead of only being influenced by it.
+    pub fn may_hold_content(&self) -> bool {
+        self.derivation < Derivation::Influence
+    }
+}
+
 /// Within one row, values with the same id are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ValueId(u64);
@@ -94,6 +101,10 @@ impl ValueLineage {
         ValueLineage::new(id, [Dependency { part, derivation: Derivation::Exact, blurring: Blurring::None }])
     }
 
+    pub fn from_whole_record(table: &str) -> ValueLineage {
+        ValueLineage::from_table_path(table, Vec::new())
+    }
+
     /// The value of a column of a UNION.
     pub fn merge_branches(branches: &[&ValueLineage]) -> ValueLineage {
         ValueLineage {
@@ -122,14 +133,14 @@ impl ValueLineage {
 
     /// The dependencies of a measure of this value, such as its length or digest. Those up to `harmless` are dropped,
     /// and the others become an `Influence`.
-    pub fn dependencies_beyond(&self, harmless: Derivation) -> Vec<Dependency> {
+    pub fn influences_beyond(&self, harmless: Derivation) -> Vec<Dependency> {
         let revealed = self.dependencies.iter().filter(|dependency| dependency.derivation > harmless).cloned();
         revealed.map(|old| Dependency { derivation: Derivation::Influence, ..old }).collect()
     }
 
     /// The dependencies of the field or key at `path`. Those that cannot be narrowed get the derivation `otherwise`.
     pub fn dependencies_at_path(&self, path: &[String], otherwise: Derivation) -> Vec<Dependency> {
-        let mut selected = self.derive_dependencies(Derivation::Exact);
+        let mut selected: Vec<Dependency> = self.dependencies.iter().cloned().collect();
         for dependency in &mut selected {
             if dependency.derivation == Derivation::Exact {
                 dependency.part.path.extend_from_slice(path);
@@ -142,7 +153,7 @@ impl ValueLineage {
 
     /// The parts whose content the value may hold.
     pub fn list_contained_parts(&self) -> impl Iterator<Item = RecordPart> {
-        let held = self.dependencies.iter().filter(|dependency| dependency.derivation < Derivation::Influence);
+        let held = self.dependencies.iter().filter(|dependency| dependency.may_hold_content());
         held.map(|dependency| dependency.part.clone())
     }
 

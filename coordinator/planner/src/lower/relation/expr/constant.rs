@@ -6,7 +6,7 @@ use crate::text::error::{PlannerError, SqlSpan};
 use ef_connectors::time_pattern::{DateTimePattern, PatternDialect};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::function::bit_field::{BitOrder, check_width};
-use ef_proto::function::pattern::{END, translated};
+use ef_proto::function::pattern::{END as JAVA_END_OF_INPUT, translated as translate_java_regex};
 use ef_proto::function::{Builtin, kinds};
 use ef_proto::schema::DataType;
 
@@ -54,8 +54,9 @@ pub fn check_constant_args(builtin: Builtin, args: &[Expr], span: SqlSpan) -> Re
         Builtin::Extract => check_time_unit(args, &[DURATION_UNITS, ROUNDING_UNITS, EXTRACT_FIELDS], span),
         Builtin::ReadInt | Builtin::ReadUint | Builtin::ReadFloat => {
             let hint = "the arguments are the bytes, the offset in bits, the width in bits and the bit order";
-            check_bit_field(builtin, &args[2], args.get(3).and_then(as_string_literal))
-                .map_err(|message| PlannerError::new(message, span).hint(hint))
+            let width = &args[2];
+            let bit_order = args.get(3).and_then(as_string_literal);
+            check_bit_field(builtin, width, bit_order).map_err(|message| PlannerError::new(message, span).hint(hint))
         }
         Builtin::Percentile => check_percentile_fraction(args, span),
         _ => Ok(()),
@@ -100,9 +101,9 @@ fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Resul
 pub fn check_regex(pattern: &str, span: SqlSpan) -> Result<(), PlannerError> {
     let hint = "accepted: a regular expression, as in '([a-z]+)-[0-9]{2}'";
 
-    // Translate from Java's syntax. `END` is the look-ahead that stands for Java's `$`.
-    let translated = translated(pattern).map_err(|message| PlannerError::new(message, span).hint(hint))?;
-    let Err(error) = regex::Regex::new(&translated.replace(END, "$")) else { return Ok(()) };
+    // The translation turns Java's `$` into a look-ahead, which the regex crate rejects, so restore the `$`.
+    let translated = translate_java_regex(pattern).map_err(|message| PlannerError::new(message, span).hint(hint))?;
+    let Err(error) = regex::Regex::new(&translated.replace(JAVA_END_OF_INPUT, "$")) else { return Ok(()) };
 
     // Keep only the last line of the regex syntax error, which names the mistake; the lines before show its position.
     let report = error.to_string();

@@ -28,8 +28,9 @@ struct Period {
 
 impl ExprLowering<'_> {
     pub fn lower_overlaps(&self, args: [&DfExpr; 4]) -> LoweredExprResult {
-        let first = self.lower_period(args[0], args[1])?;
-        let second = self.lower_period(args[2], args[3])?;
+        let [first_start, first_end, second_start, second_end] = args;
+        let first = self.lower_period(first_start, first_end)?;
+        let second = self.lower_period(second_start, second_end)?;
 
         let first_reaches_second = build_at_or_after(first.end, second.start)?;
         let second_reaches_first = build_at_or_after(second.end, first.start)?;

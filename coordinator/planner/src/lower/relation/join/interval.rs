@@ -34,7 +34,7 @@ pub fn derive_join_interval(conditions: &[Expr], time_columns: &[usize], left_wi
 
     // Event time has millisecond precision, so round the bounds outwards.
     let min_ms = min_ns.div_euclid(NANOS_PER_MS);
-    let max_ms = -(-max_ns).div_euclid(NANOS_PER_MS);
+    let max_ms = (max_ns + NANOS_PER_MS - 1).div_euclid(NANOS_PER_MS);
     Some(JoinInterval {
         left_time: bounds.left_column,
         right_time: bounds.right_column - left_width,
@@ -60,9 +60,8 @@ fn collect_time_bounds(
     let Some(new) = parse_time_comparison(condition, time_columns, left_width) else { return };
     match all_bounds.iter_mut().find(|old| old.left_column == new.left_column && old.right_column == new.right_column) {
         Some(old) => {
-            // None means unbounded, and is less than any `Some`. That suits `max`, but `min` must skip it.
-            old.min_ns = old.min_ns.max(new.min_ns);
-            old.max_ns = old.max_ns.into_iter().chain(new.max_ns).min();
+            old.min_ns = [old.min_ns, new.min_ns].into_iter().flatten().max();
+            old.max_ns = [old.max_ns, new.max_ns].into_iter().flatten().min();
         }
         None => all_bounds.push(new),
     }

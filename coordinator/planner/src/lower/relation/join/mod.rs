@@ -28,7 +28,10 @@ use datafusion_expr::{Join, LogicalPlan};
 use ef_proto::expr::{Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
-use side::{JoinInputColumns, MaterializedJoinInputs, condition_span};
+use side::{JoinSides, MaterializedJoinInputs, condition_span};
+
+/// Fills the time columns of a broadcast join's operator, which never reads them.
+const UNUSED_TIME_COLUMN: usize = 0;
 
 /// The two inputs of a regular or window join.
 pub struct JoinInputs<'a> {
@@ -58,10 +61,13 @@ impl RelationLowering<'_> {
             return self.lower_lookup_join(join, right);
         }
 
-        let (kind, is_swapped) = join_kind_and_is_swapped(join)?;
+        let kind = convert_join_kind(join)?;
+        // The operator's semi and anti joins emit the rows of its left input.
+        let is_swapped = matches!(join.join_type, JoinType::RightSemi | JoinType::RightAnti);
         let plans: [&LogicalPlan; 2] = if is_swapped { [&join.right, &join.left] } else { [&join.left, &join.right] };
-        let mut left = self.lower_plan(plans[0])?;
-        let mut right = self.lower_plan(plans[1])?;
+        let [left_plan, right_plan] = plans;
+        let mut left = self.lower_plan(left_plan)?;
+        let mut right = self.lower_plan(right_plan)?;
 
         // Compute expensive column expressions in a Calc first, so that one used by both the join condition and the
         // output is evaluated once.
@@ -93,29 +99,26 @@ impl RelationLowering<'_> {
 
 fn lower_equi_join_keys(
     join: &Join,
-    plans: [&LogicalPlan; 2],
+    [left_plan, right_plan]: [&LogicalPlan; 2],
     is_swapped: bool,
 ) -> Result<Vec<(Expr, Expr)>, PlannerError> {
     let mut equalities = Vec::with_capacity(join.on.len());
     for (first, second) in &join.on {
         let (left_key, right_key) = if is_swapped { (second, first) } else { (first, second) };
         equalities
-            .push((expr::lower_expr(left_key, plans[0].schema())?, expr::lower_expr(right_key, plans[1].schema())?));
+            .push((expr::lower_expr(left_key, left_plan.schema())?, expr::lower_expr(right_key, right_plan.schema())?));
     }
     Ok(equalities)
 }
 
-/// The join kind, and whether the inputs are swapped.
-fn join_kind_and_is_swapped(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
+fn convert_join_kind(join: &Join) -> Result<JoinKind, PlannerError> {
     Ok(match join.join_type {
-        JoinType::Inner => (JoinKind::Inner, false),
-        JoinType::Left => (JoinKind::Left, false),
-        JoinType::Right => (JoinKind::Right, false),
-        JoinType::Full => (JoinKind::Full, false),
-        JoinType::LeftSemi => (JoinKind::Semi, false),
-        JoinType::LeftAnti => (JoinKind::Anti, false),
-        JoinType::RightSemi => (JoinKind::Semi, true),
-        JoinType::RightAnti => (JoinKind::Anti, true),
+        JoinType::Inner => JoinKind::Inner,
+        JoinType::Left => JoinKind::Left,
+        JoinType::Right => JoinKind::Right,
+        JoinType::Full => JoinKind::Full,
+        JoinType::LeftSemi | JoinType::RightSemi => JoinKind::Semi,
+        JoinType::LeftAnti | JoinType::RightAnti => JoinKind::Anti,
         JoinType::LeftMark | JoinType::RightMark => {
             return Err(PlannerError::new("EXISTS or IN inside OR is not supported", condition_span(join))
                 .hint("accepted: EXISTS, IN and their negations as separate conditions in WHERE, combined with AND"));
@@ -164,12 +167,12 @@ impl JoinInputs<'_> {
         extra_columns: &[(usize, usize)],
         lowering: &mut RelationLowering,
     ) -> Result<PreparedJoin, PlannerError> {
-        let mut sides = [JoinInputColumns::from_relation(self.left), JoinInputColumns::from_relation(self.right)];
-        let key_positions: Vec<_> = keys.into_iter().map(|pair| side::add_key_pair(&mut sides, pair)).collect();
-        let not_in_positions = not_in_operands.map(|pair| side::add_key_pair(&mut sides, pair));
+        let mut sides = JoinSides::new(self.left, self.right);
+        let key_positions: Vec<_> = keys.into_iter().map(|pair| sides.add_key_pair(pair)).collect();
+        let not_in_positions = not_in_operands.map(|pair| sides.add_key_pair(pair));
         let extra_positions: Vec<_> = extra_columns
             .iter()
-            .map(|(left, right)| (sides[0].get_or_add_base_column(*left), sides[1].get_or_add_base_column(*right)))
+            .map(|(left, right)| (sides.left.get_or_add_base_column(*left), sides.right.get_or_add_base_column(*right)))
             .collect();
 
         let materialized = MaterializedJoinInputs::materialize(sides, lowering)?;
@@ -205,19 +208,19 @@ fn build_may_be_equal(materialized: &MaterializedJoinInputs, positions: (usize, 
 /// The join's non-equi condition, over the columns of both inputs.
 fn lower_join_filter(
     join: &Join,
-    plans: [&LogicalPlan; 2],
+    [left_plan, right_plan]: [&LogicalPlan; 2],
     materialized: &MaterializedJoinInputs,
 ) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &join.filter else { return Ok(None) };
-    let mut joined = plans[0].schema().as_ref().clone();
-    joined.merge(plans[1].schema());
+    let mut joined = left_plan.schema().as_ref().clone();
+    joined.merge(right_plan.schema());
 
     // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish
     // anyway.
     let filter = cast_to(expr::lower_expr(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {
         materialized.column_expr(
-            match plans.map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
+            match [left_plan, right_plan].map(|plan| plan.schema().index_of_column_by_name(qualifier, field.name())) {
                 [Some(left_index), _] => materialized.visible[left_index],
                 [None, Some(right_index)] => materialized.visible[materialized.left_visible_count + right_index],
                 // This cannot happen: each column of the merged schema comes from one of the sides.

@@ -1,7 +1,8 @@
 //! Lowers a *broadcast join*: `FOR SYSTEM_TIME AS OF o.proc_time` on a table that is read as a stream. Each subtask
 //! keeps the table's newest row for each primary key, and joins left rows with these on arrival.
 
-use super::side::{JoinInputColumns, MaterializedJoinInputs, add_key_pair};
+use super::UNUSED_TIME_COLUMN;
+use super::side::{JoinSides, MaterializedJoinInputs};
 use super::temporal::{lower_temporal_filter, lower_temporal_keys};
 use crate::logical::subquery;
 use crate::logical::temporal::TemporalNode;
@@ -37,23 +38,22 @@ impl RelationLowering<'_> {
             return Err(PlannerError::new(message, node.span).hint("accepted: PRIMARY KEY (id) NOT ENFORCED"));
         }
 
-        // Collect the columns that each side (0: left, 1: right) must provide. `materialize` then creates the operators
-        // that compute them.
+        // Collect the columns that each side must provide. `materialize` then creates the operators that compute them.
         let key_exprs = lower_temporal_keys(node, &left, &right)?;
         let right_columns = right.columns.clone();
-        let mut sides = [JoinInputColumns::from_relation(left), JoinInputColumns::from_relation(right)];
-        let key_positions: Vec<(usize, usize)> =
-            key_exprs.into_iter().map(|pair| add_key_pair(&mut sides, pair)).collect();
+        let mut sides = JoinSides::new(left, right);
+        let key_positions: Vec<(usize, usize)> = key_exprs.into_iter().map(|pair| sides.add_key_pair(pair)).collect();
         let mut primary_key_positions = Vec::with_capacity(primary_key.len());
         for column in primary_key {
             let index = node.right.schema().index_of_column(column).map_err(to_planner_error)?;
-            primary_key_positions.push(sides[1].get_or_add_expr(right_columns[index].clone()));
+            primary_key_positions.push(sides.right.get_or_add_expr(right_columns[index].clone()));
         }
 
         // A single updating row, such as a global aggregate, gets a constant key, so that each version replaces the
         // last.
         if updates_without_key {
-            primary_key_positions.push(sides[1].get_or_add_expr(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
+            primary_key_positions
+                .push(sides.right.get_or_add_expr(Expr::literal(LiteralValue::Int(1), DataType::Int32)));
         }
 
         let materialized = MaterializedJoinInputs::materialize(sides, self)?;
@@ -62,8 +62,8 @@ impl RelationLowering<'_> {
         let join = TemporalJoin {
             outer: node.outer,
             keys: key_positions.into_iter().map(|pair| materialized.resolve_column_pair(pair)).collect(),
-            left_time: 0,
-            right_time: 0,
+            left_time: UNUSED_TIME_COLUMN,
+            right_time: UNUSED_TIME_COLUMN,
             filter: lower_temporal_filter(node, &materialized)?,
             ttl_ms: None,
             shared: Some(primary_key_positions.into_iter().map(|index| materialized.right.positions[index]).collect()),

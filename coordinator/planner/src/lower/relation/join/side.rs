@@ -24,7 +24,7 @@ pub struct JoinInputColumns {
 }
 
 impl JoinInputColumns {
-    pub fn from_relation(mut relation: PendingRelation) -> JoinInputColumns {
+    fn from_relation(mut relation: PendingRelation) -> JoinInputColumns {
         relation.stop_forwarding_late_row_columns();
         JoinInputColumns { columns: relation.named_columns(), relation }
     }
@@ -56,6 +56,24 @@ impl JoinInputColumns {
     }
 }
 
+/// The columns that a join needs from both of its inputs.
+pub struct JoinSides {
+    pub left: JoinInputColumns,
+    pub right: JoinInputColumns,
+}
+
+impl JoinSides {
+    pub fn new(left: PendingRelation, right: PendingRelation) -> JoinSides {
+        JoinSides { left: JoinInputColumns::from_relation(left), right: JoinInputColumns::from_relation(right) }
+    }
+
+    /// Adds a key to each side, casting the right one to the left one's type. Returns their positions.
+    pub fn add_key_pair(&mut self, (left_key, right_key): (Expr, Expr)) -> (usize, usize) {
+        let right_key = cast_to(right_key, &left_key.ty);
+        (self.left.get_or_add_expr(left_key), self.right.get_or_add_expr(right_key))
+    }
+}
+
 /// The two inputs of a join, once operators compute all the columns that the join needs. The join's rows have the left
 /// input's columns first.
 pub struct MaterializedJoinInputs {
@@ -76,7 +94,7 @@ pub struct MaterializedJoinInputs {
 
 impl MaterializedJoinInputs {
     pub fn materialize(
-        [left, right]: [JoinInputColumns; 2],
+        JoinSides { left, right }: JoinSides,
         lowering: &mut RelationLowering,
     ) -> Result<MaterializedJoinInputs, PlannerError> {
         let names = left.relation.names.iter().chain(&right.relation.names).cloned().collect();
@@ -107,6 +125,13 @@ impl MaterializedJoinInputs {
 
     pub fn column_expr(&self, position: usize) -> Expr {
         self.schema.column(position)
+    }
+
+    /// Marks the left input's time attributes and window bounds as such in the join's `output`.
+    pub fn copy_left_time_roles(&self, output: &mut PendingRelation) {
+        for column in 0..self.left_visible_count {
+            output.roles[self.visible[column]] = self.roles[column];
+        }
     }
 
     /// Adds the join operator. A semi join or anti join outputs only the left input's columns.
@@ -147,10 +172,4 @@ impl MaterializedJoinInputs {
 pub fn condition_span(join: &Join) -> SqlSpan {
     let sides = join.on.iter().flat_map(|(left, right): &(DfExpr, DfExpr)| [left, right]).chain(&join.filter);
     sides.map(first_column_span).find(SqlSpan::is_known).unwrap_or(SqlSpan::UNKNOWN)
-}
-
-/// Adds a pair of keys to the two sides, casting the right key to the left key's type.
-pub fn add_key_pair([left, right]: &mut [JoinInputColumns; 2], (left_key, right_key): (Expr, Expr)) -> (usize, usize) {
-    let right_key = cast_to(right_key, &left_key.ty);
-    (left.get_or_add_expr(left_key), right.get_or_add_expr(right_key))
 }

@@ -3,7 +3,7 @@
 //!
 //! Joins without geometries remain regular joins, because the state of existing jobs depends on that.
 
-use super::{JoinInputs, PreparedJoin};
+use super::{JoinInputs, PreparedJoin, UNUSED_TIME_COLUMN};
 use crate::lower::relation::RelationLowering;
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::ColumnTimeRole;
@@ -13,8 +13,11 @@ use datafusion_expr::{Expr, LogicalPlan};
 use ef_proto::function::{Builtin, Family};
 use ef_proto::plan::{JoinKind, OperatorKind, TemporalJoin};
 
-const LEFT_INPUT: usize = 0;
-const RIGHT_INPUT: usize = 1;
+/// Which input of a spatial join is the table of areas.
+pub enum AreasInput {
+    Left,
+    Right,
+}
 
 fn calls_geo_function(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_geo_function(call.name())))).unwrap_or(false)
@@ -35,7 +38,7 @@ pub fn uses_geometries(plan: &LogicalPlan) -> bool {
 
 impl RelationLowering<'_> {
     /// The input that is the table of areas. None if the join is not to be lowered as a spatial join.
-    pub fn find_spatial_areas_input(&self, inputs: &JoinInputs) -> Option<usize> {
+    pub fn find_spatial_areas_input(&self, inputs: &JoinInputs) -> Option<AreasInput> {
         let JoinInputs { left, right, .. } = inputs;
         if !self.has_spatial_condition(inputs) {
             return None;
@@ -63,7 +66,7 @@ impl RelationLowering<'_> {
         !left_ancestors.is_disjoint(&right_ancestors)
     }
 
-    fn choose_static_input(&self, inputs: &JoinInputs) -> Option<usize> {
+    fn choose_static_input(&self, inputs: &JoinInputs) -> Option<AreasInput> {
         let is_left_static = self.is_bounded_without_event_time(&inputs.left);
         let is_right_static = self.is_bounded_without_event_time(&inputs.right);
         // With an equality, a regular join of two static tables is efficient too, and takes tables of any size.
@@ -74,10 +77,10 @@ impl RelationLowering<'_> {
         match inputs.kind {
             // Either input would do, so the condition decides.
             JoinKind::Inner if is_left_static && is_right_static => {
-                Some(if has_st_contains_with_left_area(inputs) { LEFT_INPUT } else { RIGHT_INPUT })
+                Some(if has_st_contains_with_left_area(inputs) { AreasInput::Left } else { AreasInput::Right })
             }
-            JoinKind::Inner if is_left_static => Some(LEFT_INPUT),
-            JoinKind::Inner | JoinKind::Left if is_right_static => Some(RIGHT_INPUT),
+            JoinKind::Inner if is_left_static => Some(AreasInput::Left),
+            JoinKind::Inner | JoinKind::Left if is_right_static => Some(AreasInput::Right),
             _ => None,
         }
     }
@@ -91,9 +94,10 @@ impl RelationLowering<'_> {
     pub fn lower_spatial_join(
         &mut self,
         mut inputs: JoinInputs,
-        areas_input: usize,
+        areas_input: AreasInput,
     ) -> Result<PendingRelation, PlannerError> {
-        if areas_input == LEFT_INPUT {
+        let swaps_inputs = matches!(areas_input, AreasInput::Left);
+        if swaps_inputs {
             std::mem::swap(&mut inputs.left, &mut inputs.right);
             inputs.plans.reverse();
             inputs.equalities.iter_mut().for_each(|(left, right)| std::mem::swap(left, right));
@@ -108,8 +112,8 @@ impl RelationLowering<'_> {
         let join = TemporalJoin {
             outer: kind == JoinKind::Left,
             keys,
-            left_time: 0,
-            right_time: 0,
+            left_time: UNUSED_TIME_COLUMN,
+            right_time: UNUSED_TIME_COLUMN,
             filter,
             ttl_ms: None,
             shared: Some(Vec::new()),
@@ -123,15 +127,11 @@ impl RelationLowering<'_> {
         let mut output =
             materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), is_changelog, &mut self.graph);
         // The positions keep their time attributes and windows.
-        for (position, role) in
-            materialized.visible.iter().zip(&materialized.roles).take(materialized.left_visible_count)
-        {
-            output.roles[*position] = *role;
-        }
+        materialized.copy_left_time_roles(&mut output);
 
         output.windowing = windowing;
         // The inputs were swapped, so restore the query's column order.
-        if areas_input == LEFT_INPUT {
+        if swaps_inputs {
             output.columns.rotate_left(materialized.left_visible_count);
             output.names.rotate_left(materialized.left_visible_count);
         }
@@ -142,12 +142,14 @@ impl RelationLowering<'_> {
 /// Whether the join condition has an ST_CONTAINS whose area is of the left input.
 fn has_st_contains_with_left_area(inputs: &JoinInputs) -> bool {
     let Some(filter) = &inputs.join.filter else { return false };
-    let left_schema = inputs.plans[0].schema();
+    let [left_plan, _] = inputs.plans;
+    let left_schema = left_plan.schema();
 
     filter
         .exists(|expr| match expr {
             Expr::ScalarFunction(call) if call.name() == Builtin::StContains.name() => {
-                Ok(call.args[0].column_refs().iter().all(|column| left_schema.has_column(column)))
+                let area = &call.args[0];
+                Ok(area.column_refs().iter().all(|column| left_schema.has_column(column)))
             }
             _ => Ok(false),
         })

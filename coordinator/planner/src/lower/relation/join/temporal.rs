@@ -5,7 +5,7 @@
 //! A [`PendingRelation`] is an upstream output (its `base`) plus a filter and projection (`columns`) that have no
 //! operator yet; *materializing* it creates that operator.
 
-use super::side::{JoinInputColumns, MaterializedJoinInputs, add_key_pair};
+use super::side::{JoinSides, MaterializedJoinInputs};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::logical::catalog::scanned_table;
 use crate::logical::temporal::{TemporalNode, TemporalVersion};
@@ -28,15 +28,15 @@ impl RelationLowering<'_> {
         // The scan of the right table must know that it feeds this join. Joins can nest, so restore the fields
         // afterwards.
         let outer_versioned_side = self.versioned_side.replace(node.right.clone());
-        let outer_is_broadcast = self.is_broadcast;
-        self.is_broadcast = matches!(node.versions, TemporalVersion::Newest(_));
+        let outer_in_broadcast_join = self.in_broadcast_join;
+        self.in_broadcast_join = matches!(node.versions, TemporalVersion::Newest(_));
 
         let joined = match &node.versions {
             TemporalVersion::ByTime(left_time, _) => self.lower_event_time_temporal_join(node, left_time),
             TemporalVersion::Newest(key) => self.lower_broadcast_join(node, key),
         };
 
-        self.is_broadcast = outer_is_broadcast;
+        self.in_broadcast_join = outer_in_broadcast_join;
         self.versioned_side = outer_versioned_side;
         joined
     }
@@ -62,12 +62,12 @@ impl RelationLowering<'_> {
         let is_right_changelog = right.is_changelog;
         let windowing = left.windowing.clone();
 
-        let mut sides = [JoinInputColumns::from_relation(left), JoinInputColumns::from_relation(right)];
-        let key_positions: Vec<_> = key_exprs.into_iter().map(|pair| add_key_pair(&mut sides, pair)).collect();
-        let left_time_position = sides[0].get_or_add_expr(left_time);
-        let right_time_position = sides[1].get_or_add_expr(version_time);
+        let mut sides = JoinSides::new(left, right);
+        let key_positions: Vec<_> = key_exprs.into_iter().map(|pair| sides.add_key_pair(pair)).collect();
+        let left_time_position = sides.left.get_or_add_expr(left_time);
+        let right_time_position = sides.right.get_or_add_expr(version_time);
         let filter_position =
-            right_filter.map(|filter| sides[1].get_or_add_expr(expr::cast_to(filter, &DataType::Boolean)));
+            right_filter.map(|filter| sides.right.get_or_add_expr(expr::cast_to(filter, &DataType::Boolean)));
         let materialized = MaterializedJoinInputs::materialize(sides, self)?;
 
         let passes_right_filter = filter_position.map(|position| {
@@ -83,6 +83,7 @@ impl RelationLowering<'_> {
                 .chain(passes_right_filter)
                 .reduce(Expr::and),
             ttl_ms: self.settings.state_ttl_ms,
+            // These two apply only to broadcast joins.
             shared: None,
             copied: false,
         };
@@ -131,11 +132,7 @@ impl RelationLowering<'_> {
         let mut output =
             materialized.add_join_operator(kind, OperatorKind::TemporalJoin(join), is_changelog, &mut self.graph);
         // Only the left side's columns remain time attributes.
-        for (position, role) in
-            materialized.visible.iter().zip(materialized.roles).take(materialized.left_visible_count)
-        {
-            output.roles[*position] = role;
-        }
+        materialized.copy_left_time_roles(&mut output);
 
         output.windowing = windowing;
         for (name, output_field) in output.names.iter_mut().zip(convert_fields(&node.schema)) {

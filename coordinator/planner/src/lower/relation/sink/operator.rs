@@ -182,7 +182,8 @@ impl PendingSink {
                 }
 
                 // An insert-only branch of a union updates no rows.
-                let updates_rows = graph.nodes[origin.path[0].0].changelog;
+                let NodeId(partitioning_operator) = origin.path[0];
+                let updates_rows = graph.nodes[partitioning_operator].changelog;
                 let uncovered_keys = origin.list_uncovered_keys(keys);
                 if updates_rows && !uncovered_keys.is_empty() {
                     let primary_key: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
@@ -248,7 +249,9 @@ fn add_model_guard(
     graph: &mut OperatorGraph,
 ) -> Result<OutputPort, PlannerError> {
     let awaits_labels = labels::mark_nodes_after_horizon_joins(graph);
-    let guard = build_model_guard(table, takes_row_kind, ports.iter().any(|port| awaits_labels[port.node.0]))?;
+    // Whether an interval join upstream holds each row until its label (the true outcome) is known.
+    let has_late_labels = ports.iter().any(|port| awaits_labels[port.node.0]);
+    let guard = build_model_guard(table, takes_row_kind, has_late_labels)?;
     Ok(graph.get_or_add_node(OperatorKind::Guard(guard), vec![ports], schema.clone(), takes_row_kind))
 }
 

@@ -109,7 +109,8 @@ impl SourceTableUsage {
     }
 
     fn check_bounded_in_batch_mode(&self, connector: &SourceConnector) -> Result<(), PlannerError> {
-        if self.progress != WatermarkProgress::AtEnd || connector.is_bounded() {
+        let is_batch_mode = self.progress == WatermarkProgress::AtEnd;
+        if !is_batch_mode || connector.is_bounded() {
             return Ok(());
         }
 
@@ -227,6 +228,7 @@ fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
     if is_positional {
         columns.extend(0..physical.len());
     } else if !reads_physical_column && !physical.is_empty() {
+        // Keep one column, so that rows can be counted.
         columns.insert(0);
     }
     columns.into_iter().collect()

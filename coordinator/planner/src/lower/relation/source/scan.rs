@@ -57,7 +57,8 @@ impl SourceLowering {
         let scanned_columns = scan.projection.as_ref().unwrap_or(&all_columns);
 
         let input = self.add_normalizer_if_needed(table_usage, source, scan_usage, scanned_columns, graph);
-        if input.port != source {
+        let has_normalizer = input.port != source;
+        if has_normalizer {
             self.normalizers.insert(input.port.node);
         }
 
@@ -195,6 +196,7 @@ impl SourceTableUsage {
         let node = &graph.nodes[port.node.0];
         let schema = if node.changelog { without_row_kind(&node.schema) } else { node.schema.clone() };
         if self.has_deletion_marker && reads_raw_changes {
+            // The marker is now the last column, so hiding it makes it the row kind.
             return PendingRelation::new_changelog(vec![port], without_row_kind(&schema));
         }
 

@@ -27,9 +27,11 @@ pub fn lower_time_series_call(
     relation: &PendingRelation,
     schema: &DFSchema,
 ) -> Result<LoweredTimeSeriesCall, PlannerError> {
+    let value_arg = &params.args[0];
+    let time_arg = &params.args[1];
     let name = spec.measure.sql();
-    let span = first_column_span(&params.args[1]);
-    let value = relation.inline_projection(expr::lower_expr(&params.args[0], schema)?);
+    let span = first_column_span(time_arg);
+    let value = relation.inline_projection(expr::lower_expr(value_arg, schema)?);
     let (has_accepted_type, accepted) = match spec.measure {
         TimeSeriesFunction::InState => (value.ty == DataType::Boolean, "a condition"),
         TimeSeriesFunction::Changes => {
@@ -41,7 +43,7 @@ pub fn lower_time_series_call(
     if !has_accepted_type {
         return Err(PlannerError::new(
             format!("{name} takes {accepted}, found ({})", value.ty),
-            first_column_span(&params.args[0]),
+            first_column_span(value_arg),
         ));
     }
 
@@ -58,7 +60,7 @@ pub fn lower_time_series_call(
     Ok(LoweredTimeSeriesCall {
         spec,
         value,
-        time: relation.inline_projection(expr::lower_expr(&params.args[1], schema)?),
+        time: relation.inline_projection(expr::lower_expr(time_arg, schema)?),
         span,
     })
 }

@@ -30,7 +30,8 @@ pub fn check_time_series_keys(
     }
 
     // A constant is meaningful with a single key, or with `max_age`: it measures how long a device has been reporting.
-    let is_uptime = call.value.columns().is_empty() && (keys.len() < 2 || call.spec.max_age_ms.is_some());
+    let is_constant = call.value.columns().is_empty();
+    let is_uptime = is_constant && (keys.len() <= 1 || call.spec.max_age_ms.is_some());
     if !is_uptime && is_determined_by(&call.value, keys) {
         let message =
             format!("the argument of {name} is constant in each group, so every group would get the whole time");
@@ -43,8 +44,12 @@ pub fn check_time_series_keys(
 
 /// Whether `value` is computed only from keys and constants, and so is constant within a group.
 fn is_determined_by(value: &Expr, keys: &[(Expr, Field)]) -> bool {
-    keys.iter().any(|(key, _)| key == value)
-        || as_column_index(value).is_none() && value.children().into_iter().all(|child| is_determined_by(child, keys))
+    if keys.iter().any(|(key, _)| key == value) {
+        return true;
+    }
+
+    let is_non_key_column = as_column_index(value).is_some();
+    !is_non_key_column && value.children().into_iter().all(|child| is_determined_by(child, keys))
 }
 
 fn contains_subexpression(expr: &Expr, part: &Expr) -> bool {
