@@ -45,7 +45,8 @@ pub fn plan_part(
     // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
     // In a file whose lines end with CR alone, a comment would reach to the end.
-    let sql = &if sql.trim_end().contains('\n') { sql.to_owned() } else { end_lines_with_lf(sql) };
+    let has_lf_line_ends = sql.trim_end().contains('\n');
+    let sql = &if has_lf_line_ends { sql.to_owned() } else { end_lines_with_lf(sql) };
 
     limits::run_on_large_stack(|| {
         // The edition (version of the planning rules) is thread-local, so it must be set on the planner's thread.
@@ -55,6 +56,7 @@ pub fn plan_part(
         let mut notices = config::list_unknown_key_notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());
         notices.extend(bound.catalog.tables.values().filter_map(|table| table.ignored_clause_warning()));
+        // A table whose full buffer drops rows weakens the delivery guarantees computed below.
         let lossy_tables: Vec<String> = bound
             .catalog
             .tables

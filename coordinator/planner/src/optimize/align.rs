@@ -34,32 +34,22 @@ pub fn align_operand_types_in_expr(expr: Expr, schema: &DFSchema) -> Result<Expr
 fn cast_operands_to_common_type(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
         let mut has_changed = cast_mixed_decimals_to_double(comparison_operands(&mut expr), schema);
-        // Besides compared values, the alternative results of an expression need a common type.
-        let mut operands: Vec<&mut Expr> = match &mut expr {
-            Expr::Case(case) => {
-                let then = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
-                then.chain(case.else_expr.iter_mut().map(|other| other.as_mut())).collect()
-            }
-            Expr::ScalarFunction(call) if requires_common_argument_type(call.func.name()) => {
-                call.args.iter_mut().collect()
-            }
-            _ => return Ok(Transformed::new_transformed(expr, has_changed)),
-        };
-
-        has_changed |=
-            cast_mixed_decimals_to_double(operands.iter_mut().map(|operand| &mut **operand).collect(), schema);
-        let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
-        // Dates become timestamps with the finest unit among the other operands.
-        let finest = types.iter().flatten().filter_map(timestamp_unit).max();
-        let Some(unit) = finest else { return Ok(Transformed::new_transformed(expr, has_changed)) };
-        for (operand, ty) in operands.iter_mut().zip(&types) {
-            if *ty == Some(Arrow::Date32) {
-                **operand = cast(std::mem::take(*operand), Arrow::Timestamp(unit, None));
-                has_changed = true;
-            }
-        }
+        has_changed |= cast_mixed_decimals_to_double(same_type_operands(&mut expr), schema);
+        has_changed |= cast_mixed_dates_to_timestamp(same_type_operands(&mut expr), schema);
         Ok(Transformed::new_transformed(expr, has_changed))
     })
+}
+
+/// The results of a CASE, or the arguments of a function such as COALESCE, which must all have the same type.
+fn same_type_operands(expr: &mut Expr) -> Vec<&mut Expr> {
+    match expr {
+        Expr::Case(case) => {
+            let then = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
+            then.chain(case.else_expr.iter_mut().map(|other| other.as_mut())).collect()
+        }
+        Expr::ScalarFunction(call) if requires_common_argument_type(call.func.name()) => call.args.iter_mut().collect(),
+        _ => vec![],
+    }
 }
 
 /// The operands of a BETWEEN, IN, CASE or IS DISTINCT FROM. For these comparisons, DataFusion's type coercion differs
@@ -100,6 +90,21 @@ fn cast_mixed_decimals_to_double(operands: Vec<&mut Expr>, schema: &DFSchema) ->
         }
     }
     true
+}
+
+/// If the operands mix dates and timestamps, casts the dates to the most precise timestamp type and returns true.
+fn cast_mixed_dates_to_timestamp(operands: Vec<&mut Expr>, schema: &DFSchema) -> bool {
+    let types: Vec<Option<Arrow>> = operands.iter().map(|operand| operand.get_type(schema).ok()).collect();
+    let Some(finest_unit) = types.iter().flatten().filter_map(timestamp_unit).max() else { return false };
+
+    let mut has_changed = false;
+    for (operand, ty) in operands.into_iter().zip(&types) {
+        if *ty == Some(Arrow::Date32) {
+            *operand = cast(std::mem::take(operand), Arrow::Timestamp(finest_unit, None));
+            has_changed = true;
+        }
+    }
+    has_changed
 }
 
 fn requires_common_argument_type(function: &str) -> bool {

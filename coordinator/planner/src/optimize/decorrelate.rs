@@ -21,9 +21,16 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{Expr, Join, LogicalPlan, LogicalPlanBuilder, Subquery, ident, lit};
 
-/// Replaces subqueries by joins. With `includes_semi_joins`, also those that DataFusion could turn into semi joins and
-/// anti joins.
-pub fn decorrelate_subqueries(plan: LogicalPlan, includes_semi_joins: bool) -> Result<LogicalPlan> {
+/// Which subqueries [`decorrelate_subqueries`] replaces.
+#[derive(Clone, Copy)]
+pub enum SubquerySelection {
+    /// Leaves to DataFusion those that it can turn into semi joins and anti joins.
+    ExceptSemiJoins,
+    All,
+}
+
+/// Replaces the selected subqueries by joins.
+pub fn decorrelate_subqueries(plan: LogicalPlan, selection: SubquerySelection) -> Result<LogicalPlan> {
     // Makes the names of the generated columns unique.
     let mut subquery_number = 0;
     let replaced = plan.transform_up_with_subqueries(|node| {
@@ -51,10 +58,7 @@ pub fn decorrelate_subqueries(plan: LogicalPlan, includes_semi_joins: bool) -> R
             precomputed_values: Vec::new(),
             subquery_number: &mut subquery_number,
         };
-        decorrelator
-            .rebuild_node_with_joins(includes_semi_joins)
-            .and_then(require_within_size_limits)
-            .map(Transformed::yes)
+        decorrelator.rebuild_node_with_joins(selection).and_then(require_within_size_limits).map(Transformed::yes)
     })?;
     Ok(replaced.data)
 }
@@ -84,14 +88,16 @@ struct NodeDecorrelator<'a> {
 }
 
 impl NodeDecorrelator<'_> {
-    fn rebuild_node_with_joins(mut self, includes_semi_joins: bool) -> Result<LogicalPlan> {
+    fn rebuild_node_with_joins(mut self, selection: SubquerySelection) -> Result<LogicalPlan> {
         let schema = self.input.schema();
         if let LogicalPlan::Filter(filter) = self.node {
-            let predicate = subquery_predicates::rewrite_subqueries_in_condition(
-                filter.predicate.clone(),
-                schema,
-                includes_semi_joins,
-            )?;
+            let written = filter.predicate.clone();
+            let predicate = match selection {
+                SubquerySelection::ExceptSemiJoins => {
+                    subquery_predicates::rewrite_subqueries_in_condition(written, schema)?
+                }
+                SubquerySelection::All => subquery_predicates::rewrite_to_scalar_subqueries(written, schema)?,
+            };
             let condition = self.replace_scalar_subqueries(predicate)?;
             let columns = schema.columns().into_iter().map(Expr::Column);
             return LogicalPlanBuilder::from(self.joined_input).filter(condition)?.project(columns)?.build();
@@ -108,6 +114,7 @@ impl NodeDecorrelator<'_> {
         let LogicalPlan::Aggregate(aggregate) = self.node else {
             return LogicalPlanBuilder::from(self.joined_input).project(exprs)?.build();
         };
+        // An aggregate's expressions are its grouping keys, followed by its calls.
         let calls = exprs.split_off(aggregate.group_expr.len());
         let columns = self.joined_input.schema().columns().into_iter().map(Expr::Column).chain(self.precomputed_values);
         LogicalPlanBuilder::from(self.joined_input).project(columns)?.aggregate(exprs, calls)?.build()
@@ -217,7 +224,8 @@ fn is_usable_join(join: &Join, has_correlated_not_in: bool) -> bool {
 /// Whether this is a NOT IN between windowed inputs, whose keys are the two window bounds and the compared value. It
 /// runs window by window, so a correlation by the bounds is handled correctly.
 fn joins_windowed_inputs(join: &Join) -> bool {
-    join.on.len() > 2 && contains_window_tvf(&join.left) && contains_window_tvf(&join.right)
+    const WINDOW_BOUND_KEYS: usize = 2;
+    join.on.len() > WINDOW_BOUND_KEYS && contains_window_tvf(&join.left) && contains_window_tvf(&join.right)
 }
 
 fn contains_window_tvf(plan: &LogicalPlan) -> bool {

@@ -43,7 +43,8 @@ fn guard_divisions_in_plan(
         // Tracing walks all upstream nodes, so it runs only if this node has a division or a subquery.
         let inputs = LazyCell::new(|| trace_counts_in_inputs(&original, count_columns, outer));
         let node = node.map_subqueries(|subquery| {
-            guard_divisions_in_plan(subquery, count_columns, &[&inputs[..], outer].concat())
+            let enclosing_inputs = [&inputs[..], outer].concat();
+            guard_divisions_in_plan(subquery, count_columns, &enclosing_inputs)
         })?;
 
         let guarded = node.transform_data(|node| {
@@ -106,19 +107,26 @@ fn flag_columns_derived_from_counts(
     let exprs = plan.expressions();
     let is_from_count = |expr: &Expr| is_expr_derived_from_count(expr, count_columns, &inputs, outer);
     let flags = plan.schema().columns().into_iter().enumerate().map(|(index, column)| {
-        count_columns.contains(&column.name)
-            || match plan {
-                LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => exprs.get(index).is_some_and(is_from_count),
-                LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
-                    inputs.iter().any(|input| input.is_from_count[index])
-                }
-                // Other nodes forward an input column, or append one that is named after its expression.
-                _ => is_column_derived_from_count(&inputs, &column).unwrap_or_else(|| {
-                    exprs.iter().any(|expr| expr.qualified_name().1 == column.name && is_from_count(expr))
-                }),
+        if count_columns.contains(&column.name) {
+            return true;
+        }
+        match plan {
+            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => exprs.get(index).is_some_and(is_from_count),
+            LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
+                inputs.iter().any(|input| input.is_from_count[index])
             }
+            // Other nodes forward an input column, or append one that is named after its expression.
+            _ => is_column_derived_from_count(&inputs, &column).unwrap_or_else(|| {
+                exprs.iter().any(|expr| output_column_name(expr) == column.name && is_from_count(expr))
+            }),
+        }
     });
     flags.collect()
+}
+
+fn output_column_name(expr: &Expr) -> String {
+    let (_qualifier, name) = expr.qualified_name();
+    name
 }
 
 /// Whether the column is computed from a count. None: no input has the column.

@@ -20,7 +20,7 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{
     Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit,
-    when,
+    not, when,
 };
 use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
 use ef_proto::function::Builtin;
@@ -120,12 +120,18 @@ impl GlobalSubquery {
             value = substitute_columns(value, node.schema(), &exprs)?;
             condition = condition.map(|condition| substitute_columns(condition, node.schema(), &exprs)).transpose()?;
             if let LogicalPlan::Filter(filter) = node {
-                condition = condition.into_iter().chain([filter.predicate.clone().is_true()]).reduce(Expr::and);
+                let passes_filter = filter.predicate.clone().is_true();
+                condition = Some(match condition {
+                    Some(condition) => condition.and(passes_filter),
+                    None => passes_filter,
+                });
             }
 
-            // Each `a + a AS a` doubles the expressions. With a literal as the written form, the fixed limit applies.
+            // Each `a + a AS a` doubles the expressions. The size limit grows with the expression that the user wrote,
+            // so a one-node baseline selects the lowest limit.
+            let baseline = lit(1);
             if let Err(error) =
-                condition.iter().chain([&value]).try_for_each(|expr| size::check_expression_size(expr, &lit(1)))
+                condition.iter().chain([&value]).try_for_each(|expr| size::check_expression_size(expr, &baseline))
             {
                 return if is_edition_at_least(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
             }
@@ -329,6 +335,7 @@ impl OuterQuery<'_> {
 
     /// Joins the queued aggregates with the node's first input. The result still has only `output_columns`.
     fn join_aggregates_below_node(&mut self, node: LogicalPlan, output_columns: Vec<Column>) -> Result<LogicalPlan> {
+        // The first input empties the queue, so a join's second input stays unchanged.
         let joined = node.map_children(|input| self.join_pending_aggregates(input).map(Transformed::yes))?;
         let node = joined.data.recompute_schema()?;
         // Filters and joins forward all input columns, so only they need a projection that drops the joined ones.
@@ -360,9 +367,14 @@ fn build_single_row_result(expr: Expr, value: Expr, has_row: Option<Expr>) -> Re
         Expr::Exists(Exists { negated, .. }) => negate_if(negated, and_has_row(lit(true))),
         Expr::InSubquery(InSubquery { expr, negated, .. }) => negate_if(negated, and_has_row((*expr).eq(value))),
         Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
-            // ALL is true unless there is a row that fails the comparison.
-            let is_all = quantifier == SetQuantifier::All;
-            negate_if(is_all, and_has_row(negate_if(is_all, binary_expr(*expr, op, value))))
+            let comparison = binary_expr(*expr, op, value);
+            match quantifier {
+                SetQuantifier::Any => and_has_row(comparison),
+                SetQuantifier::All => {
+                    let has_failing_row = and_has_row(not(comparison));
+                    not(has_failing_row)
+                }
+            }
         }
         // A scalar subquery is NULL if its HAVING removes the row.
         _ => match &has_row {

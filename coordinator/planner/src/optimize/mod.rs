@@ -32,6 +32,7 @@ use datafusion_optimizer::replace_distinct_aggregate::ReplaceDistinctWithAggrega
 use datafusion_optimizer::scalar_subquery_to_join::ScalarSubqueryToJoin;
 use datafusion_optimizer::simplify_expressions::{ExprSimplifier, SimplifyExpressions};
 use datafusion_optimizer::{Optimizer, OptimizerContext, OptimizerRule};
+use decorrelate::SubquerySelection;
 use std::sync::{Arc, LazyLock};
 
 /// Checks types and inserts the casts that they need.
@@ -51,7 +52,8 @@ pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<Logica
 
     let plan = global_aggregates::join_global_aggregate_subqueries(plan)?;
     let optimized = apply_optimizer_rules(plan.clone(), has_session_time_zone);
-    if matches!(&optimized, Ok(result) if decorrelate::is_fully_decorrelated(&plan, result)?)
+    if let Ok(result) = &optimized
+        && decorrelate::is_fully_decorrelated(&plan, result)?
         && !decorrelate::has_predicate_over_correlated_aggregate(&plan)?
     {
         return optimized;
@@ -59,8 +61,9 @@ pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<Logica
 
     // The first attempt leaves simple EXISTS and IN to DataFusion's semi joins; the second replaces them too. If both
     // fail, DataFusion's own result is returned.
-    for includes_semi_joins in [false, true] {
-        let decorrelated = match decorrelate::decorrelate_subqueries(plan.clone(), includes_semi_joins) {
+    for selection in [SubquerySelection::ExceptSemiJoins, SubquerySelection::All] {
+        let decorrelated = match decorrelate::decorrelate_subqueries(plan.clone(), selection) {
+            // `External` wraps the planner's own errors. Here that can only be its limit on the plan's size.
             Err(too_large @ DataFusionError::External(_)) => return Err(too_large),
             decorrelated => {
                 decorrelated.and_then(analyze).and_then(|plan| apply_optimizer_rules(plan, has_session_time_zone))
@@ -78,9 +81,13 @@ pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<Logica
 fn apply_optimizer_rules(plan: LogicalPlan, has_session_time_zone: bool) -> Result<LogicalPlan> {
     let plan = if has_session_time_zone { opaque::make_time_zone_casts_opaque(plan)? } else { plan };
     let has_subquery = decorrelate::has_subquery(&plan)?;
-    let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
-        Arc::new(OptimizeUnions::new()),
-        Arc::new(SimplifyExpressions::new()),
+    let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> =
+        vec![Arc::new(OptimizeUnions::new()), Arc::new(SimplifyExpressions::new())];
+    if has_subquery {
+        // It must follow `SimplifyExpressions`, and precede the rules that turn subqueries into joins.
+        rules.push(Arc::new(global_aggregates::JoinGlobalAggregates));
+    }
+    let later_rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(ReplaceDistinctWithAggregate::new()),
         Arc::new(DecorrelatePredicateSubquery::new()),
         Arc::new(ScalarSubqueryToJoin::new()),
@@ -92,10 +99,8 @@ fn apply_optimizer_rules(plan: LogicalPlan, has_session_time_zone: bool) -> Resu
         Arc::new(common_expressions::ShareCommonExpressions::default()),
         Arc::new(OptimizeProjections::new()),
     ];
-    if has_subquery {
-        // It must follow `SimplifyExpressions`, and precede the rules that turn subqueries into joins.
-        rules.insert(2, Arc::new(global_aggregates::JoinGlobalAggregates));
-    }
+    rules.extend(later_rules);
+
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
     let optimizer = Optimizer::with_rules(rules);
 

@@ -56,15 +56,11 @@ pub fn is_predicate_over_correlated_aggregate(expr: &Expr) -> bool {
     has_aggregate.unwrap_or(false) && is_edition_at_least(PlannerEdition::Second)
 }
 
-/// Rewrites a WHERE condition, in which NULL acts like FALSE. Unless `is_scalar_only`, subqueries that are top-level
-/// conjuncts become `EXISTS`, which DataFusion turns into semi joins and anti joins.
-pub fn rewrite_subqueries_in_condition(expr: Expr, outer: &DFSchema, is_scalar_only: bool) -> Result<Expr> {
-    if is_scalar_only {
-        rewrite_to_scalar_subqueries(expr, outer)
-    } else {
-        let is_conjunct = true;
-        rewrite_subqueries_in_operand(expr, outer, is_conjunct)
-    }
+/// Rewrites a WHERE condition, in which NULL acts like FALSE. Where possible, top-level conjuncts are left as `EXISTS`
+/// or `IN`, which DataFusion turns into semi joins and anti joins.
+pub fn rewrite_subqueries_in_condition(expr: Expr, outer: &DFSchema) -> Result<Expr> {
+    let is_conjunct = true;
+    rewrite_subqueries_in_operand(expr, outer, is_conjunct)
 }
 
 /// Rewrites an operand of the ANDs and ORs in a condition. `is_conjunct` means that only ANDs enclose it.
@@ -118,16 +114,19 @@ fn rewrite_any_or_all_condition(predicate: SetComparison, outer: &DFSchema) -> R
     let SetComparison { expr, subquery, op, quantifier } = predicate;
     let items = alias_subquery_as_items(&subquery.subquery)?;
     let comparison = compare_with_subquery_item(&expr, op, outer)?;
-    // ANY needs an item that passes the comparison. ALL needs the absence of items that do not pass it.
-    let is_all = quantifier == SetQuantifier::All;
-    let rows = filter_subquery(&items, if is_all { comparison.is_not_true() } else { comparison })?;
+    // ANY is `EXISTS (items that pass)`. ALL is `NOT EXISTS (items that do not pass)`.
+    let (item_condition, negated) = match quantifier {
+        SetQuantifier::Any => (comparison, false),
+        SetQuantifier::All => (comparison.is_not_true(), true),
+    };
+    let rows = filter_subquery(&items, item_condition)?;
     // Leave an uncorrelated EXISTS to DataFusion. It would lose the outer references of a correlated one
     // inside an aliased subquery.
-    if subquery.subquery.all_out_ref_exprs().is_empty() {
-        return Ok(Expr::Exists(Exists::new(rows, is_all)));
+    if !is_correlated(&subquery.subquery) {
+        return Ok(Expr::Exists(Exists::new(rows, negated)));
     }
     let predicate = build_has_rows_test(&rows.subquery)?;
-    Ok(negate_if(is_all, predicate))
+    Ok(negate_if(negated, predicate))
 }
 
 /// Rewrites all subqueries of an expression to scalar ones.

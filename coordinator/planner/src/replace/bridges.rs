@@ -6,6 +6,11 @@
 //! they reach. Two bridges overlap if they have the same origins and a sink table in common.
 //!
 //! For example, the old bridge `readings → {alerts}` is continued by the new bridge `readings → {alerts, archive}`.
+//!
+//! Three rules pair an old bridge with a new one, in this order:
+//! 1. They are the only vanished and the only added bridge with the same ends.
+//! 2. Their sink tables differ, but they overlap each other and no other bridge.
+//! 3. Among several overlapping bridges, they have the same columns, or are the last pair left.
 
 use ef_proto::connector::crossing;
 use ef_proto::ids::OperatorId;
@@ -62,8 +67,9 @@ fn is_continued_by(
         return false;
     }
 
-    old.tables == new.tables
-        || (count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1)
+    let overlap_only_each_other =
+        count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1;
+    old.tables == new.tables || overlap_only_each_other
 }
 
 fn are_overlapping(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {
@@ -110,10 +116,10 @@ fn find_predecessor_id(
 ) -> Option<OperatorId> {
     // The ends are the same, and only the id differs: exactly one bridge with these ends has vanished, and this is the
     // only one that has appeared.
-    if let Some(old_id) = find_sole_bridge_with_same_ends(old, new, new_bridge)
-        && find_sole_bridge_with_same_ends(new, old, new_bridge) == Some(new_id)
-    {
-        return Some(old_id);
+    let vanished_id = find_sole_bridge_with_same_ends(old, new, new_bridge);
+    let appeared_id = find_sole_bridge_with_same_ends(new, old, new_bridge);
+    if vanished_id.is_some() && appeared_id == Some(new_id) {
+        return vanished_id;
     }
 
     // Otherwise, look for an old bridge whose sink tables have changed.
@@ -202,7 +208,15 @@ fn overlaps_another_bridge(bridges: &PlannedBridges, bridge: &PlannedBridge) -> 
 /// The expressions that compute a bridge's columns. [`crossing`] splits a column's name into its expression and the
 /// sink columns that it is written to.
 fn list_column_expressions(bridge: &PlannedBridge) -> Vec<&str> {
-    bridge.columns.fields.iter().map(|column| crossing(&column.name).0).collect()
+    bridge
+        .columns
+        .fields
+        .iter()
+        .map(|column| {
+            let (expression, _sink_columns) = crossing(&column.name);
+            expression
+        })
+        .collect()
 }
 
 fn keeps_origins_and_tables(old: &PlannedBridge, new: &PlannedBridge) -> bool {

@@ -90,10 +90,12 @@ fn inherit_column_names(
     old_names: &[String],
 ) -> Vec<String> {
     let StateOrigin { inheritance, key_order, .. } = origin;
-    let mut new_names = if old.outputs.is_empty() || old.outputs == new.outputs {
-        inherit_names_by_position(inheritance, old, new, old_names)
-    } else {
+    // `outputs` holds each column's lineage, a hash of how its value is derived. Not every operator records them.
+    let has_lineages = !old.outputs.is_empty();
+    let mut new_names = if has_lineages && old.outputs != new.outputs {
         inherit_names_by_lineage(inheritance, old, new, old_names)
+    } else {
+        inherit_names_by_position(inheritance, old, new, old_names)
     };
     // If the grouping keys were reordered, each name moves with its key.
     for (name, old_key) in new_names.iter_mut().zip(key_order) {
@@ -125,7 +127,7 @@ fn inherit_names_by_position(
             ),
         }
     }
-    let end_of_aggregates = aggregate_column_range(old, old.parts.len()).start;
+    let end_of_aggregates = count_columns_before_aggregate(old, old.parts.len());
     names.extend_from_slice(&old_names[end_of_aggregates..]);
     names
 }
@@ -158,9 +160,14 @@ fn count_aggregate_columns(meaning: &StateMeaning, aggregate: &AggregateMeaning)
 
 /// The output columns of the aggregate call at `index`.
 fn aggregate_column_range(meaning: &StateMeaning, index: usize) -> Range<usize> {
-    let preceding_columns: usize =
-        meaning.parts[..index].iter().map(|aggregate| count_aggregate_columns(meaning, aggregate)).sum();
-    let start = meaning.keys + preceding_columns;
+    let start = count_columns_before_aggregate(meaning, index);
     let width = meaning.parts.get(index).map_or(0, |aggregate| count_aggregate_columns(meaning, aggregate));
     start..start + width
+}
+
+fn count_columns_before_aggregate(meaning: &StateMeaning, index: usize) -> usize {
+    let key_columns = meaning.keys;
+    let aggregate_columns: usize =
+        meaning.parts[..index].iter().map(|aggregate| count_aggregate_columns(meaning, aggregate)).sum();
+    key_columns + aggregate_columns
 }

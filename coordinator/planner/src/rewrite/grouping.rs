@@ -66,7 +66,7 @@ fn is_grouping_set_syntax(item: &Expr) -> bool {
 fn combine_grouping_sets(items: &[Expr]) -> Option<Vec<GroupingSetExprs>> {
     let mut sets: Vec<GroupingSetExprs> = vec![vec![]];
     for item in items {
-        let item_sets = list_grouping_sets(item);
+        let item_sets = list_grouping_sets(item)?;
         if sets.len() * item_sets.len() > SETS_MAX {
             return None;
         }
@@ -83,21 +83,21 @@ fn combine_grouping_sets(items: &[Expr]) -> Option<Vec<GroupingSetExprs>> {
     Some(sets)
 }
 
-/// The sets that one GROUP BY item stands for.
-fn list_grouping_sets(item: &Expr) -> Vec<GroupingSetExprs> {
-    match item {
+/// The sets that one GROUP BY item stands for. None if there are too many to enumerate.
+fn list_grouping_sets(item: &Expr) -> Option<Vec<GroupingSetExprs>> {
+    Some(match item {
         Expr::GroupingSets(sets) => sets.clone(),
+        // ROLLUP groups by every prefix of its keys, and CUBE by every subset.
         Expr::Rollup(parts) if parts.len() < SETS_MAX => {
             (0..=parts.len()).rev().map(|end| parts[..end].concat()).collect()
         }
         Expr::Cube(parts) if parts.len() <= SETS_MAX.ilog2() as usize => {
             (0..1usize << parts.len()).rev().map(|mask| select_by_bit_mask(parts, mask)).collect()
         }
-        // Too many to enumerate: return just enough to exceed the limit.
-        Expr::Cube(_) | Expr::Rollup(_) => vec![vec![]; SETS_MAX + 1],
+        Expr::Cube(_) | Expr::Rollup(_) => return None,
         Expr::Tuple(parts) if parts.is_empty() => vec![vec![]],
         key => vec![vec![key.clone()]],
-    }
+    })
 }
 
 fn select_by_bit_mask(parts: &[Vec<Expr>], mask: usize) -> GroupingSetExprs {
@@ -183,6 +183,12 @@ struct UngroupedToNull<'a, 'c> {
     has_subquery_aggregate: bool,
 }
 
+/// Whether the visitor may replace keys by NULL inside the expression that it has just entered.
+enum Operands {
+    Protected,
+    MayBecomeNull,
+}
+
 impl VisitorMut for UngroupedToNull<'_, '_> {
     type Break = ();
 
@@ -209,26 +215,27 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let protects_children = match classify_call(expr) {
+        let operands = match classify_call(expr) {
             Some(call) if self.subquery_depth > 0 && self.protected_depth == 0 => self.visit_subquery_call(call, expr),
             Some(ProtectedCall::Aggregate) => {
                 self.has_aggregate = true;
-                true
+                Operands::Protected
             }
             Some(ProtectedCall::Grouping) => {
                 *expr = bigint_literal(self.evaluate_grouping_call(expr));
-                true
+                Operands::Protected
             }
             // Each level inside a protected expression is counted, because `post_visit_expr` subtracts one for each.
-            None if self.protected_depth > 0 => true,
+            None if self.protected_depth > 0 => Operands::Protected,
             None if self.is_grouped_only_by_other_sets(expr) => {
                 *expr = Expr::Value(Value::Null.with_empty_span());
-                true
+                Operands::Protected
             }
-            None => self.keys_of_this_set.contains(&self.normalizer.normalize(expr)),
+            None if self.keys_of_this_set.contains(&self.normalizer.normalize(expr)) => Operands::Protected,
+            None => Operands::MayBecomeNull,
         };
 
-        if protects_children {
+        if matches!(operands, Operands::Protected) {
             self.protected_depth += 1;
         }
         ControlFlow::Continue(())
@@ -242,21 +249,21 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
 }
 
 impl UngroupedToNull<'_, '_> {
-    /// Handles an aggregate or GROUPING in a subquery. Returns whether its arguments are protected from becoming NULL.
-    fn visit_subquery_call(&mut self, call: ProtectedCall, expr: &mut Expr) -> bool {
+    /// Handles an aggregate or GROUPING in a subquery.
+    fn visit_subquery_call(&mut self, call: ProtectedCall, expr: &mut Expr) -> Operands {
         match call {
             // The aggregate may read the outer query's grouping columns, which must become NULL there too.
             ProtectedCall::Aggregate => {
                 self.has_subquery_aggregate = true;
-                !is_edition_at_least(PlannerEdition::Third)
+                if is_edition_at_least(PlannerEdition::Third) { Operands::MayBecomeNull } else { Operands::Protected }
             }
             ProtectedCall::Grouping => {
                 let refers_to_subquery_sets = !self.reads_only_outer_columns(expr);
                 if refers_to_subquery_sets && is_edition_at_least(PlannerEdition::Third) {
-                    return false;
+                    return Operands::MayBecomeNull;
                 }
                 *expr = bigint_literal(self.evaluate_grouping_call(expr));
-                true
+                Operands::Protected
             }
         }
     }

@@ -59,7 +59,7 @@ impl PatternItemCollector<'_> {
             match expr {
                 Expr::Identifier(_) => variables.push(None),
                 Expr::CompoundIdentifier(parts) => {
-                    let variable = self.variables.iter().position(|name| *name == parts[0].value);
+                    let variable = self.find_variable(&parts[0]);
                     variables.push(variable);
                     if variable.is_some() {
                         parts.remove(0);
@@ -84,11 +84,28 @@ impl PatternItemCollector<'_> {
         }
     }
 
+    /// Turns the argument of `COUNT(a.*)` into `*`, and returns the index of the variable `a`, whose rows it counts.
+    fn strip_wildcard_variable(&self, args: &mut FunctionArguments) -> Option<usize> {
+        let FunctionArguments::List(list) = args else { return None };
+        let [FunctionArg::Unnamed(arg)] = list.args.as_mut_slice() else { return None };
+        let FunctionArgExpr::QualifiedWildcard(qualifier) = &*arg else { return None };
+
+        let variable = self.find_variable(qualifier.0.first().and_then(ObjectNamePart::as_ident)?);
+        *arg = FunctionArgExpr::Wildcard;
+        variable
+    }
+
+    fn find_variable(&self, qualifier: &Ident) -> Option<usize> {
+        self.variables.iter().position(|name| *name == qualifier.value)
+    }
+
     /// Returns the replacement for `expr`, or None if it stays and only its children may be items.
     fn replace_with_item_placeholder(&mut self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let span = expr.span();
         let function = match expr {
+            // A placeholder is not replaced again.
             Expr::Identifier(ident) if ident.value.starts_with(ITEM) => return Ok(None),
+            // The SECOND in `TIMESTAMPDIFF(SECOND, …)` is visited directly after its call, which has set the flag.
             Expr::Identifier(_) if std::mem::take(&mut self.expects_time_unit) => return Ok(None),
             // A plain `a.v` means `LAST(a.v)`.
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
@@ -125,18 +142,7 @@ impl PatternItemCollector<'_> {
             }
             _ if LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {
                 let mut function = function.clone();
-                // `COUNT(a.*)` counts the rows of the variable `a`.
-                let mut wildcard_variable = None;
-                if let FunctionArguments::List(list) = &mut function.args
-                    && let [FunctionArg::Unnamed(star @ FunctionArgExpr::QualifiedWildcard(_))] =
-                        list.args.as_mut_slice()
-                    && let FunctionArgExpr::QualifiedWildcard(qualifier) = &star
-                    && let Some(ident) = qualifier.0.first().and_then(ObjectNamePart::as_ident)
-                {
-                    wildcard_variable = self.variables.iter().position(|name| *name == ident.value);
-                    *star = FunctionArgExpr::Wildcard;
-                }
-
+                let wildcard_variable = self.strip_wildcard_variable(&mut function.args);
                 let mut aggregate = Expr::Function(function);
                 let variable = self.strip_pattern_variable(&mut aggregate)?.or(wildcard_variable);
                 Some(self.register_item(variable, PatternNavigation::Aggregate, aggregate))

@@ -181,7 +181,10 @@ fn resolve_skip_strategy(
         Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(find_variable_index(name, variables)?)),
     };
 
-    if variable == Some(0) && (strategy == MatchSkipStrategy::ToFirst || variables[0].max_rows == Some(1)) {
+    let names_first_variable = variable == Some(0);
+    let skips_to_first_row =
+        names_first_variable && (strategy == MatchSkipStrategy::ToFirst || variables[0].max_rows == Some(1));
+    if skips_to_first_row {
         let message = "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly";
         let hint = "accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable";
         return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
@@ -267,7 +270,9 @@ fn add_variable(
     }
 
     // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
-    let greedy = greedy && max_rows != Some(min_rows) && (min_rows, max_rows) != (0, Some(1));
+    let has_fixed_count = max_rows == Some(min_rows);
+    let is_optional_row = min_rows == 0 && max_rows == Some(1);
+    let greedy = greedy && !has_fixed_count && !is_optional_row;
     variables.push(ParsedPatternVariable { name: name.value.clone(), min_rows, max_rows, greedy, condition: None });
     Ok(())
 }

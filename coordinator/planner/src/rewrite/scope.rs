@@ -20,18 +20,30 @@ pub struct RelationScope<'a> {
     with_queries: Vec<(String, Columns)>,
 }
 
-/// The tables in the FROM clause of one SELECT, each with the name that qualifies its columns.
-pub struct FromTables(Vec<(Option<String>, Columns)>);
+/// The tables in the FROM clause of one SELECT.
+pub struct FromTables {
+    tables: Vec<FromTable>,
+}
+
+struct FromTable {
+    /// The alias or name that qualifies the table's columns.
+    qualifier: Option<String>,
+    columns: Columns,
+}
 
 impl FromTables {
     /// Whether a name such as `k`, `t.k` or `row.field` may refer to these tables.
     pub fn may_have_column(&self, parts: &[Ident]) -> bool {
         let Some(Ident { value: first, .. }) = parts.first() else { return false };
-        self.0.iter().any(|(table, columns)| match columns {
-            _ if parts.len() > 1 && table.as_ref() == Some(first) => true,
+        let is_dotted = parts.len() > 1;
+        if is_dotted && self.tables.iter().any(|table| table.qualifier.as_ref() == Some(first)) {
+            return true;
+        }
+
+        self.tables.iter().any(|table| match &table.columns {
             Some(columns) => columns.contains(first),
             // A table whose columns are unknown may have any unqualified name.
-            None => parts.len() == 1,
+            None => !is_dotted,
         })
     }
 }
@@ -67,12 +79,12 @@ impl<'a> RelationScope<'a> {
     }
 
     pub fn resolve_from_tables(&mut self, select: &Select) -> FromTables {
-        let mut tables = FromTables(Vec::new());
+        let mut tables = Vec::new();
         select.from.iter().for_each(|from| self.collect_tables(from, &mut tables));
-        tables
+        FromTables { tables }
     }
 
-    fn collect_tables(&mut self, from: &TableWithJoins, tables: &mut FromTables) {
+    fn collect_tables(&mut self, from: &TableWithJoins, tables: &mut Vec<FromTable>) {
         for factor in table_factors(from) {
             let (name, alias, columns) = match factor {
                 TableFactor::NestedJoin { table_with_joins, alias: None } => {
@@ -94,8 +106,8 @@ impl<'a> RelationScope<'a> {
                 _ => (None, &None, None),
             };
 
-            let name = alias.as_ref().map(|alias| alias.name.value.clone()).or(name);
-            tables.0.push((name, apply_column_aliases(alias.as_ref(), || columns)));
+            let qualifier = alias.as_ref().map(|alias| alias.name.value.clone()).or(name);
+            tables.push(FromTable { qualifier, columns: apply_column_aliases(alias.as_ref(), || columns) });
         }
     }
 
@@ -128,7 +140,7 @@ impl<'a> RelationScope<'a> {
         };
 
         let mut columns = BTreeSet::new();
-        let mut tables = None;
+        let mut resolved_from = None;
         for item in &select.projection {
             let qualifier = match item {
                 SelectItem::Wildcard(_) => None,
@@ -150,9 +162,9 @@ impl<'a> RelationScope<'a> {
             };
 
             // Only `*` and `t.*` reach this point. They select all columns of the matching tables.
-            let FromTables(tables) = tables.get_or_insert_with(|| self.resolve_from_tables(select));
-            for (_, table_columns) in tables.iter().filter(|(table, _)| qualifier.is_none() || *table == qualifier) {
-                columns.extend(table_columns.clone()?);
+            let FromTables { tables } = resolved_from.get_or_insert_with(|| self.resolve_from_tables(select));
+            for table in tables.iter().filter(|table| qualifier.is_none() || table.qualifier == qualifier) {
+                columns.extend(table.columns.clone()?);
             }
         }
         Some(columns)

@@ -85,7 +85,7 @@ fn match_arguments_to_parameters<'a>(
                 };
                 (slot, value)
             }
-            // A learner without a label has one DESCRIPTOR less before its CONFIG.
+            // ML_LEARN may omit `DESCRIPTOR(label)`. Its CONFIG map then comes one position early.
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
                 if name == "ML_LEARN" && position == ML_LEARN_CONFIG_SLOT - 1 && parse_string_map(value).is_some() =>
             {
@@ -169,7 +169,8 @@ fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
             let args = unnamed_arguments(function)?;
             let (table, keys) = args.split_first()?;
             let partition_by = keys.iter().map(|key| identifier_parts(key)?.pop()).collect::<Option<_>>()?;
-            Some((parse_table_argument(table)?.0, partition_by))
+            let (input, _) = parse_table_argument(table)?;
+            Some((input, partition_by))
         }
         Expr::Subquery(query) => {
             Some((TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None }, vec![]))

@@ -6,7 +6,7 @@ use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::text::build::{build_call, string_literal};
 use crate::text::limits;
 use crate::text::token::to_sql_span;
-use crate::text::types::{self, LengthConstraint};
+use crate::text::types::{self, CastType, LengthConstraint};
 use datafusion_sql::sqlparser::ast::{self, CastKind, Expr, Ident};
 use datafusion_sql::sqlparser::dialect::{Dialect, Precedence};
 use datafusion_sql::sqlparser::keywords::Keyword;
@@ -154,8 +154,9 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
 
     // NULL needs no truncation or padding, so the length of its type is ignored.
     let is_null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
-    let (ty, constraint, digits) = if is_null {
-        (types::parse_type(parser)?.0, LengthConstraint::Any, None)
+    let CastType { ty, constraint, digits } = if is_null {
+        let (ty, _nullable) = types::parse_type(parser)?;
+        CastType { ty, constraint: LengthConstraint::Any, digits: None }
     } else {
         types::parse_cast_type(parser)?
     };

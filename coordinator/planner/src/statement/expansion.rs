@@ -4,6 +4,9 @@
 //! A "part" is an expression node or a column. A few lines can stand for millions of operators: every use of a view or
 //! WITH query is a copy of it, every grouping set a copy of its SELECT, and `*`, named windows, aliases and computed
 //! columns repeat expressions.
+//!
+//! The [`Estimator`] keeps a stack with one entry for each query or SELECT that it is inside. Tables and expressions
+//! add to the top entry. When a query ends, its entry is popped, and its [`Size`] is added to the enclosing one.
 
 use super::tokens::TABLE_ARGUMENT;
 use super::tree::{ColumnDefKind, CreateTable, ParsedStatement, StatementKind};
@@ -205,7 +208,7 @@ impl Estimator {
         for column in &table.columns {
             let mut parts = 1;
             if let ColumnDefKind::Computed { expr, .. } = &column.kind {
-                self.written_parts += count_expanded_nodes(expr, &HashMap::new());
+                self.written_parts += limits::count_nodes(expr);
                 parts = count_expanded_nodes(expr, &computed);
                 computed.insert(column.name.text.clone(), parts);
             }
@@ -259,7 +262,8 @@ impl Visitor for Estimator {
         size.parts = size.parts.saturating_add(count_expanded_nodes(&query.order_by, &aliases));
 
         // Each operand of a set operation has added the same columns.
-        size.columns /= set_operations + 1;
+        let operand_count = set_operations + 1;
+        size.columns /= operand_count;
         self.largest = self.largest.max_of_each_measure(size);
 
         let outer = self.innermost_query();
@@ -290,7 +294,7 @@ impl Visitor for Estimator {
         let mut aliases = HashMap::new();
         for item in &select.projection {
             if let SelectItem::ExprWithAlias { expr, alias } = item {
-                aliases.insert(alias.value.clone(), count_expanded_nodes(expr, &HashMap::new()));
+                aliases.insert(alias.value.clone(), limits::count_nodes(expr));
                 size.parts = size.parts.saturating_add(alias.value.len() / BYTES_PER_PART);
             }
         }
@@ -335,12 +339,13 @@ impl Visitor for Estimator {
             Expr::Value(_) => as_string_literal(expr).map_or(0, str::len),
             _ => 0,
         };
-        self.written_parts += 1 + bytes / BYTES_PER_PART;
+        let parts = 1 + bytes / BYTES_PER_PART;
+        self.written_parts += parts;
 
         let query = self.innermost_query();
         query.expression_depth += 1;
         query.expression_depth_max = query.expression_depth_max.max(query.expression_depth);
-        query.size.parts = query.size.parts.saturating_add(1 + bytes / BYTES_PER_PART);
+        query.size.parts = query.size.parts.saturating_add(parts);
 
         if let Expr::Function(function) = expr {
             query.over_calls += usize::from(function.over.is_some());

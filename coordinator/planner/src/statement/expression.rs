@@ -34,11 +34,7 @@ pub fn parse_json_function(parser: &mut Parser) -> Result<Expr> {
         match function.as_str() {
             "JSON_VALUE" => args.extend(parse_json_value_clauses(parser)?),
             "JSON_QUERY" => args.extend(parse_json_query_clauses(parser)?),
-            _ => args.push(string_literal(parse_one_of(parser, &["TRUE", "FALSE", "UNKNOWN", "ERROR"])?)),
-        }
-        if function == "JSON_EXISTS" {
-            expect_word(parser, "ON")?;
-            expect_word(parser, "ERROR")?;
+            _ => args.push(parse_json_exists_clause(parser)?),
         }
     }
 
@@ -79,7 +75,8 @@ fn parse_one_of<'a>(parser: &mut Parser, accepted: &[&'a str]) -> Result<&'a str
 /// Parses `{NULL | ERROR | DEFAULT x} ON {EMPTY | ERROR}`. Returns the mode and default for ON EMPTY, then for ON
 /// ERROR.
 fn parse_json_value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
-    let mut args = [string_literal("NULL"), null_literal(), string_literal("NULL"), null_literal()];
+    let mut on_empty = ValueFallback { mode: "NULL", default: null_literal() };
+    let mut on_error = ValueFallback { mode: "NULL", default: null_literal() };
     while parser.peek_token_ref().token != Token::RParen {
         let mode = parse_one_of(parser, &["NULL", "ERROR", "DEFAULT"])?;
         let default_token = parser.peek_token();
@@ -93,11 +90,18 @@ fn parse_json_value_clauses(parser: &mut Parser) -> Result<[Expr; 4]> {
             _ => null_literal(),
         };
 
-        let clause_index = parse_on_empty_or_error_index(parser)?;
-        args[2 * clause_index] = string_literal(mode);
-        args[2 * clause_index + 1] = default;
+        match parse_fallback_case(parser)? {
+            FallbackCase::OnEmpty => on_empty = ValueFallback { mode, default },
+            FallbackCase::OnError => on_error = ValueFallback { mode, default },
+        }
     }
-    Ok(args)
+    Ok([string_literal(on_empty.mode), on_empty.default, string_literal(on_error.mode), on_error.default])
+}
+
+/// What JSON_VALUE does when it has no value to return.
+struct ValueFallback {
+    mode: &'static str,
+    default: Expr,
 }
 
 /// Parses `[WITH … WRAPPER] {NULL | ERROR | EMPTY ARRAY | EMPTY OBJECT} ON {EMPTY | ERROR}`. Returns the wrapper mode,
@@ -114,18 +118,36 @@ fn parse_json_query_clauses(parser: &mut Parser) -> Result<[Expr; 3]> {
         expect_word(parser, "WRAPPER")?;
     }
 
-    let mut modes = ["NULL"; 2];
+    let mut on_empty = "NULL";
+    let mut on_error = "NULL";
     while parser.peek_token_ref().token != Token::RParen {
         let mode = parse_one_of(parser, &["NULL", "ERROR", "EMPTY ARRAY", "EMPTY OBJECT"])?;
-        modes[parse_on_empty_or_error_index(parser)?] = mode;
+        match parse_fallback_case(parser)? {
+            FallbackCase::OnEmpty => on_empty = mode,
+            FallbackCase::OnError => on_error = mode,
+        }
     }
-    Ok([string_literal(wrapper), string_literal(modes[0]), string_literal(modes[1])])
+    Ok([string_literal(wrapper), string_literal(on_empty), string_literal(on_error)])
 }
 
-/// Parses `ON EMPTY` (returns 0) or `ON ERROR` (returns 1).
-fn parse_on_empty_or_error_index(parser: &mut Parser) -> Result<usize> {
+/// Parses `{TRUE | FALSE | UNKNOWN | ERROR} ON ERROR`, and returns the mode.
+fn parse_json_exists_clause(parser: &mut Parser) -> Result<Expr> {
+    let mode = parse_one_of(parser, &["TRUE", "FALSE", "UNKNOWN", "ERROR"])?;
     expect_word(parser, "ON")?;
-    Ok(usize::from(parse_one_of(parser, &["EMPTY", "ERROR"])? == "ERROR"))
+    expect_word(parser, "ERROR")?;
+    Ok(string_literal(mode))
+}
+
+/// The case that a clause of a JSON function handles: the path matches nothing, or evaluating it fails.
+enum FallbackCase {
+    OnEmpty,
+    OnError,
+}
+
+fn parse_fallback_case(parser: &mut Parser) -> Result<FallbackCase> {
+    expect_word(parser, "ON")?;
+    let word = parse_one_of(parser, &["EMPTY", "ERROR"])?;
+    Ok(if word == "ERROR" { FallbackCase::OnError } else { FallbackCase::OnEmpty })
 }
 
 /// Parses `x IS [NOT] JSON [VALUE | SCALAR | ARRAY | OBJECT]`, `x [NOT] BETWEEN SYMMETRIC a AND b` or `x IS [NOT]

@@ -12,36 +12,41 @@ use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
 
-/// For each JSON constructor function: its SQL name, the internal name used when a call has keywords such as `VALUE`,
-/// and its default ON NULL mode.
-const FUNCTIONS: [(&str, &str, &str); 4] = [
-    ("JSON_OBJECT", "JSON_OBJECT VALUE", "NULL"),
-    ("JSON_ARRAY", "JSON_ARRAY ON NULL", "ABSENT"),
-    ("JSON_OBJECTAGG", "JSON_OBJECTAGG VALUE", "NULL"),
-    ("JSON_ARRAYAGG", "JSON_ARRAYAGG ON NULL", "ABSENT"),
+/// A function that builds a JSON object or array.
+struct JsonConstructor {
+    sql_name: &'static str,
+    /// The name that a call gets if it has keywords such as `VALUE`.
+    internal_name: &'static str,
+    builds_object: bool,
+}
+
+const CONSTRUCTORS: [JsonConstructor; 4] = [
+    JsonConstructor { sql_name: "JSON_OBJECT", internal_name: "JSON_OBJECT VALUE", builds_object: true },
+    JsonConstructor { sql_name: "JSON_ARRAY", internal_name: "JSON_ARRAY ON NULL", builds_object: false },
+    JsonConstructor { sql_name: "JSON_OBJECTAGG", internal_name: "JSON_OBJECTAGG VALUE", builds_object: true },
+    JsonConstructor { sql_name: "JSON_ARRAYAGG", internal_name: "JSON_ARRAYAGG ON NULL", builds_object: false },
 ];
 
 /// Parses a JSON constructor call, starting at its name. Returns None for other functions. The precedence of `:` is
 /// needed because sqlparser reads `key : value` as a path.
 pub fn try_parse_json_constructor(parser: &mut Parser, colon_precedence: u8) -> Option<Result<Expr>> {
     let name = parser.peek_token_ref().token.to_string();
-    let (_, internal_name, default_null_mode) =
-        FUNCTIONS.iter().find(|(function, ..)| name.eq_ignore_ascii_case(function))?;
-    Some(parse_constructor_call(parser, &name, internal_name, default_null_mode, colon_precedence))
+    let constructor = CONSTRUCTORS.iter().find(|constructor| name.eq_ignore_ascii_case(constructor.sql_name))?;
+    Some(parse_constructor_call(parser, &name, constructor, colon_precedence))
 }
 
 fn parse_constructor_call(
     parser: &mut Parser,
     name: &str,
-    internal_name: &str,
-    default_null_mode: &str,
+    constructor: &JsonConstructor,
     colon_precedence: u8,
 ) -> Result<Expr> {
     let span = parser.next_token().span;
     parser.expect_token(&Token::LParen)?;
     let mut args = Vec::new();
     let mut has_keywords = false;
-    let mut null_mode = default_null_mode;
+    // By default, objects keep NULL values and arrays omit them.
+    let mut null_mode = if constructor.builds_object { "NULL" } else { "ABSENT" };
 
     while parser.peek_token_ref().token != Token::RParen {
         if let Some(mode) = parse_on_null_clause(parser) {
@@ -52,8 +57,7 @@ fn parse_constructor_call(
         if !args.is_empty() {
             parser.expect_token(&Token::Comma)?;
         }
-        let builds_object = internal_name.ends_with("VALUE");
-        if builds_object {
+        if constructor.builds_object {
             has_keywords |= parse_key_and_value(parser, &mut args, colon_precedence)?;
         } else {
             args.push(parser.parse_expr()?);
@@ -66,7 +70,7 @@ fn parse_constructor_call(
     }
 
     args.insert(0, string_literal(null_mode));
-    Ok(build_call(Ident::with_span(span, internal_name), args))
+    Ok(build_call(Ident::with_span(span, constructor.internal_name), args))
 }
 
 /// `NULL ON NULL` or `ABSENT ON NULL`.

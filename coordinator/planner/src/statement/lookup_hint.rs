@@ -14,6 +14,33 @@ const ACCEPTED: &str = "accepted: SELECT /*+ LOOKUP('table' = 't', 'capacity' = 
                         'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '1 s', \
                         'max-attempts' = '3') */";
 
+const RETRY_KEYS: [&str; 4] = ["retry-predicate", "retry-strategy", "fixed-delay", "max-attempts"];
+const SYSTEM_TIME_WORDS: [&str; 4] = ["FOR", "SYSTEM_TIME", "AS", "OF"];
+
+/// What a key of the hint does.
+enum KeyEffect {
+    NamesTable,
+    SetsTableOption(&'static str),
+    /// Nothing, but its value must be one of these.
+    OnlyAccepts(&'static [&'static str]),
+}
+
+fn find_key_effect(key: &str) -> Option<KeyEffect> {
+    Some(match key {
+        "table" => KeyEffect::NamesTable,
+        // Lookups are always asynchronous, and rows keep their order.
+        "async" => KeyEffect::OnlyAccepts(&["true", "false"]),
+        "output-mode" => KeyEffect::OnlyAccepts(&["ordered", "allow_unordered"]),
+        "capacity" => KeyEffect::SetsTableOption("lookup.async.buffer-capacity"),
+        "timeout" => KeyEffect::SetsTableOption("lookup.async.timeout"),
+        "retry-predicate" => KeyEffect::OnlyAccepts(&["lookup_miss"]),
+        "retry-strategy" => KeyEffect::OnlyAccepts(&["fixed_delay"]),
+        "fixed-delay" => KeyEffect::SetsTableOption("lookup.missing.retry-delay"),
+        "max-attempts" => KeyEffect::SetsTableOption("lookup.missing.max-retries"),
+        _ => return None,
+    })
+}
+
 /// A parsed `LOOKUP(…)` hint, which sets options for one lookup join.
 #[derive(Debug)]
 pub struct LookupHint {
@@ -30,45 +57,25 @@ impl LookupHint {
     pub fn parse(options: WithOptions, select: Location, span: SqlSpan) -> Result<LookupHint, PlannerError> {
         let reject =
             |problem: String| Err(PlannerError::new(format!("the hint LOOKUP: {problem}"), span).hint(ACCEPTED));
+        let has_any_retry_key = RETRY_KEYS.iter().any(|key| options.values.contains_key(*key));
+        let has_all_retry_keys = RETRY_KEYS.iter().all(|key| options.values.contains_key(*key));
+
         let mut table = None;
         let mut values = BTreeMap::new();
-        let mut retry_option_count = 0;
-
         for (key, value) in options.values {
-            // A key either sets an option of the table, or is only checked against its allowed values.
-            let (table_option, allowed_values) = match key.as_str() {
-                "table" => {
-                    table = Some(value);
-                    continue;
+            match find_key_effect(&key) {
+                Some(KeyEffect::NamesTable) => table = Some(value),
+                Some(KeyEffect::SetsTableOption(option)) => {
+                    values.insert(option.to_string(), value);
                 }
-                // Accept and ignore "async": lookups are always asynchronous, and rows keep their order.
-                "async" => (None, Some(&["true", "false"][..])),
-                "output-mode" => (None, Some(&["ordered", "allow_unordered"][..])),
-                "capacity" => (Some("lookup.async.buffer-capacity"), None),
-                "timeout" => (Some("lookup.async.timeout"), None),
-                "retry-predicate" => (None, Some(&["lookup_miss"][..])),
-                "retry-strategy" => (None, Some(&["fixed_delay"][..])),
-                "fixed-delay" => (Some("lookup.missing.retry-delay"), None),
-                "max-attempts" => (Some("lookup.missing.max-retries"), None),
-                _ => return reject(format!("'{key}' is not a known option")),
-            };
-
-            if allowed_values
-                .is_some_and(|allowed_values| !allowed_values.contains(&value.to_ascii_lowercase().as_str()))
-            {
-                return reject(format!("'{key}' = '{value}' is not a known value"));
+                Some(KeyEffect::OnlyAccepts(allowed)) if allowed.contains(&value.to_ascii_lowercase().as_str()) => {}
+                Some(KeyEffect::OnlyAccepts(_)) => return reject(format!("'{key}' = '{value}' is not a known value")),
+                None => return reject(format!("'{key}' is not a known option")),
             }
-
-            retry_option_count += usize::from(matches!(
-                key.as_str(),
-                "retry-predicate" | "retry-strategy" | "fixed-delay" | "max-attempts"
-            ));
-            values.extend(table_option.map(|table_option| (table_option.to_string(), value)));
         }
 
         let Some(table) = table else { return reject("'table' is missing".into()) };
-        let has_all_or_no_retry_options = matches!(retry_option_count, 0 | 4);
-        if !has_all_or_no_retry_options {
+        if has_any_retry_key && !has_all_retry_keys {
             return reject(
                 "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' must be given together".into(),
             );
@@ -92,8 +99,8 @@ impl LookupHint {
                 _ if is_any_word(token, &["UNION", "EXCEPT", "INTERSECT"]) => break,
                 Token::Word(name) if starts_with_system_time_clause(&tokens[index + 1..]) => {
                     let name = strip_options_hint(&name.value).unwrap_or(&name.value);
-                    // Skip the name and the four words of FOR SYSTEM_TIME AS OF.
-                    let alias = find_table_alias(&tokens[index + 5..]);
+                    let time_index = index + 1 + SYSTEM_TIME_WORDS.len();
+                    let alias = find_table_alias(&tokens[time_index..]);
                     if name == self.table || alias == Some(self.table.as_str()) {
                         let key_spans = self.values.keys().map(|key| (key.clone(), self.span)).collect();
                         return Ok((index, WithOptions { values: self.values, key_spans }));
@@ -117,10 +124,7 @@ impl LookupHint {
 }
 
 fn starts_with_system_time_clause(tokens: &[TokenWithSpan]) -> bool {
-    ["FOR", "SYSTEM_TIME", "AS", "OF"]
-        .iter()
-        .enumerate()
-        .all(|(i, word)| tokens.get(i).is_some_and(|token| is_word(token, word)))
+    SYSTEM_TIME_WORDS.iter().enumerate().all(|(i, word)| tokens.get(i).is_some_and(|token| is_word(token, word)))
 }
 
 /// The table alias that follows the time in `FOR SYSTEM_TIME AS OF o.proc_time AS d`. `tokens` begin at the time.

@@ -32,13 +32,15 @@ pub fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenW
     let mut index = 0;
     while index < tokens.len() {
         let token = &tokens[index];
+        let is_in_clause = depth > 0;
+        let is_directly_in_clause = depth == 1;
+        let follows_keyword = output.last().is_some_and(|last| is_word(last, "MATCH_RECOGNIZE"));
+
         match &token.token {
-            Token::LParen if depth > 0 || output.last().is_some_and(|last| is_word(last, "MATCH_RECOGNIZE")) => {
-                depth += 1
-            }
-            Token::RParen if depth > 0 => depth -= 1,
+            Token::LParen if is_in_clause || follows_keyword => depth += 1,
+            Token::RParen if is_in_clause => depth -= 1,
             // Take the input query out of the output, and leave a placeholder table.
-            Token::Word(_) if depth == 0 && is_word(token, "MATCH_RECOGNIZE") => {
+            Token::Word(_) if !is_in_clause && is_word(token, "MATCH_RECOGNIZE") => {
                 if output.last().is_some_and(|last| last.token == Token::RParen)
                     && let Some(start) = find_opening_parenthesis(&output)
                 {
@@ -47,18 +49,18 @@ pub fn rewrite_match_recognize_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenW
                 }
             }
             // DEFINE without a WITHIN before it: insert the input query.
-            Token::Word(_) if depth == 1 && is_word(token, "DEFINE") && !input_query.is_empty() => {
+            Token::Word(_) if is_directly_in_clause && is_word(token, "DEFINE") && !input_query.is_empty() => {
                 output.push(token.clone());
                 push_define_entry(INPUT, std::mem::take(&mut input_query), token.span, &mut output);
                 index += 1;
                 continue;
             }
-            Token::Word(_) if depth > 0 && is_running_or_final_keyword(output.last(), &tokens[index..]) => {
+            Token::Word(_) if is_in_clause && is_running_or_final_keyword(output.last(), &tokens[index..]) => {
                 index += 1;
                 continue;
             }
             // The interval reaches up to DEFINE. Emit DEFINE first, then the interval and the input query.
-            Token::Word(_) if depth == 1 && is_word(token, "WITHIN") => {
+            Token::Word(_) if is_directly_in_clause && is_word(token, "WITHIN") => {
                 let define_index = (index..tokens.len()).find(|define_index| is_word(&tokens[*define_index], "DEFINE"));
                 if let Some(define_index) = define_index {
                     output.push(tokens[define_index].clone());

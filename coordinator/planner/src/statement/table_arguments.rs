@@ -17,9 +17,12 @@ pub fn rewrite_table_function_arguments(tokens: Vec<TokenWithSpan>) -> Vec<Token
 
     while index < tokens.len() {
         let token = &tokens[index];
-        let starts_argument = open_parentheses.last() == Some(&true)
+        let is_in_table_function = open_parentheses.last() == Some(&true);
+        let starts_argument = is_in_table_function
             && output.last().is_some_and(|last| matches!(last.token, Token::LParen | Token::Comma | Token::RArrow));
-        let next_is_name = matches!(tokens.get(index + 1).map(|next| &next.token), Some(Token::Word(_)));
+        let next = tokens.get(index + 1).map(|next| &next.token);
+        let next_is_name = matches!(next, Some(Token::Word(_)));
+        let next_is_subquery = matches!(next, Some(Token::LParen));
 
         match &token.token {
             Token::LParen => open_parentheses.push(ends_with_table_function_name(&output)),
@@ -31,11 +34,7 @@ pub fn rewrite_table_function_arguments(tokens: Vec<TokenWithSpan>) -> Vec<Token
                 continue;
             }
             // Drop TABLE before a query in parentheses, which is a valid argument without it.
-            Token::Word(_)
-                if starts_argument
-                    && is_word(token, "TABLE")
-                    && tokens.get(index + 1).is_some_and(|next| next.token == Token::LParen) =>
-            {
+            Token::Word(_) if starts_argument && next_is_subquery && is_word(token, "TABLE") => {
                 index += 1;
                 continue;
             }
@@ -72,13 +71,19 @@ fn rewrite_table_argument(tokens: &[TokenWithSpan], start: usize, output: &mut V
     let mut index = start + 1;
     output.push(tokens[index].clone());
     index += 1;
-    while index + 1 < tokens.len() && tokens[index].token == Token::Period {
-        output.extend_from_slice(&tokens[index..index + 2]);
+    while let [period, word, ..] = &tokens[index..]
+        && period.token == Token::Period
+    {
+        output.push(period.clone());
+        output.push(word.clone());
         index += 2;
     }
 
     // Copy the partition keys as further arguments, without their parentheses.
-    if index + 2 < tokens.len() && is_word(&tokens[index], "PARTITION") && is_word(&tokens[index + 1], "BY") {
+    if let [partition, by, _first_key, ..] = &tokens[index..]
+        && is_word(partition, "PARTITION")
+        && is_word(by, "BY")
+    {
         output.push(TokenWithSpan { token: Token::Comma, span });
         index = copy_partition_keys(tokens, index + 2, output);
     }

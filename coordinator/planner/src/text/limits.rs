@@ -1,6 +1,9 @@
 //! Limits for the depth of a statement. DataFusion and the planner walk trees by recursion, so deep nesting or a long
 //! chain would overflow the stack: [`check_nesting_depth`] bounds the syntax tree before it is parsed, and
 //! [`run_on_large_stack`] runs the planner on a large stack.
+//!
+//! The depth is estimated from the tokens alone: each open bracket and each operator of a chain adds one level. For
+//! example, `a + (b * c * d)` has five: the statement, the `+`, the bracket and each `*`.
 
 use super::error::{PlannerError, SqlSpan};
 use super::token::{is_any_word, is_word, to_sql_span};

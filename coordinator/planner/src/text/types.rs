@@ -109,17 +109,27 @@ pub enum LengthConstraint {
     Digits(u8),
 }
 
-/// The type of a CAST with the parts that [`DataType`] cannot express: a length, or a number of fractional digits.
-pub fn parse_cast_type(parser: &mut Parser) -> Result<(DataType, LengthConstraint, Option<u8>), ParserError> {
+/// The type of a CAST, with the parts that [`DataType`] cannot express.
+pub struct CastType {
+    pub ty: DataType,
+    pub constraint: LengthConstraint,
+    /// The number of fractional digits, as in TIMESTAMP(0) or TIME(3).
+    pub digits: Option<u8>,
+}
+
+pub fn parse_cast_type(parser: &mut Parser) -> Result<CastType, ParserError> {
     // Look ahead for the `n` of `TIME(n)`, which the parsed type does not keep.
-    let time_digits = match &parser.peek_nth_token_ref(2).token {
+    let time_digits: Option<u8> = match &parser.peek_nth_token_ref(2).token {
         Token::Number(text, _) if peek_word(parser, 0, "TIME") => text.parse().ok().filter(|digits| *digits > 0),
         _ => None,
     };
-    match parse_sized_type(parser)? {
-        (ty, _, constraint @ LengthConstraint::Digits(digits)) => Ok((ty, constraint, Some(digits))),
-        (ty, _, constraint) => Ok((ty, constraint, time_digits)),
-    }
+
+    let (ty, _nullable, constraint) = parse_sized_type(parser)?;
+    let digits = match constraint {
+        LengthConstraint::Digits(timestamp_digits) => Some(timestamp_digits),
+        _ => time_digits,
+    };
+    Ok(CastType { ty, constraint, digits })
 }
 
 /// Parses a type. Returns it, whether it is nullable, and its length constraint.
@@ -128,7 +138,8 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
     let is_varying = peek_word(parser, 1, "VARYING");
     let is_varchar = peek_word(parser, 0, "VARCHAR") || is_char && is_varying;
     // Look ahead for the `n` of `CHARACTER VARYING(n)`, or of a one-word type such as `VARCHAR(n)`.
-    let length = peek_number_after_parenthesis(parser, if is_varying { 3 } else { 2 });
+    let name_word_count = if is_varying { 2 } else { 1 };
+    let length = peek_declared_length(parser, name_word_count);
     let digits = if peek_any_word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };
 
     let (ty, nullable) = parse_type(parser)?;
@@ -143,9 +154,9 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
     Ok((ty, nullable, constraint))
 }
 
-fn peek_number_after_parenthesis(parser: &Parser, offset: usize) -> Option<u64> {
-    match &parser.peek_nth_token_ref(offset).token {
-        Token::Number(text, _) if parser.peek_nth_token_ref(offset - 1).token == Token::LParen => text.parse().ok(),
+fn peek_declared_length(parser: &Parser, name_word_count: usize) -> Option<u64> {
+    match (&parser.peek_nth_token_ref(name_word_count).token, &parser.peek_nth_token_ref(name_word_count + 1).token) {
+        (Token::LParen, Token::Number(text, _)) => text.parse().ok(),
         _ => None,
     }
 }
@@ -156,6 +167,7 @@ fn parse_type_without_nullability(parser: &mut Parser) -> Result<DataType, Parse
         return parser.expected("a type, such as BIGINT or TIMESTAMP(3)", token);
     };
 
+    // A quoted word is never a type, so it must reach the error case.
     let name = if name.quote_style.is_some() { String::new() } else { name.value.to_uppercase() };
     let mut ty = match name.as_str() {
         "CHAR" | "CHARACTER" | "VARCHAR" => {

@@ -58,8 +58,10 @@ pub fn find_variable_uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, Pl
     // The substitution only serves to visit each variable. Its output is discarded.
     substitute_with_resolver(sql, &mut |name, code| {
         let found = if ends_in_table_option_value(code) { VariableUse::TableOption } else { VariableUse::Elsewhere };
-        // `Elsewhere` is the greater value, so it wins for a variable that is used in both ways.
-        uses.entry(name.to_owned()).and_modify(|known: &mut VariableUse| *known = found.max(*known)).or_insert(found);
+        let recorded = uses.entry(name.to_owned()).or_insert(found);
+        if found == VariableUse::Elsewhere {
+            *recorded = VariableUse::Elsewhere;
+        }
         Ok(String::new())
     })?;
     Ok(uses)
@@ -73,10 +75,12 @@ fn ends_in_table_option_value(code: &str) -> bool {
     // The scanner treats an escaped quote (`''`) as the end of one literal and the start of the next, so strip all
     // trailing quotes.
     let is_value = code.ends_with('\'') && code.trim_end_matches('\'').trim_end().ends_with('=');
-    is_value
-        && words.first().is_some_and(|word| word.eq_ignore_ascii_case("CREATE") || word.eq_ignore_ascii_case("ALTER"))
-        && words.iter().take(4).any(|word| word.eq_ignore_ascii_case("TABLE"))
-        && words.last().is_some_and(|word| word.eq_ignore_ascii_case("WITH"))
+    let is_declaration =
+        words.first().is_some_and(|word| word.eq_ignore_ascii_case("CREATE") || word.eq_ignore_ascii_case("ALTER"));
+    // Up to two modifiers, such as TEMPORARY, may stand between CREATE and TABLE.
+    let is_about_table = words.iter().take(4).any(|word| word.eq_ignore_ascii_case("TABLE"));
+    let is_in_with_clause = words.last().is_some_and(|word| word.eq_ignore_ascii_case("WITH"));
+    is_declaration && is_about_table && is_in_with_clause && is_value
 }
 
 pub fn substitute_variables(sql: &str, vars: &BTreeMap<String, String>) -> Result<SubstitutedSql, PlannerError> {

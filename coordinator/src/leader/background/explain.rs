@@ -16,6 +16,8 @@ use ef_proto::plan::{self, Plan};
 use ef_proto::wire::generated::control::{ExplainRequest, ExplainResponse};
 use std::collections::BTreeMap;
 
+const UNSPECIFIED_FORMAT: &str = "";
+
 pub async fn explain(request: ExplainRequest, split_context: Option<TierSplitContext>) -> Result<LeaderResponse> {
     let ExplainRequest { sql, name, vars, parallelism, format, models } = request;
     let split_context = split_context.as_ref();
@@ -29,7 +31,7 @@ pub async fn explain(request: ExplainRequest, split_context: Option<TierSplitCon
     let split = tier_split::build_tier_split(&input, split_context, parent_split, &mut planned).await?;
 
     let mut text = render_job_plans(&input, &options, &planned.plan, split.as_ref(), split_context, &format).await?;
-    if matches!(format.as_str(), "" | "text") {
+    if matches!(format.as_str(), UNSPECIFIED_FORMAT | "text") {
         let guarantees = split.as_ref().map_or(&planned.guarantees, |split| &split.guarantees);
         text = ef_proto::guarantees::append_paths(&text, guarantees);
     }
@@ -118,7 +120,7 @@ fn render_plans_with_headings(plans: &[(String, Plan)], format: &str) -> Result<
 
 fn render_plan(plan: &Plan, format: &str) -> Result<String> {
     match format {
-        "" | "text" => Ok(plan::text(plan)),
+        UNSPECIFIED_FORMAT | "text" => Ok(plan::text(plan)),
         "json" => render_json(plan),
         "dot" => Ok(plan::dot(plan)),
         other => Err(Error::invalid(format!("unknown format `{other}`; text, json and dot are accepted"))),

@@ -59,7 +59,7 @@ impl PlanInput {
         let Ok(running_plan) = Plan::decode(&job.plan) else { return Ok(input) };
         let stream_fingerprint = job.part.as_ref().map_or(UNKNOWN_FINGERPRINT, |split| split.bridges);
 
-        // Ignore errors: they recur when the caller plans the SQL.
+        // The call sets `input.edition`. Ignore its errors: they recur when the caller plans the SQL.
         let options = PlanOptions { cut, ..PlanOptions::default() };
         let _ = input
             .select_newest_edition(&options, |planned| {
@@ -102,11 +102,10 @@ impl PlanInput {
     /// that the job was submitted to (the top tier) checks this.
     pub async fn check_changed_sql_against_newest_edition(&self, old: &PlanInput, options: &PlanOptions) -> Result<()> {
         let is_changed = self.sql != old.sql || self.vars != old.vars;
-        if is_changed
-            && self.edition != PlannerEdition::default()
-            && options.cut.as_ref().is_none_or(JobPartSpec::is_top_tier)
-        {
-            self.plan_in_edition(options.clone(), PlannerEdition::default()).await?;
+        let newest_edition = PlannerEdition::default();
+        let is_top_tier = options.cut.as_ref().is_none_or(JobPartSpec::is_top_tier);
+        if is_changed && self.edition != newest_edition && is_top_tier {
+            self.plan_in_edition(options.clone(), newest_edition).await?;
         }
         Ok(())
     }

@@ -45,6 +45,8 @@ pub async fn plan_replacement(
     let old_input = PlanInput::from_job_with_matching_edition(&job, old_cut, planner.clone()).await?;
     let input = PlanInput { sql, vars, models, edition: old_input.edition, planner };
 
+    // This records the old streams' ids and column names in `split_context`, so its `cut` is read again below.
+    // `request.part` is the split that a parent coordinator has chosen, if the job comes from one.
     let old_bridges =
         continue_site_streams(&old_input, &input, job.part.as_ref(), request.part.as_mut(), split_context.as_mut())
             .await?;
@@ -64,6 +66,8 @@ pub async fn plan_replacement(
     let successors = state_transfer::find_state_successors(&old_input, Some(&old_plan), &options, &planned).await;
     let PlannedJob { mut plan, mut notices, bridges, .. } = planned;
 
+    // Per-operator parallelism is kept unless the request sets a new one. That takes a second planning run, because
+    // only the first has shown which operators remain.
     if request.parallelism.is_none() {
         keep_overrides_of_remaining_operators(&job, &plan, &mut options);
         if !options.overrides.is_empty() {

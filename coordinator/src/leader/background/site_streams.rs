@@ -12,7 +12,7 @@ use crate::planner::bridges::{self, PlannedBridges};
 use crate::planner::{self, JobPartSpec, PlanOptions};
 use ef_proto::connector::{crossing, sent_as};
 use ef_proto::error::{Error, ErrorKind};
-use ef_proto::schema::Schema;
+use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control;
 
 /// When a job's SQL is replaced, maps the new row streams from edge sites to the old ones, so that rows still buffered
@@ -26,11 +26,13 @@ pub async fn continue_old_streams(
     let Ok(old_planned) = old.plan(plan_options_for(part_spec)).await else { return Ok(PlannedBridges::new()) };
     let new_planned = new.plan(plan_options_for(part_spec)).await?;
 
-    let (successors, columns) =
+    // Operators are matched by their meanings: descriptions of what their state holds.
+    let (successors, column_names) =
         planner::inherit_state(&old_planned.meanings, &new_planned.meanings, &part_spec.columns);
     let old_bridges = bridges::replace_inherited_operator_ids(old_planned.bridges, &successors);
-    part_spec.continued.extend(bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges));
-    part_spec.columns = columns;
+    let old_ids_by_new_id = bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges);
+    part_spec.continued.extend(old_ids_by_new_id);
+    part_spec.columns = column_names;
     Ok(old_bridges)
 }
 
@@ -83,7 +85,11 @@ fn have_same_streams_and_columns(old: &PlannedBridges, new: &PlannedBridges) -> 
 }
 
 fn provides_all_columns(sent: &Schema, expected: &Schema) -> bool {
-    expected.fields.iter().all(|column| sent_as(column, sent).is_some())
+    expected.fields.iter().all(|column| provides_column(sent, column))
+}
+
+fn provides_column(sent: &Schema, column: &Field) -> bool {
+    sent_as(column, sent).is_some()
 }
 
 /// Rejects new SQL for a job if rows still buffered at edge sites would reach only some of their target tables.
@@ -107,7 +113,7 @@ pub fn check_no_new_required_column(old: &PlannedBridges, new: &PlannedBridges) 
             .columns
             .fields
             .iter()
-            .find(|column| !column.nullable && sent_as(column, &old_bridge.columns).is_none());
+            .find(|column| !column.nullable && !provides_column(&old_bridge.columns, column));
 
         if let Some(column) = missing_column {
             // The name of a bridge's column encodes its expression and the sink columns that it is written to.

@@ -25,12 +25,16 @@ impl RelationLowering<'_> {
         columns.extend_from_slice(&output_fields[forwarded_count..]);
 
         let schema = Schema::new(columns);
-        let outer = node.outer;
-        let numbered = node.with_ordinality;
+        let array_column = forwarded_count;
         let changelog = relation.is_changelog;
         let kind = match &node.aggregation {
             Some(aggregation) => OperatorKind::ArrayAggregate(lower_array_aggregation(node, aggregation, changelog)?),
-            None => OperatorKind::Unnest(Unnest { column: forwarded_count, outer, numbered, changelog }),
+            None => OperatorKind::Unnest(Unnest {
+                column: array_column,
+                outer: node.outer,
+                numbered: node.with_ordinality,
+                changelog,
+            }),
         };
         let port = self.graph.get_or_add_node(kind, vec![relation.ports], schema.clone(), changelog);
         let mut output = PendingRelation::new(vec![port], schema, changelog);
@@ -54,17 +58,21 @@ fn lower_array_aggregation(
     let items = PendingRelation::new_insert_only(Vec::new(), Schema::new(convert_fields(item_schema)));
     let filter = filter.as_ref().map(|filter| lower_filter_clause(filter, &items, item_schema)).transpose()?;
 
+    let output_fields = convert_fields(&node.schema);
+    let result_fields = &output_fields[node.forwarded_column_count()..];
     let mut lowered = Vec::new();
-    for (call, result) in calls.iter().zip(&convert_fields(&node.schema)[node.forwarded_column_count()..]) {
+    for (call, result) in calls.iter().zip(result_fields) {
         lowered.push(lower_aggregate_call(call, result, &items, item_schema)?);
     }
 
+    // The operator projects each item to the calls' arguments, which the calls then read by position.
     let mut arguments = Vec::new();
     push_call_inputs(&mut arguments, &lowered);
+    let argument_columns = Vec::from_iter(0..arguments.len());
     Ok(ArrayAggregate {
         passed: node.forwarded_column_count(),
         numbered: node.with_ordinality,
-        aggregates: build_plan_calls(&lowered, &Vec::from_iter(0..arguments.len())),
+        aggregates: build_plan_calls(&lowered, &argument_columns),
         items: Calc { filter, project: arguments.into_iter().map(|(argument, _)| argument).collect() },
         changelog,
     })

@@ -19,7 +19,9 @@ impl RelationLowering<'_> {
         relation.stop_forwarding_late_row_columns();
         relation.materialize(&mut self.graph)?;
 
-        let row_kind = Expr::column(relation.base.len(), DataType::Int8);
+        // `base` lists the visible columns of the upstream operator. The hidden row kind follows them.
+        let row_kind_column = relation.base.len();
+        let row_kind = Expr::column(row_kind_column, DataType::Int8);
         let plus_one = Expr::literal(LiteralValue::Int(1), DataType::Int64);
         let minus_one = Expr::literal(LiteralValue::Int(-1), DataType::Int64);
         let retractions = [RowKind::UpdateBefore, RowKind::Delete]
@@ -44,15 +46,17 @@ impl RelationLowering<'_> {
         &mut self,
         relation: PendingRelation,
     ) -> Result<PendingRelation, PlannerError> {
+        // The sign is the last column before the window columns.
+        let sign_column = relation.upstream_column_count() - 1;
         let sum_of_signs = LoweredAggregateCall {
             function: AggregateFunction::Sum,
             user_function: None,
-            // The sign is the last column before the window columns.
-            arg: Some(relation.base.column(relation.upstream_column_count() - 1)),
+            arg: Some(relation.base.column(sign_column)),
             filter: None,
             distinct: false,
             output_field: Field::new("copies", DataType::Int64, true),
         };
+        // Group by all columns that the query sees, which include the window but not the sign.
         let keys = relation.named_columns();
         let mut counted = self.add_aggregate(relation, keys, vec![sum_of_signs])?;
         counted.materialize(&mut self.graph)?;

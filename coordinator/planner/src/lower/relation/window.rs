@@ -17,7 +17,8 @@ use ef_proto::plan::{TimeDomain, WindowKind};
 impl RelationLowering<'_> {
     pub fn lower_window_tvf(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
-        // Only a GROUP BY directly after this TVF permits a changelog as its input.
+        // Only a GROUP BY directly after this TVF permits a changelog as its input, by setting `updating_window`.
+        // Clear that permission, so that it does not extend to TVFs further upstream.
         let accepts_updates = std::mem::take(&mut self.updating_window) == UpdatingWindow::Accepted;
         let mut relation = self.lower_preferring_insert_only(&tvf.input)?;
         let time_column = tvf.time_index().map_err(to_planner_error)?;

@@ -4,6 +4,9 @@
 //! Operators run with the job's parallelism or their own override, except where all rows must meet (aggregates without
 //! keys, standard output). An operator that only follows its input has as many subtasks as its input. A changelog is
 //! never distributed round robin, so that the updates of a key keep their order.
+//!
+//! A port is one output of a node. A job may be divided among tiers, from edge sites up to the cloud; a bridge is a
+//! source or sink that connects two of them.
 
 use super::config::PlannerSettings;
 use super::graph::materialize::{ChangeAnalysis, FOREVER_MS};
@@ -66,21 +69,26 @@ struct ParallelPlanBuilder<'a> {
 /// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
 /// order, so that the last row of a key wins.
 fn mark_broadcast_only_nodes(graph: &OperatorGraph) -> Vec<bool> {
-    // For each node, whether all its readers visited so far lead only to broadcast inputs. None before the first
-    // reader.
-    let mut marks = vec![None; graph.nodes.len()];
+    let mut feeds_broadcast = vec![false; graph.nodes.len()];
+    let mut feeds_other_input = vec![false; graph.nodes.len()];
+    let mut is_broadcast_only = vec![false; graph.nodes.len()];
 
+    // In reverse topological order, all readers of a node are visited before it.
     for (index, node) in graph.nodes.iter().enumerate().rev() {
-        let is_broadcast_only = marks[index] == Some(true) || node.kind.published_stream().is_some();
+        is_broadcast_only[index] = feeds_broadcast[index] && !feeds_other_input[index];
+        let publishes_broadcast_table = node.kind.published_stream().is_some();
+        let broadcast_input = node.kind.shared_input();
+
         for (input, ports) in node.inputs.iter().enumerate() {
-            let is_broadcast_input = is_broadcast_only || node.kind.shared_input() == Some(input);
+            let is_broadcast = is_broadcast_only[index] || publishes_broadcast_table || broadcast_input == Some(input);
             for port in ports {
-                *marks[port.node.0].get_or_insert(true) &= is_broadcast_input;
+                let NodeId(upstream) = port.node;
+                feeds_broadcast[upstream] |= is_broadcast;
+                feeds_other_input[upstream] |= !is_broadcast;
             }
         }
     }
-
-    marks.into_iter().map(|mark| mark == Some(true)).collect()
+    is_broadcast_only
 }
 
 impl ParallelPlanBuilder<'_> {
@@ -146,6 +154,7 @@ impl ParallelPlanBuilder<'_> {
         let node = &self.graph.nodes[index];
         let OperatorKind::Sink(sink) = &node.kind else { return Vec::new() };
         let mode = self.settings.upsert_materialize;
+        // Volatile columns, such as CURRENT_TIMESTAMP, may differ between a row and its retraction.
         let Some((ports, volatile)) =
             self.changes.select_inputs_to_materialize(self.graph, &node.inputs[0], &sink.keys, mode)
         else {

@@ -98,8 +98,9 @@ fn expand_model_metric_call(
             )?;
             if name == "ML_RMSE" { call_builtin(Builtin::Sqrt, vec![mean], span) } else { mean }
         }
+        // All but ML_ROC_AUC may have a third argument, 'macro', which averages the metric over the classes.
         ("ML_PRECISION" | "ML_RECALL" | "ML_F1" | "ML_ROC_AUC", [label, prediction, average @ ..])
-            if average.is_empty() || name != "ML_ROC_AUC" && average == [string_literal("macro")] =>
+            if average.is_empty() || (name != "ML_ROC_AUC" && average == [string_literal("macro")]) =>
         {
             let cell =
                 call_builtin(Builtin::MlCell, vec![string_literal(name), label.clone(), prediction.clone()], span);

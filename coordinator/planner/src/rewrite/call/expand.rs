@@ -31,23 +31,14 @@ fn build_hex_digest(span: TokenSpan, algorithm: &str, text: &Expr) -> Expr {
 /// Expands a call of a date or time function to other functions. Returns None if the call needs no expansion.
 pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) -> Result<Option<Expr>, PlannerError> {
     Ok(Some(match (name, args) {
-        // A constant pattern without a zone offset (the letter `X`) and with at most milliseconds reads a local time.
-        // That is then converted to an instant in the optional `zone`.
-        ("TO_TIMESTAMP_LTZ", [text, pattern, zone @ ..])
-            if let Some(letters) = as_string_literal(pattern)
-                && zone.len() < 2
-                && zone
-                    .iter()
-                    .all(|zone| as_string_literal(zone).is_some() || !is_edition_at_least(PlannerEdition::Third))
-                && !needs_time_zone_handling(Some(letters), |letter| letter == 'X')
-                && timestamp_unit_for_pattern(letters) == TimestampUnit::Milli =>
-        {
+        // Parse a local time, and convert that to an instant in the optional `zone`.
+        ("TO_TIMESTAMP_LTZ", [text, pattern, zone @ ..]) if can_parse_as_local_time(pattern, zone) => {
             let zone = zone.first().cloned().unwrap_or_else(|| string_literal("UTC"));
             let local_time = call_builtin(Builtin::ToTimestamp, vec![text.clone(), pattern.clone()], span);
             call_builtin(Builtin::ToInstant, vec![local_time, zone], span)
         }
         ("TO_TIMESTAMP", [_, pattern])
-            if needs_time_zone_handling(as_string_literal(pattern), |letter| letter == 'X') =>
+            if needs_time_zone_handling(as_string_literal(pattern), |letter| letter == ZONE_OFFSET_LETTER) =>
         {
             call_builtin(Builtin::ToLocalTimestamp, args.to_vec(), span)
         }
@@ -95,6 +86,24 @@ pub(super) fn expand_date_time_call(name: &str, args: &[Expr], span: TokenSpan) 
         ("DAYOFWEEK", [time]) => call_builtin(Builtin::Extract, vec![time_unit_literal("DOW"), time.clone()], span),
         _ => return Ok(None),
     }))
+}
+
+/// The letter that stands for an offset such as `+02:00` in a date pattern.
+const ZONE_OFFSET_LETTER: char = 'X';
+
+/// Whether the pattern and zone of a TO_TIMESTAMP_LTZ are constant, and the pattern has no zone offset and at most
+/// milliseconds.
+fn can_parse_as_local_time(pattern: &Expr, zone_args: &[Expr]) -> bool {
+    let Some(letters) = as_string_literal(pattern) else { return false };
+    let is_zone_supported = match zone_args {
+        [] => true,
+        [zone] => as_string_literal(zone).is_some() || !is_edition_at_least(PlannerEdition::Third),
+        _ => false,
+    };
+
+    is_zone_supported
+        && !needs_time_zone_handling(Some(letters), |letter| letter == ZONE_OFFSET_LETTER)
+        && timestamp_unit_for_pattern(letters) == TimestampUnit::Milli
 }
 
 fn build_current_timestamp(span: TokenSpan) -> Expr {

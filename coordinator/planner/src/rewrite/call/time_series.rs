@@ -16,6 +16,8 @@ use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction};
 use ef_proto::schema::DataType;
 
+const MILLIS_PER_SECOND: i64 = 1000;
+
 /// The parameter names and the usage string of a function.
 fn parameter_names_and_usage(kind: TimeSeriesFunction) -> (&'static [&'static str], &'static str) {
     match kind {
@@ -49,8 +51,9 @@ pub fn rewrite_time_series_call(
 fn build_udaf_call(kind: TimeSeriesFunction, function: &Function, span: TokenSpan) -> Result<Expr, String> {
     let (names, _) = parameter_names_and_usage(kind);
     let args = CallArguments::match_to_parameters(function, names)?;
-    let (Some(value), Some(time)) = (args.values[0], args.values[1]) else {
-        return Err(format!("{} or ts is missing", names[0]));
+    let value_parameter = names[0];
+    let (Some(value), Some(time)) = (args.get(value_parameter), args.get("ts")) else {
+        return Err(format!("{value_parameter} or ts is missing"));
     };
 
     let options = TimeSeriesCall {
@@ -73,8 +76,8 @@ fn build_udaf_call(kind: TimeSeriesFunction, function: &Function, span: TokenSpa
     let (operator, unit_ms) = match kind {
         TimeSeriesFunction::Increase | TimeSeriesFunction::Mean => return Ok(aggregate),
         TimeSeriesFunction::Changes => return Ok(cast_to(aggregate, &DataType::Int64)),
-        TimeSeriesFunction::Rate => (BinaryOperator::Multiply, 1000),
-        TimeSeriesFunction::InState => (BinaryOperator::Divide, 1000),
+        TimeSeriesFunction::Rate => (BinaryOperator::Multiply, MILLIS_PER_SECOND),
+        TimeSeriesFunction::InState => (BinaryOperator::Divide, MILLIS_PER_SECOND),
         TimeSeriesFunction::Integral => {
             (BinaryOperator::Divide, args.parse_positive_interval_ms("unit")?.ok_or("the unit of time is missing")?)
         }

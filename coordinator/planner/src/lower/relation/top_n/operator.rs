@@ -59,6 +59,7 @@ impl PendingRelation {
             self.base.clone(),
         )];
         self.mark_as_updating();
+        // Renumbered rows are emitted again, behind the watermark, so no column remains a time attribute.
         self.retain_time_attributes(|_, _| false);
         Ok(())
     }
@@ -103,20 +104,24 @@ impl PendingRelation {
         };
 
         if let Some((window_end, windowing)) = numbering.window {
+            // A window Top-N emits its rows once, when the window closes.
             top_n.window_end = Some(window_end);
             top_n.zone.clone_from(&windowing.zone);
             self.is_changelog = false;
             self.windowing = Some(windowing);
         } else {
             // A Top-N's output is insert-only if it has no sort order, or if it keeps only the earliest row by time.
-            top_n.inserts = numbering.is_unordered || (!numbering.retracting && first_row_time.is_some());
+            let keeps_earliest_row = !numbering.retracting && first_row_time.is_some();
+            let is_insert_only = numbering.is_unordered || keeps_earliest_row;
+            top_n.inserts = is_insert_only;
             top_n.ttl_ms = numbering.ttl_ms;
+            // Even insert-only output has a row kind column, and so counts as a changelog.
             self.is_changelog = true;
             self.windowing = None;
             self.retain_time_attributes(|_, column| match first_row_time {
                 Some(TimeDomain::Event { column: sort_column }) => column == sort_column,
                 // Insert-only rows are emitted on arrival, so their time attributes stay valid.
-                _ => top_n.inserts,
+                _ => is_insert_only,
             });
         }
 
@@ -129,8 +134,8 @@ impl PendingRelation {
         );
         self.ports = vec![port];
 
-        // A deduplication of images or tracked objects runs at the edge sites, which can only send rows without a row
-        // kind.
+        // Camera images and the objects tracked in them are deduplicated on edge devices. Those can only send rows
+        // without a row kind column, so remove it if it is always INSERT.
         if self.is_insert_only_changelog && graph.is_downstream_of_images_or_tracks(port.node) {
             self.drop_needless_row_kind(graph)?;
         }
