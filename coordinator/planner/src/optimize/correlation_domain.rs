@@ -22,6 +22,14 @@ pub(super) struct CorrelationDomain {
     plan: LogicalPlan,
 }
 
+/// Whether a decorrelated plan must emit a row that has only NULLs, such as the result of MAX over no input.
+#[derive(Clone, Copy)]
+enum NullRow {
+    Required,
+    /// A later left join turns a missing row into a row of NULLs.
+    Optional,
+}
+
 impl CorrelationDomain {
     /// The distinct values of the `outer` columns that the subquery reads, or None if it reads none.
     pub(super) fn from_outer_references(
@@ -56,9 +64,7 @@ impl CorrelationDomain {
         subquery: &LogicalPlan,
         value_name: &str,
     ) -> Result<LogicalPlan> {
-        // The left join fills in NULL for a missing row.
-        let may_omit_null_row = true;
-        let plan = self.decorrelate_plan(subquery, may_omit_null_row)?;
+        let plan = self.decorrelate_plan(subquery, NullRow::Optional)?;
         let keys = self.alias_domain_columns(plan.schema(), "")?;
         let right = project_first_column_as(plan, value_name, keys)?;
 
@@ -134,14 +140,12 @@ impl CorrelationDomain {
     }
 
     fn decorrelate_keeping_all_rows(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
-        let may_omit_null_row = false;
-        self.decorrelate_plan(plan, may_omit_null_row)
+        self.decorrelate_plan(plan, NullRow::Required)
     }
 
     /// Decorrelates a subquery plan: rewrites it to produce its rows for each distinct combination of the outer values
-    /// that it reads, with those values appended as columns. `may_omit_null_row` means that a missing row is equivalent
-    /// to a row of NULLs.
-    fn decorrelate_plan(&self, plan: &LogicalPlan, may_omit_null_row: bool) -> Result<LogicalPlan> {
+    /// that it reads, with those values appended as columns.
+    fn decorrelate_plan(&self, plan: &LogicalPlan, null_row: NullRow) -> Result<LogicalPlan> {
         // An uncorrelated plan has the same rows for each row of the domain.
         if !self.is_referenced_by(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
@@ -154,29 +158,30 @@ impl CorrelationDomain {
                 input.join_on(self.plan.clone(), JoinType::Inner, [condition])?.build()
             }
             LogicalPlan::Filter(filter) => {
-                let input = self.decorrelate_plan(&filter.input, may_omit_null_row)?;
+                let input = self.decorrelate_plan(&filter.input, null_row)?;
                 let condition = self.resolve_outer_references(filter.predicate.clone(), input.schema())?;
                 LogicalPlanBuilder::from(input).filter(condition)?.build()
             }
             LogicalPlan::Projection(projection) => {
                 // A computed column, such as `COALESCE(v, 0)`, could turn a row of NULLs into values.
-                let input_may_omit_null_row = may_omit_null_row && projection.expr.iter().all(is_plain_column);
-                let input = self.decorrelate_plan(&projection.input, input_may_omit_null_row)?;
+                let input_null_row =
+                    if projection.expr.iter().all(is_plain_column) { null_row } else { NullRow::Required };
+                let input = self.decorrelate_plan(&projection.input, input_null_row)?;
                 let mut exprs = self.resolve_keeping_names(&projection.expr, plan, input.schema())?;
                 exprs.extend(self.find_domain_columns(input.schema())?);
                 LogicalPlanBuilder::from(input).project(exprs)?.build()
             }
             LogicalPlan::SubqueryAlias(alias) => {
-                let input = self.decorrelate_plan(&alias.input, may_omit_null_row)?;
+                let input = self.decorrelate_plan(&alias.input, null_row)?;
                 LogicalPlanBuilder::from(input).alias(alias.alias.clone())?.build()
             }
-            LogicalPlan::Subquery(subquery) => self.decorrelate_plan(&subquery.subquery, may_omit_null_row),
+            LogicalPlan::Subquery(subquery) => self.decorrelate_plan(&subquery.subquery, null_row),
             LogicalPlan::Distinct(Distinct::All(input)) => {
                 LogicalPlanBuilder::from(self.decorrelate_keeping_all_rows(input)?).distinct()?.build()
             }
             LogicalPlan::Union(union) => self.decorrelate_union(union),
             LogicalPlan::Join(join) => self.decorrelate_join(join, plan),
-            LogicalPlan::Aggregate(aggregate) => self.decorrelate_aggregate(aggregate, plan, may_omit_null_row),
+            LogicalPlan::Aggregate(aggregate) => self.decorrelate_aggregate(aggregate, plan, null_row),
             other => {
                 not_impl_err!(
                     "a correlated subquery is not supported when its reference to the outer query is in the \
@@ -200,7 +205,7 @@ impl CorrelationDomain {
         &self,
         aggregate: &Aggregate,
         plan: &LogicalPlan,
-        may_omit_null_row: bool,
+        null_row: NullRow,
     ) -> Result<LogicalPlan> {
         let input = self.decorrelate_keeping_all_rows(&aggregate.input)?;
         let mut groups = self.find_domain_columns(input.schema())?;
@@ -209,7 +214,7 @@ impl CorrelationDomain {
 
         let grouped = LogicalPlanBuilder::from(input).aggregate(groups, calls)?.build()?;
         if aggregate.group_expr.is_empty() {
-            return self.decorrelate_global_aggregate(grouped, aggregate, may_omit_null_row);
+            return self.decorrelate_global_aggregate(grouped, aggregate, null_row);
         }
         self.move_domain_columns_last(grouped, plan)
     }
@@ -220,11 +225,11 @@ impl CorrelationDomain {
         &self,
         grouped: LogicalPlan,
         aggregate: &Aggregate,
-        may_omit_null_row: bool,
+        null_row: NullRow,
     ) -> Result<LogicalPlan> {
         let empty_results = results_for_empty_input(aggregate)?;
         let mut results: Vec<Expr> = aggregate.schema.columns().into_iter().map(Expr::Column).collect();
-        if may_omit_null_row && empty_results.iter().all(|value| value.is_null()) {
+        if matches!(null_row, NullRow::Optional) && empty_results.iter().all(|value| value.is_null()) {
             results.extend(self.find_domain_columns(grouped.schema())?);
             return LogicalPlanBuilder::from(grouped).project(results)?.build();
         }
@@ -275,9 +280,10 @@ impl CorrelationDomain {
 
         // `LEFT JOIN … ON TRUE` itself turns a missing right row into a row of NULLs.
         let is_unconditional = join.on.is_empty() && join.filter.iter().all(|condition| *condition == lit(true));
-        let may_omit_null_row = join.join_type == JoinType::Left && is_unconditional;
+        let null_row =
+            if join.join_type == JoinType::Left && is_unconditional { NullRow::Optional } else { NullRow::Required };
         let left = self.decorrelate_keeping_all_rows(&join.left)?;
-        let right = self.decorrelate_plan(&join.right, may_omit_null_row)?;
+        let right = self.decorrelate_plan(&join.right, null_row)?;
 
         let keys = self.alias_domain_columns(right.schema(), "_right")?;
         let exprs: Vec<Expr> = join.right.schema().columns().into_iter().map(Expr::Column).chain(keys).collect();

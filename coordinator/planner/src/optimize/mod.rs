@@ -63,7 +63,7 @@ pub fn optimize(plan: LogicalPlan, has_session_time_zone: bool) -> Result<Logica
     // fail, DataFusion's own result is returned.
     for selection in [SubquerySelection::ExceptSemiJoins, SubquerySelection::All] {
         let decorrelated = match decorrelate::decorrelate_subqueries(plan.clone(), selection) {
-            // `External` wraps the planner's own errors. Here that can only be its limit on the plan's size.
+            // `External` wraps the planner's own errors, here its limit on the plan's size.
             Err(too_large @ DataFusionError::External(_)) => return Err(too_large),
             decorrelated => {
                 decorrelated.and_then(analyze).and_then(|plan| apply_optimizer_rules(plan, has_session_time_zone))

@@ -67,9 +67,12 @@ fn is_continued_by(
         return false;
     }
 
-    let overlap_only_each_other =
-        count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1;
-    old.tables == new.tables || overlap_only_each_other
+    if old.tables == new.tables {
+        return true;
+    }
+
+    // With changed sink tables, the two must overlap only each other.
+    count_overlapping_bridges(all_old, new) == 1 && count_overlapping_bridges(all_new, old) == 1
 }
 
 fn are_overlapping(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {

@@ -23,7 +23,8 @@ pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), Pl
         return Err(unsupported("WITH RECURSIVE", with.span(), "accepted: WITH name AS (SELECT …)"));
     }
 
-    // Do not reject ORDER BY a column yet: only after planning is it known whether the column is a time attribute.
+    // Without a LIMIT, only the top-level query can be sorted, and only by a time attribute, ascending. Whether the
+    // column is one is checked after planning.
     if let Some(order) = &query.order_by
         && query.limit_clause.is_none()
         && !(is_top_level && starts_with_ascending_column(order))

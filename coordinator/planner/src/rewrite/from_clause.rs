@@ -98,7 +98,9 @@ impl QueryRewriter<'_> {
         }
 
         // Reject a user-written table name that looks like the internal placeholder of a table function call.
-        if TableCall::index_from_placeholder_name(name).is_some() && alias.is_none() && self.calls.is_empty() {
+        let looks_like_placeholder = TableCall::index_from_placeholder_name(name).is_some();
+        let is_user_written = alias.is_none() && self.calls.is_empty();
+        if looks_like_placeholder && is_user_written {
             return Err(PlannerError::new(format!("table `{name}` does not exist"), to_sql_span(span)));
         }
         Ok(())
@@ -110,7 +112,8 @@ impl QueryRewriter<'_> {
         let position = select.select_token.0.span.start;
         for ttl in self.ttls.remove(&(position.line, position.column)).unwrap_or_default() {
             let (factor, alias) = ttl::find_hinted_input(select, &ttl)?;
-            if let TableFactor::Table { version: Some(_), .. } = factor {
+            let has_system_time_clause = matches!(factor, TableFactor::Table { version: Some(_), .. });
+            if has_system_time_clause {
                 let error = PlannerError::new(
                     format!("the hint STATE_TTL: `{}` is looked up, so it has no state to expire", ttl.input),
                     ttl.span,

@@ -209,8 +209,7 @@ fn collect_pattern_variables(
     match pattern {
         Symbol(symbol) => {
             // Without a quantifier, a variable matches exactly one row.
-            let greedy = false;
-            add_variable(symbol, 1, Some(1), greedy, span, variables)
+            add_variable(symbol, Quantifier { min_rows: 1, max_rows: Some(1), greedy: false }, span, variables)
         }
         Concat(parts) => parts.iter().try_for_each(|part| collect_pattern_variables(part, span, variables)),
         Group(part) => collect_pattern_variables(part, span, variables),
@@ -244,14 +243,19 @@ fn add_quantified_variable(
         let message = format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum");
         return Err(PlannerError::new(message, to_sql_span(span)).hint(PATTERNS));
     }
-    add_variable(symbol, min_rows, max_rows, greedy, span, variables)
+    add_variable(symbol, Quantifier { min_rows, max_rows, greedy }, span, variables)
+}
+
+/// How many rows a pattern variable matches, and whether it prefers as many as possible.
+struct Quantifier {
+    min_rows: u32,
+    max_rows: Option<u32>,
+    greedy: bool,
 }
 
 fn add_variable(
     symbol: &MatchRecognizeSymbol,
-    min_rows: u32,
-    max_rows: Option<u32>,
-    greedy: bool,
+    quantifier: Quantifier,
     span: TokenSpan,
     variables: &mut Vec<ParsedPatternVariable>,
 ) -> Result<(), PlannerError> {
@@ -270,6 +274,7 @@ fn add_variable(
     }
 
     // As in Flink, the pattern quantifiers `{n}` and `?` are not greedy.
+    let Quantifier { min_rows, max_rows, greedy } = quantifier;
     let has_fixed_count = max_rows == Some(min_rows);
     let is_optional_row = min_rows == 0 && max_rows == Some(1);
     let greedy = greedy && !has_fixed_count && !is_optional_row;

@@ -128,9 +128,11 @@ fn fill_comparison_placeholders(condition: &mut Expr, values: &[Expr]) {
             fill_comparison_placeholders(right, values);
         }
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
-            if let Expr::Identifier(Ident { value, .. }) = right.as_ref()
-                && let Some(value) =
-                    value.strip_prefix("__value_").and_then(|index| values.get(index.parse::<usize>().ok()?))
+            // The template's `TRUE = __value_2` stands for the comparison of `values[2]`.
+            if let Expr::Identifier(Ident { value: column, .. }) = right.as_ref()
+                && let Some(digits) = column.strip_prefix("__value_")
+                && let Ok(index) = digits.parse::<usize>()
+                && let Some(value) = values.get(index)
             {
                 **left = value.clone();
             }

@@ -18,8 +18,9 @@ pub fn convert_datafusion_error(error: DataFusionError, fallback_span: SqlSpan) 
         error.diagnostic().and_then(|diagnostic| diagnostic.span.as_ref().map(convert_datafusion_span));
     let mut converted = translate_error(&error);
     // Prefer the error's own position, then that of DataFusion's diagnostic (with its width), then the fallback.
-    let has_position = converted.line != SqlSpan::UNKNOWN.line;
-    if !has_position && let Some(span) = diagnostic_span {
+    if !converted.has_position()
+        && let Some(span) = diagnostic_span
+    {
         converted.width = PlannerError::new("", span).width;
         converted = converted.with_fallback_span(span);
     }
@@ -73,11 +74,13 @@ fn translate_schema_error(error: &SchemaError) -> PlannerError {
 /// Both become `UPPER does not take (INT)`. Returns None for any other message.
 fn reword_argument_type_error(message: &str) -> Option<String> {
     let (function, arrow_types) = if let Some((_, call)) = message.split_once("given name and argument types '") {
-        call.split_once("'.")?.0.strip_suffix(')')?.split_once('(')?
+        let (signature, _) = call.split_once("'.")?;
+        signature.strip_suffix(')')?.split_once('(')?
     } else {
         let (_, call) = message.split_once("to satisfy a call to '")?;
         let (function, rest) = call.split_once("' function: coercion from ")?;
-        (function, rest.split_once(" to the signature")?.0)
+        let (arrow_types, _) = rest.split_once(" to the signature")?;
+        (function, arrow_types)
     };
 
     let flink_types: Vec<&str> = arrow_types.split(", ").map(flink_type_name).collect();

@@ -68,9 +68,13 @@ impl PlannerError {
         self
     }
 
+    pub(crate) fn has_position(&self) -> bool {
+        self.line != SqlSpan::UNKNOWN.line
+    }
+
     /// Sets the position if the error has none.
     pub fn with_fallback_span(mut self, span: SqlSpan) -> PlannerError {
-        if self.line == 0 {
+        if !self.has_position() {
             self.line = span.line;
             self.column = span.column;
         }
@@ -94,7 +98,7 @@ impl PlannerError {
 
     /// Adds the SQL source line at the error's position.
     pub fn with_source_line(mut self, sql: &str) -> PlannerError {
-        if self.fragment.is_empty() && self.line > 0 {
+        if self.fragment.is_empty() && self.has_position() {
             self.fragment = sql.lines().nth(self.line as usize - 1).unwrap_or_default().to_string();
         }
         self
@@ -106,7 +110,7 @@ impl std::error::Error for PlannerError {}
 impl From<PlannerError> for Error {
     fn from(error: PlannerError) -> Error {
         let invalid = Error::invalid(error.to_string());
-        if error.line == 0 {
+        if !error.has_position() {
             return invalid;
         }
         let rest_of_line = error.fragment.chars().count().saturating_sub(error.column.saturating_sub(1) as usize);
@@ -124,7 +128,7 @@ impl From<PlannerError> for DataFusionError {
 
 impl fmt::Display for PlannerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.line > 0 {
+        if self.has_position() {
             write!(f, "line {}, column {}: ", self.line, self.column)?;
         }
 

@@ -93,10 +93,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
                 && left_row.len() == right_row.len()
                 && is_edition_at_least(PlannerEdition::Second) =>
         {
-            limits::check_chain_length(left_row.len(), to_sql_span(span))?;
-            let equalities =
-                left_row.iter().zip(right_row).map(|(left, right)| binary_op(left, BinaryOperator::Eq, right));
-            let Some(all_equal) = join_with_and(equalities) else { return Ok(()) };
+            let Some(all_equal) = expand_row_equality(left_row, right_row, span)? else { return Ok(()) };
             parenthesize(all_equal)
         }
         Expr::SimilarTo { negated, expr: input, pattern, escape_char } => {
@@ -130,6 +127,12 @@ fn rewrite_overlaps(left: &Expr, right: &Expr, span: TokenSpan) -> Result<Expr, 
         }
         _ => Err(PlannerError::new("OVERLAPS without two periods is not supported", span).hint(PERIODS)),
     }
+}
+
+/// Turns `(a, b) = (x, y)` into `a = x AND b = y`. None if the rows have no fields.
+fn expand_row_equality(left_row: &[Expr], right_row: &[Expr], span: TokenSpan) -> Result<Option<Expr>, PlannerError> {
+    limits::check_chain_length(left_row.len(), to_sql_span(span))?;
+    Ok(join_with_and(left_row.iter().zip(right_row).map(|(left, right)| binary_op(left, BinaryOperator::Eq, right))))
 }
 
 /// Turns `a NOT IN (x, y)` into `a <> x AND a <> y`. None for any other expression.
