@@ -9,7 +9,7 @@ use super::{Result, site_state, site_streams};
 use crate::meta::TierSplit;
 use crate::planner::PlannedBridges;
 use ef_proto::error::{Error, ErrorKind};
-use ef_proto::state_loss::{left, summary};
+use ef_proto::state_loss::{left as describe_unrestored_state, summary as summarize_losses};
 use ef_proto::wire::generated::control::*;
 
 /// The state that a job would lose by switching to a new revision of its SQL.
@@ -19,6 +19,7 @@ pub struct StateLossReport {
     pub mapping: Vec<StateMapping>,
     /// The same for the changed operators at each site.
     pub at_sites: Vec<StateMapping>,
+    /// The operators behind `at_sites`. Both are empty until [`Self::record_losses_at_sites`] is called.
     changes_at_sites: site_state::ChangedSiteOperators,
 }
 
@@ -50,8 +51,8 @@ impl StateLossReport {
         }
 
         let mappings = [&self.mapping[..], &self.at_sites].concat();
-        let lost_state = left(&mappings).lost;
-        match summary(lost_state) {
+        let lost_state = describe_unrestored_state(&mappings).lost;
+        match summarize_losses(lost_state) {
             Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
             None => error,
         }

@@ -58,6 +58,7 @@ pub async fn plan_submission(
     let cut = split_context.as_ref().map(|context| context.cut.clone());
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
 
+    // The job must fit the streams that exist already: those of its predecessor, or those that the parent expects.
     let mut predecessor_input = None;
     let mut old_bridges = PlannedBridges::new();
     if let Some(TierSplitContext { cut, predecessor: Some(predecessor), .. }) = &mut split_context {
@@ -65,7 +66,8 @@ pub async fn plan_submission(
         old_bridges = continue_edition_and_streams(&old_input, &mut input, &mut options, cut).await?;
         predecessor_input = Some(old_input);
     } else if let Some(parent_split) = &request.part {
-        select_edition_expected_by_parent(&mut input, &options, parent_split.bridges).await?;
+        let stream_fingerprint = parent_split.bridges;
+        select_edition_expected_by_parent(&mut input, &options, stream_fingerprint).await?;
     }
     let split_context = split_context.as_ref();
     let predecessor = split_context.and_then(|context| context.predecessor.as_ref());
@@ -80,8 +82,7 @@ pub async fn plan_submission(
     check_caller_may_submit(&caller, &planned.plan.name)?;
 
     // Find out where the job will keep its checkpoints.
-    let config = JobConfig::parse(&planned.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
-    let state_root = config.checkpoints.dir.unwrap_or(default_state_root);
+    let state_root = find_configured_state_root(&planned.plan)?.unwrap_or(default_state_root);
     let location = CheckpointLocation::from_state_root(&state_root, &planned.plan.encode())?;
     stores.check_location_is_safe(&location).await?;
 
@@ -173,6 +174,12 @@ pub async fn plan_submission(
         owned: None,
     };
     Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
+}
+
+/// The checkpoint directory or URL that the job's SQL sets, if any.
+fn find_configured_state_root(plan: &Plan) -> Result<Option<String>> {
+    let config = JobConfig::parse(&plan.config).map_err(|error| Error::invalid(error.to_string()))?;
+    Ok(config.checkpoints.dir)
 }
 
 /// Makes a job use the edition and the streams of its predecessor. Returns the predecessor's streams.

@@ -12,9 +12,11 @@ use crate::meta::access::{
     unknown_token_error,
 };
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::placement::{Tier, fits};
+use ef_proto::placement::{Tier, fits as matches_pattern};
 use ef_proto::rpc::WorkerHello;
 use ef_tls::{AccessToken, MemberRole};
+
+const DAY_MS: u64 = 86_400_000;
 
 /// Checks tokens and certificates against the cluster's records.
 pub struct AccessControl<'a> {
@@ -146,7 +148,8 @@ impl<'a> AccessControl<'a> {
         secret_hash: &str,
         has_certificate: bool,
     ) -> Result<MemberRecord, Error> {
-        let member = if applicant.token.is_empty() {
+        let is_renewal = applicant.token.is_empty();
+        let member = if is_renewal {
             self.authorize_certificate_renewal(applicant, has_certificate)?
         } else {
             self.authorize_join_with_token(applicant, secret_hash)?
@@ -167,11 +170,12 @@ impl<'a> AccessControl<'a> {
             return deny_access(format!("there is no member `{name}`; it needs a token to join"));
         };
 
-        if member.expires_at_ms + GRACE_MS <= now && !self.is_site_invited_again(member, now) {
+        let is_too_late_to_renew = member.expires_at_ms + GRACE_MS <= now;
+        if is_too_late_to_renew && !self.is_site_invited_again(member, now) {
             return deny_access(format!(
                 "the certificate of `{name}` expired too long ago; the machine needs a token to join again. The limit \
                  is {} days; `efctl why` at its coordinator shows the remedy",
-                GRACE_MS / 86_400_000
+                GRACE_MS / DAY_MS
             ));
         }
 
@@ -188,7 +192,7 @@ impl<'a> AccessControl<'a> {
         let is_site = applicant.role == MemberRole::Site;
 
         match &token.grants {
-            TokenGrant::Join { site, .. } if is_site && !site.is_empty() && !fits(site, &applicant.name) => {
+            TokenGrant::Join { site, .. } if is_site && !is_site_name_granted(site, &applicant.name) => {
                 deny_access(format!("token `{}` is for the site `{site}`, not for `{}`", token.id, applicant.name))
             }
             TokenGrant::Join { role, tier, site, .. } if *role == applicant.role => {
@@ -218,6 +222,11 @@ impl<'a> AccessControl<'a> {
         let member = self.state.members.get(&applicant.id());
         !applicant.token.is_empty() && member.is_some_and(|member| !member.revoked && member.key != applicant.key)
     }
+}
+
+/// A token without a pattern lets a site join under any name.
+fn is_site_name_granted(pattern: &str, name: &str) -> bool {
+    pattern.is_empty() || matches_pattern(pattern, name)
 }
 
 fn deny_access<T>(message: String) -> Result<T, Error> {

@@ -28,8 +28,8 @@ pub enum TraceUpdate {
     Recorded,
     #[deprecated(note = "RENAME Passed StepCompleted")]
     Passed(TraceStep),
-    /// The change has ended early, with this error unless it is empty.
-    Ended(String),
+    /// The change has ended before its last step.
+    Ended { error: Option<String> },
 }
 
 impl TraceUpdate {
@@ -40,11 +40,16 @@ impl TraceUpdate {
             MetaCommand::Proceed { job, .. } => (job, TraceUpdate::Passed(TraceStep::Checkpoint)),
             MetaCommand::Deploy { job, .. } => (job, TraceUpdate::Passed(TraceStep::Place)),
             MetaCommand::State { job, state: JobState::Running, .. } => (job, TraceUpdate::Passed(TraceStep::Start)),
-            MetaCommand::State { job, state: JobState::Finished, .. } => (job, TraceUpdate::Ended(String::new())),
+            MetaCommand::State { job, state: JobState::Finished, .. } => (job, TraceUpdate::Ended { error: None }),
+            // The job has failed, the change was abandoned, or new SQL was rolled back.
             MetaCommand::State { job, state: JobState::Failed, reason, .. }
             | MetaCommand::GiveUp { job, reason, .. }
-            | MetaCommand::Restart { job, cause: reason, back: true, .. } => (job, TraceUpdate::Ended(reason.clone())),
-            MetaCommand::Cancel { job, .. } => (job, TraceUpdate::Ended("the job was cancelled".into())),
+            | MetaCommand::Restart { job, cause: reason, back: true, .. } => {
+                (job, TraceUpdate::Ended { error: Some(reason.clone()) })
+            }
+            MetaCommand::Cancel { job, .. } => {
+                (job, TraceUpdate::Ended { error: Some("the job was cancelled".into()) })
+            }
             _ => return None,
         };
         Some((job_id.clone(), update))
@@ -63,7 +68,8 @@ impl PendingChangeTraces {
                 self.start_trace(*id, &submitted.job, "submit", caller, now)
             }
             LeaderEvent::Replanned { id, job, dry_run: false, response, .. } => {
-                let kind = if response.is_some() { "replace" } else { "rescale" };
+                let has_new_sql = response.is_some();
+                let kind = if has_new_sql { "replace" } else { "rescale" };
                 self.start_trace(*id, job, kind, caller, now);
             }
             _ => {}
@@ -89,7 +95,7 @@ impl PendingChangeTraces {
                 }
             }
             TraceUpdate::Passed(step) => traces.record_change_step(step, now),
-            TraceUpdate::Ended(error) => traces.end_change_trace(&error, now),
+            TraceUpdate::Ended { error } => traces.end_change_trace(&error.unwrap_or_default(), now),
         }
     }
 }

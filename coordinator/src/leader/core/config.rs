@@ -13,10 +13,11 @@ pub struct LeaderConfig {
     pub heartbeat_timeout_ms: u64,
     /// The directory or URL for checkpoints, and for savepoints that are taken without a directory.
     pub state: String,
-    /// This coordinator's tier, such as gateway or cloud. The next fields are its site name (empty if it has no parent)
-    /// and its labels.
+    /// This coordinator's tier, such as gateway or cloud.
     pub tier: Tier,
+    /// The name by which the parent coordinator knows this one. Empty if there is no parent.
     pub site: String,
+    /// The labels by which SQL selects this site.
     pub labels: BTreeMap<String, String>,
     /// The site name that plans and messages show for tables read in this cluster. It equals `site`, except that a
     /// coordinator without a parent uses its `--site` flag.
@@ -52,5 +53,15 @@ impl LeaderConfig {
             feature_level: crate::meta::group::FEATURE_LEVEL,
             shared_tokens: Vec::new(),
         }
+    }
+
+    /// Whether this process runs only the job of one SQL file, and resumes it at its next start.
+    pub(super) fn is_single_job_process(&self) -> bool {
+        self.alone
+    }
+
+    /// Whether this coordinator is itself a site of another one.
+    pub(super) fn has_parent(&self) -> bool {
+        !self.site.is_empty()
     }
 }

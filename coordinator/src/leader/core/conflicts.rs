@@ -30,11 +30,7 @@ fn check_for_concurrent_submission(submitted: &SubmittedJob, meta: &ClusterMetad
         return Err(Error::new(ErrorCode::Conflict, message));
     }
 
-    // The job wants to take over the state that edge sites hold for an ended job. Only one successor can have it.
-    if let Some(split) = &submitted.part
-        && split.is_inherited(&submitted.job)
-        && meta.held(&split.job).is_none()
-    {
+    if is_inherited_site_state_gone(submitted, meta) {
         let message = "another job has started from this savepoint meanwhile, or it was disposed of";
         return Err(Error::new(ErrorCode::Conflict, message));
     }
@@ -46,4 +42,16 @@ fn check_for_concurrent_submission(submitted: &SubmittedJob, meta: &ClusterMetad
         return Err(Error::new(ErrorCode::Conflict, message));
     }
     Ok(())
+}
+
+/// Whether the job continues an ended one whose state at edge sites is no longer available. Only one successor can
+/// have that state.
+fn is_inherited_site_state_gone(submitted: &SubmittedJob, meta: &ClusterMetadata) -> bool {
+    let Some(tier_split) = &submitted.part else { return false };
+    if !tier_split.is_inherited(&submitted.job) {
+        return false;
+    }
+
+    let predecessor_with_state = meta.held(&tier_split.job);
+    predecessor_with_state.is_none()
 }

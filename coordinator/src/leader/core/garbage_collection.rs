@@ -17,6 +17,7 @@ const ENDED_JOB_PAUSE_MS: u64 = 100;
 #[derive(Default)]
 pub struct GarbageCollector {
     unswept_jobs: BTreeSet<JobId>,
+    /// The next sweep starts `ENDED_JOB_PAUSE_MS` after this time, which may be in the future.
     pause_start_ms: u64,
 }
 
@@ -35,8 +36,8 @@ impl GarbageCollector {
         Some(job_id)
     }
 
-    /// Repeats a sweep that has failed. That of an ended job is also repeated if it deleted anything, because late
-    /// uploads may follow and no later checkpoint would trigger another.
+    /// Repeats a sweep that has failed. An ended job's sweep is also repeated if it deleted anything, because late
+    /// uploads may follow and no checkpoint will trigger another sweep. `schedule` is None for a job from the queue.
     pub fn handle_sweep_result(
         &mut self,
         job_id: JobId,
@@ -79,9 +80,6 @@ pub fn start_garbage_collection(
     if let Some(schedule) = schedule {
         schedule.mark_started();
     }
-    outbox.push(LeaderEffect::Sweep {
-        job: job_id.clone(),
-        kept: meta.kept(job_id).into_iter().collect(),
-        last_completed,
-    });
+    let retained_epochs = meta.kept(job_id).into_iter().collect();
+    outbox.push(LeaderEffect::Sweep { job: job_id.clone(), kept: retained_epochs, last_completed });
 }

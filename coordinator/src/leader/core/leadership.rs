@@ -11,6 +11,9 @@ use ef_proto::features::CLUSTER;
 /// If two timer ticks are further apart than this, the coordinator assumes that its process was suspended.
 const TICK_GAP_MAX_MS: u64 = 500;
 
+/// The feature level that introduced `efctl apply` and the management of sites.
+pub const MANAGEMENT_FEATURE_LEVEL: u32 = 3;
+
 /// This process's role among the coordinators, and the times that its timeouts count from.
 pub struct Leadership {
     /// None if this process is not the leader.
@@ -97,10 +100,10 @@ pub fn assert_proposals_are_supported(effects: &[LeaderEffect], meta: &ClusterMe
     for effect in effects {
         let LeaderEffect::Propose { command, .. } = effect else { continue };
 
-        // A single coordinator uses the management commands of level 3 as soon as a user asks for them.
-        let is_on_request = command.feature_level() == 3 && meta.group.members.is_empty();
+        // A single coordinator may use the management commands at any feature level.
+        let is_only_coordinator = meta.group.members.is_empty();
         let is_supported = command.feature_level() <= meta.group.feature_level()
-            || is_on_request
+            || (is_only_coordinator && command.feature_level() == MANAGEMENT_FEATURE_LEVEL)
             || matches!(command, MetaCommand::Group(_));
         assert!(is_supported, "another coordinator could not apply {command:?}");
     }

@@ -74,7 +74,10 @@ fn describe_model_job(job: &JobRecord, execution: &JobExecution) -> ModelJob {
         .models
         .model_references()
         .iter()
-        .map(|reference| (reference.clone(), !is_preview && is_used_for_inference(reference, &execution.plan)))
+        .map(|reference| {
+            let counts_for_rollout = !is_preview && is_used_for_inference(reference, &execution.plan);
+            (reference.clone(), counts_for_rollout)
+        })
         .collect();
 
     ModelJob {

@@ -4,9 +4,12 @@
 //! Tiers are ordered from the edge up to the cloud. A site is a child cluster in a lower tier. With the tiers
 //! `[gateway, cloud]`, for example, each gateway site runs the first operators, and sends their output to the cloud.
 //! [`TierSplit`] is the stored form of a split (`job.part`), and [`Part`] is the form that is sent to sites.
+//!
+//! When a job's SQL is replaced, rows may still be buffered in its streams between tiers. So a split also records the
+//! old id that each stream keeps (`continued`), and the stream's column names (`columns`).
 
 use super::config::LeaderConfig;
-use crate::meta::{ClusterMetadata, JobRecord, TierSplit};
+use crate::meta::{ClusterMetadata, JobRecord, SiteRecord, TierSplit};
 use crate::planner::JobPartSpec;
 use ef_proto::error::Error;
 use ef_proto::ids::{JobId, OperatorId};
@@ -28,7 +31,7 @@ pub fn choose_tier_split(
     let mut tiers: BTreeSet<Tier> = meta
         .sites
         .values()
-        .flat_map(|site| site.below.iter().chain([&site.tier]))
+        .flat_map(|SiteRecord { tier, below: descendant_tiers, .. }| descendant_tiers.iter().chain([tier]))
         .copied()
         .filter(|tier| *tier < config.tier && !local_tiers.contains(tier))
         .collect();

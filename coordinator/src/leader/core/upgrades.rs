@@ -34,6 +34,11 @@ impl UpgradeTracker {
         self.next_check_ms = 0;
     }
 
+    /// No check is due until [`Self::schedule_immediate_check`] is called.
+    fn suspend_checks(&mut self) {
+        self.next_check_ms = u64::MAX;
+    }
+
     /// Admits further sites to the upgrade, and records the outcomes that sites have reported.
     pub fn advance_upgrade(&mut self, upgrade: &SiteUpgrade, sites: &[Site], outbox: &mut Outbox, now: u64) {
         let connected: BTreeSet<&str> =
@@ -45,7 +50,7 @@ impl UpgradeTracker {
 
         if let Some(progress) = progress {
             // A second step must not be decided before the first one is applied.
-            self.next_check_ms = u64::MAX;
+            self.suspend_checks();
             outbox.propose(MetaCommand::Fleet(Box::new(FleetChange::AdvanceUpgrade(progress))));
         } else {
             self.next_check_ms = now + CHECK_INTERVAL_MS;
@@ -68,7 +73,8 @@ impl UpgradeTracker {
         // The upgrade has stopped before this site has completed it.
         let was_skipped =
             upgrade.state != upgrade_state::RUNNING && [stage::PENDING, stage::ADMITTED].contains(&stage.as_str());
-        if was_skipped || known_release.is_some_and(|release| release.upgrade == upgrade.id) {
+        let has_reported_on_upgrade = known_release.is_some_and(|release| release.upgrade == upgrade.id);
+        if was_skipped || has_reported_on_upgrade {
             return known_release.cloned();
         }
 

@@ -63,17 +63,21 @@ impl JobController<'_> {
         }
     }
 
-    /// A job that is not fully running takes no checkpoints, and may only fit on the workers after the change.
+    /// A job with undeployed regions takes no checkpoints, so a change that may get them running must not wait for one.
     fn can_change_without_checkpoint(&self, pending: &PendingJobChange) -> bool {
         let regions = &self.execution.regions;
         let has_new_sql = pending.pending_sql_revision().is_some();
 
         if has_new_sql {
+            // New SQL affects every region.
             let region_count = self.execution.tasks.regions;
-            region_count == 0 || (0..region_count).any(|region| regions.is_waiting(region))
+            let runs_only_at_sites = region_count == 0;
+            runs_only_at_sites || (0..region_count).any(|region| regions.is_waiting(region))
         } else if pending.rescale.is_some() && self.context.job.state == JobState::Pending {
+            // The job lacks slots, and may fit on the workers with its new parallelism.
             pending.regions.iter().any(|region| regions.is_waiting(*region))
         } else {
+            // Otherwise the checkpoint is only skipped if no running task would lose progress.
             pending.regions.iter().all(|region| regions.is_waiting(*region))
         }
     }
@@ -91,12 +95,14 @@ impl JobController<'_> {
         let plan_change = job.pending.as_ref().and_then(|pending| pending.rescale.as_ref());
         let Some(PlanChange { plan: encoded_plan, text: Some(revision), .. }) = plan_change else {
             // If the job is being paused or has nowhere to move, its sinks commit first, because it may never resume.
-            let may_never_resume = job.parts == SitePartsMode::Held || will_wait_for_slots;
+            let is_pausing = job.parts == SitePartsMode::Held;
+            let may_never_resume = is_pausing || will_wait_for_slots;
             self.execution.change.mark_checkpoint_complete(epoch, may_never_resume, now);
             return true;
         };
 
-        self.continue_sql_replacement(epoch, encoded_plan, revision.lets_state_go)
+        let may_drop_state = revision.lets_state_go;
+        self.continue_sql_replacement(epoch, encoded_plan, may_drop_state)
     }
 
     /// Returns false if the replacement is abandoned.

@@ -149,9 +149,7 @@ impl JobController<'_> {
     /// Lets the sinks commit. A change that starts from this checkpoint either proceeds now or first waits for them.
     pub fn notify_checkpoint_complete(&mut self, epoch: Epoch, starts_change: bool) {
         if starts_change {
-            // Block further checkpoints until the failover regions are redeployed.
-            let reason = "a part of the job is about to be redeployed".to_string();
-            self.step_checkpoint_machine(Event::Restarting { subtasks: Vec::new(), reason });
+            self.pause_checkpoints_until_redeployed();
         }
 
         // Read this first: the next step may itself propose the redeployment, which must not happen twice.
@@ -162,6 +160,12 @@ impl JobController<'_> {
         }
 
         self.advance_model_switch();
+    }
+
+    /// The state machine triggers no checkpoint during a restart, even one that names no subtask.
+    fn pause_checkpoints_until_redeployed(&mut self) {
+        let reason = "a part of the job is about to be redeployed".to_string();
+        self.step_checkpoint_machine(Event::Restarting { subtasks: Vec::new(), reason });
     }
 
     fn abort_checkpoint(&mut self, epoch: Epoch, reason: &str) {

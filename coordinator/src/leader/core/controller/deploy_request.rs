@@ -2,6 +2,7 @@
 //! of a checkpoint to restore.
 
 use super::JobController;
+use crate::leader::core::job::plans::receives_from_sites;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::connector::SourceConnector;
 use ef_proto::ids::WorkerId;
@@ -11,6 +12,7 @@ use ef_proto::state_transfer::plan_state_transfer;
 use std::collections::BTreeMap;
 
 impl JobController<'_> {
+    /// Returns None if the region's placement is gone or outdated.
     pub(super) fn build_deploy_request(&self, region: u32, worker: &WorkerId) -> Option<DeployRequest> {
         let job = self.context.job;
         let deployed = job.regions.get(&region)?;
@@ -29,24 +31,28 @@ impl JobController<'_> {
             peers.insert(peer.clone(), address.unwrap_or_default());
         }
 
+        // Set only if the job is stopping, so that the new tasks stop too: whether they drain first.
+        let stop_with_drain = self.stop_command_if_due().map(|stop| matches!(stop, AgentCommand::Stop { drain: true }));
+
         Some(DeployRequest {
             plan: self.encode_plan_for_workers(),
             placement: RegionPlacement { here: worker.clone(), peers, tasks: deployed.tasks.clone() },
             restore,
             state: job.state_root.clone(),
             slots: deployed.slots.get(worker).copied().unwrap_or(1),
-            stop: self.stop_command_if_due().map(|command| matches!(command, AgentCommand::Stop { drain: true })),
+            stop: stop_with_drain,
             registry: self.model_registry_location(),
             models: job.scoring.current.clone(),
         })
     }
 
+    /// Keeps the operator states that have an heir in the region: an operator of the current plan that restores them.
     fn restrict_manifest_to_region(&self, manifest: &Manifest, region: u32) -> Manifest {
         let transfer = plan_state_transfer(manifest, &self.execution.plan);
         let operators = manifest.operators.iter().filter(|state| {
             transfer
                 .list_heirs(state.id)
-                .filter_map(|successor| self.execution.tasks.of(successor))
+                .filter_map(|heir| self.execution.tasks.of(heir))
                 .any(|task| task.region == region)
         });
         Manifest { operators: operators.cloned().collect(), ..manifest.clone() }
@@ -56,8 +62,9 @@ impl JobController<'_> {
     fn encode_plan_for_workers(&self) -> Vec<u8> {
         let job = self.context.job;
         let is_on_trial = self.context.can_roll_back_revision();
-        // Only a job that is split across tiers (`part`) has sites.
-        if !is_on_trial && job.part.is_none() {
+        let has_sites = job.part.is_some();
+        let needs_additions = is_on_trial || has_sites;
+        if !needs_additions {
             return job.plan.clone();
         }
         let Ok(mut plan) = Plan::decode(&job.plan) else { return job.plan.clone() };
@@ -66,10 +73,9 @@ impl JobController<'_> {
             plan.config.insert(ON_TRIAL.into(), "true".into());
         }
         for operator in &mut plan.operators {
-            // Find the sources that receive rows from this cluster's sites.
             if let OperatorKind::Source(source) = &mut operator.kind
                 && let SourceConnector::Bridge(bridge) = &mut source.connector
-                && bridge.listen.is_empty()
+                && receives_from_sites(bridge)
             {
                 self.sites.fill_in_awaited_sites(bridge, job, operator.id);
             }

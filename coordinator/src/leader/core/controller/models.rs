@@ -1,7 +1,7 @@
 //! Connects a job's switch of ML model versions (`job/models.rs`) to its deployments, checkpoints and restarts.
 //!
 //! `job.scoring` holds the versions in use (`current`) and those being switched to (`next`), each set numbered by a
-//! generation. `config.alone` is set under `efctl run`, which fails rather than waits for a missing model.
+//! generation. A single-job process (`efctl run`) fails rather than waits for a missing model.
 
 use super::JobController;
 use super::recovery::RestartReason;
@@ -13,6 +13,7 @@ use ef_proto::compact::CompactCollect;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::features::Feature;
 use ef_proto::model::{PARENT_MIRROR, REGISTRY};
+use ef_proto::plan::PlanOperator;
 use ef_proto::rpc::AgentCommand;
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ impl JobController<'_> {
         match self.execution.models.assign_initial_versions(&restored, is_in_use, &mut self.context) {
             InitialModels::Assigned => return true,
             InitialModels::Pending => {}
-            InitialModels::Unavailable(reason) if self.context.config.alone => {
+            InitialModels::Unavailable(reason) if self.context.config.is_single_job_process() => {
                 let message = format!("{reason}; --registry DIR names the registry");
                 self.fail_job(JobFailure::new(ErrorKind::Other, message));
             }
@@ -114,7 +115,7 @@ impl JobController<'_> {
             .plan
             .operators
             .iter()
-            .filter(|operator| operator.kind.about().reference().is_some())
+            .filter(|operator| uses_model(operator))
             .filter_map(|operator| Some(self.execution.tasks.of(operator.id)?.region))
             .compact_collect();
         regions.into_iter().collect()
@@ -128,7 +129,7 @@ impl JobController<'_> {
 
         if !plan.uses_registry() {
             String::new()
-        } else if config.alone
+        } else if config.is_single_job_process()
             && let Some(configured) = plan.config.get(REGISTRY)
         {
             configured.clone()
@@ -139,4 +140,8 @@ impl JobController<'_> {
             config.state.clone()
         }
     }
+}
+
+fn uses_model(operator: &PlanOperator) -> bool {
+    operator.kind.about().reference().is_some()
 }

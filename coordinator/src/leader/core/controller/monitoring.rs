@@ -1,4 +1,6 @@
 //! Evaluates a job's metrics once a second, and asks its workers for sample rows.
+//!
+//! A subtask's load is the set of metrics in its worker's heartbeat.
 
 use super::JobController;
 use crate::leader::core::job::change::is_running_unchanged;
@@ -11,6 +13,8 @@ use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::plan::PlanOperator;
 use ef_proto::rpc::{AgentCommand, RowSample};
 use std::collections::BTreeSet;
+
+const NEVER_ASKED_MS: u64 = 0;
 
 impl JobController<'_> {
     /// Computes the job's rows per second, and checks for losses, offline sites and stalls. Returns whether it was due.
@@ -81,14 +85,16 @@ impl JobController<'_> {
     /// it expires, but not on every query.
     pub fn renew_row_sampling(&mut self, operator: &PlanOperator) {
         let JobContext { config, now, .. } = self.context;
-        let renewal_interval_ms = config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS) / 4;
+        let request_lifetime_ms = config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS);
+        let renewal_interval_ms = request_lifetime_ms / 4;
         if now < self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms + renewal_interval_ms {
             return;
         }
 
         let recipients = self.list_deployments_able_to_sample(operator.id);
-        // If no worker can be asked yet, reset the time to 0, so that the next query tries again.
-        self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms = if recipients.is_empty() { 0 } else { now };
+        // If no worker can be asked yet, the next query tries again.
+        let asked_ms = if recipients.is_empty() { NEVER_ASKED_MS } else { now };
+        self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms = asked_ms;
 
         let rows = RowSample::ROWS.div_ceil(operator.parallelism.max(1));
         self.context.send_command_to_each(recipients, &AgentCommand::Sample { operator: operator.id, rows });

@@ -17,6 +17,9 @@ use rand::Rng;
 /// The restart time of a region that does not restart.
 const NEVER_MS: u64 = u64::MAX;
 
+/// A short checkpoint interval does not cap the restart delay to less than this.
+const DELAY_CAP_MIN_MS: u64 = 1_000;
+
 /// What may have caused a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureOrigin {
@@ -114,11 +117,11 @@ impl JobController<'_> {
         }
         let delay_ms = self.execution.restarts.next(self.context.now, jitter)?;
 
-        // A job that joins a copied table may fail because of one of its rows. It restarts often enough to apply a
-        // correction promptly.
+        // A join with a site's copy of the parent's table may fail because of a bad row in that table. Such a job
+        // restarts once per checkpoint interval, so that it soon receives the corrected row.
         let joins_copied_table = self.execution.plan.operators.iter().any(|operator| operator.kind.joins_copy());
         match self.execution.checkpoints.config().interval_ms {
-            Some(interval_ms) if joins_copied_table => Some(delay_ms.min(interval_ms.max(1_000))),
+            Some(interval_ms) if joins_copied_table => Some(delay_ms.min(interval_ms.max(DELAY_CAP_MIN_MS))),
             _ => Some(delay_ms),
         }
     }

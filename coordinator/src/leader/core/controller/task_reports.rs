@@ -47,17 +47,17 @@ impl JobController<'_> {
     }
 
     fn describe_task_failure(&self, worker: &WorkerId, operator_id: OperatorId, error: &Error) -> JobFailure {
-        let is_single_process = self.context.config.alone;
+        let is_single_process = self.context.config.is_single_job_process();
         let operator = self.execution.plan.operator(operator_id);
-        let name = operator.map_or("", |operator| operator.name.as_str());
+        let operator_name = operator.map_or("", |operator| operator.name.as_str());
 
-        let text = if is_single_process { error.message.clone() } else { truncate_error_message(&error.message) };
+        let error_text = if is_single_process { error.message.clone() } else { truncate_error_message(&error.message) };
         let message = if is_single_process {
-            text.clone()
-        } else if error.message.contains(name) {
-            format!("on worker `{worker}`: {text}")
+            error_text.clone()
+        } else if operator.is_none() || error.message.contains(operator_name) {
+            format!("on worker `{worker}`: {error_text}")
         } else {
-            format!("{name} on worker `{worker}`: {text}")
+            format!("{operator_name} on worker `{worker}`: {error_text}")
         };
 
         let kind = match error.kind {
@@ -70,8 +70,8 @@ impl JobController<'_> {
         let detail = FailureDetail {
             kind,
             worker: if is_single_process { String::new() } else { worker.to_string() },
-            operator: name.into(),
-            error: text.strip_prefix(&format!("in {name}: ")).unwrap_or(&text).to_string(),
+            operator: operator_name.into(),
+            error: error_text.strip_prefix(&format!("in {operator_name}: ")).unwrap_or(&error_text).to_string(),
         };
         JobFailure { message, detail }
     }

@@ -9,7 +9,7 @@ use crate::leader::core::job::{JobEndPhase, JobExecution, ParsedJob};
 use crate::leader::core::savepoints::{fail_savepoint_of_ended_job, fail_waiting_savepoints};
 use crate::leader::core::{LeaderCore, RequestId};
 use crate::leader::mailbox::LeaderResponse;
-use crate::meta::{JobState, MetaCommand, StopParameters};
+use crate::meta::{JobRecord, JobState, MetaCommand, StopParameters};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc::AgentCommand;
@@ -118,11 +118,16 @@ impl LeaderCore {
     }
 
     fn may_ended_job_resume(&self, job_id: &JobId) -> bool {
-        let is_efctl_run = self.config.alone; // its next start always resumes the job
+        let resumes_at_next_start = self.config.is_single_job_process();
 
         // A failed job's state is retained for the user who submitted it.
         let has_failed = self.meta.jobs.get(job_id).is_none_or(|job| job.state == JobState::Failed);
-        self.meta.is_saved(job_id) || has_failed || is_efctl_run
+        self.meta.is_saved(job_id) || has_failed || resumes_at_next_start
+    }
+
+    /// True for a job that was cancelled without a savepoint, unless this process resumes it at its next start.
+    pub(super) fn must_workers_delete_data_of(&self, job: &JobRecord) -> bool {
+        job.abandoned && !self.config.is_single_job_process()
     }
 
     fn shut_down_execution(&mut self, job_id: &JobId, now: u64) {
@@ -132,10 +137,9 @@ impl LeaderCore {
         execution.regions.undeploy_all_permanently();
         execution.sweep.request_delayed_sweep(now); // late uploads may still arrive
 
-        let is_efctl_run = self.config.alone;
-        let is_abandoned = self.meta.jobs.get(job_id).is_some_and(|job| job.abandoned) && !is_efctl_run;
-        if is_abandoned && had_undeployed_regions {
-            // Notify all workers of the job's end: those without a task of the job may also store files for it.
+        let must_delete_data = self.meta.jobs.get(job_id).is_some_and(|job| self.must_workers_delete_data_of(job));
+        if must_delete_data && had_undeployed_regions {
+            // Workers without a task of the job may also store files for it. The Welcome message lists such jobs.
             self.send_welcome_to_all_workers();
         }
     }

@@ -56,7 +56,7 @@ impl LeaderCore {
 
         let response = match request {
             // Jobs. `efctl run` accepts no others, because its next start would not know about them.
-            LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if view.config.alone => {
+            LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if view.config.is_single_job_process() => {
                 let message = "this process is `efctl run`, which runs only the job in its SQL file; submit to a \
                  coordinator or to `efctl serve`";
                 return Err(Error::new(ErrorCode::Conflict, message));

@@ -15,6 +15,8 @@ use std::sync::Arc;
 impl LeaderCore {
     /// Assigns workers to every waiting region that may start now: by priority, then in the order of submission.
     pub(super) fn schedule_waiting_jobs(&mut self, now: u64) {
+        // Slot usage is counted once, and each placement updates it. A job that must avoid some workers is placed on a
+        // restricted copy instead, after which the usage is counted again.
         let mut cached_workers: Option<Vec<WorkerView>> = None;
 
         for job_id in self.slot_planner().list_jobs_to_schedule() {
@@ -29,7 +31,8 @@ impl LeaderCore {
 
             let workers = cached_workers.get_or_insert_with(|| planner.list_workers_with_slot_usage(None));
             let mut restricted = if CLUSTER { planner.restrict_workers_for_job(&job_id, workers, now) } else { None };
-            match planner.place_waiting_regions(&job_id, restricted.as_mut().unwrap_or(workers)) {
+            let usable_workers = restricted.as_mut().unwrap_or(workers);
+            match planner.place_waiting_regions(&job_id, usable_workers) {
                 Ok(placement) => {
                     if let Some(mut controller) = self.job_controller(&job_id, now) {
                         controller.propose_deployment(placement);
@@ -40,7 +43,7 @@ impl LeaderCore {
                 }
                 Err(PlacementError(reason)) => {
                     self.handle_lack_of_slots(&job_id, reason, now);
-                    // The job needs the slots that are free now together with those that it preempts.
+                    // Later jobs must not take the free slots: this job needs them besides those that it preempts.
                     if CLUSTER && self.slot_planner().is_waiting_for_preempted_jobs(&job_id, now) {
                         return;
                     }

@@ -52,14 +52,15 @@ impl LeaderCore {
 
     /// The Welcome message has the facts about the cluster that a worker needs. It is sent again when they change.
     fn send_welcome_to_worker(&mut self, worker: &WorkerId) {
-        // Workers delete the data of jobs that were cancelled without a savepoint, except under `efctl run` (`alone`).
-        let abandoned_jobs = self.meta.jobs.values().filter(|job| job.abandoned && !self.config.alone);
+        let are_all_sites_offline = self.sites.refresh_all_offline_flag(&self.meta);
+        let abandoned_jobs = self.meta.jobs.values().filter(|job| self.must_workers_delete_data_of(job));
         let welcome = CoordinatorMessageBody::Welcome {
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
             heartbeat_timeout_ms: self.config.heartbeat_timeout_ms,
             deleted_sites: self.meta.all_deleted_sites().into_iter().cloned().collect(),
             ended_jobs: abandoned_jobs.map(|job| job.id.0.clone()).collect(),
-            site_connected: !self.sites.refresh_all_offline_flag(&self.meta),
+            site_connected: !are_all_sites_offline,
+            // Whether this coordinator moves tasks off a worker that announces its shutdown.
             drains: CLUSTER,
         };
         self.workers.send_message(worker, welcome, &mut self.outbox);

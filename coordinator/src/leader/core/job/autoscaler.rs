@@ -44,6 +44,7 @@ impl JobAutoscaler {
             self.last_shrink_ms = now;
         }
 
+        // `step` returns a rescale only when one is due. The current advice is what the load calls for meanwhile.
         let load_advice = self.load_scaler.step(&input.options, input.load, now);
         if let Some(advice) = self.current_advice()
             && input.options.acts
@@ -63,7 +64,12 @@ impl JobAutoscaler {
     /// A lower parallelism for a job that has waited for slots throughout its metrics window.
     fn advise_shrinking_to_free_slots(&self, input: &ScalingInput, now: u64) -> Option<ScalingAdvice> {
         let options = &input.options;
-        if !options.acts || input.pending_for_ms? < options.window_ms || now < self.last_shrink_ms + options.window_ms {
+        let has_waited_long_enough = input.pending_for_ms.is_some_and(|waited_ms| waited_ms >= options.window_ms);
+        if !options.acts || !has_waited_long_enough {
+            return None;
+        }
+        let has_tried_recently = now < self.last_shrink_ms + options.window_ms;
+        if has_tried_recently {
             return None;
         }
 

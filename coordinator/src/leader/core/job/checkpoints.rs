@@ -10,7 +10,7 @@
 
 use super::checkpoint_history::{CheckpointHistory, CheckpointView, checkpoint_cause_name};
 use super::context::JobContext;
-use super::idle_checkpoints::{IDLE_INTERVAL_DEFAULT_MS, IdleCheckpoints};
+use super::idle_checkpoints::{IDLE_INTERVAL_DEFAULT_MS, IdleCheckpoints, NEVER_SKIP_MS};
 use super::plans::{list_all_subtasks, list_committing_subtasks};
 use super::restore_point::RestorePoint;
 use crate::checkpoint_machine::{Action, CheckpointCause, CheckpointMachine, Event, ManifestParts};
@@ -110,7 +110,7 @@ impl JobCheckpoints {
             config.interval_ms.get_or_insert(INTERVAL_DEFAULT_MS);
         }
 
-        let default_idle_interval_ms = if tier <= Tier::Gateway { IDLE_INTERVAL_DEFAULT_MS } else { 0 };
+        let default_idle_interval_ms = if tier <= Tier::Gateway { IDLE_INTERVAL_DEFAULT_MS } else { NEVER_SKIP_MS };
         JobCheckpoints {
             machine: create_paused_machine(&config, job, plan, last_used_epoch),
             config,
@@ -227,7 +227,8 @@ impl JobCheckpoints {
     pub fn propose_completion(&mut self, checkpoint: CheckpointRecord, context: &mut JobContext<'_>) {
         context.propose(MetaCommand::Complete { job: context.job_id(), at_ms: context.now, checkpoint });
 
-        // At a gateway, the entry that retires the oldest checkpoint shares the write to the log. A newer one remains.
+        // To spare its flash memory, a gateway retires old checkpoints in the same write to the log. That is safe if
+        // several are retained, because a completed checkpoint then remains.
         if context.config.tier <= Tier::Gateway && self.config.retained > 1 {
             // Add 1 for the checkpoint that is completing, which the state machine does not count yet.
             let excess_count = (self.machine.retained().count() + 1).saturating_sub(self.config.retained);

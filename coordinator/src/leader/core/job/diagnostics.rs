@@ -1,7 +1,7 @@
 //! Diagnostics that the leader collects for users: subtask rates, sampled rows, and traces of checkpoints and changes.
 //! A standalone binary for a device has no web UI and collects none of them.
 
-use crate::insight::job::is_diagnosed;
+use crate::insight::job::is_diagnosed as is_loss_counter;
 use crate::insight::rows::SampledRows;
 use crate::insight::subtask_rates::{RateTracker, RecentRates};
 use crate::insight::traces::{JobTraces, TraceStep};
@@ -30,7 +30,8 @@ impl JobDiagnostics {
         self.traces = previous.traces;
     }
 
-    /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it.
+    /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it. The more jobs there are
+    /// (`job_count`), the fewer rows each keeps.
     pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &mut SubtaskLoad, job_count: usize, now: u64) {
         self.rates.record_subtask_load(load, now);
         self.traces.record_phase_durations(load.subtask, &load.counts);
@@ -39,12 +40,13 @@ impl JobDiagnostics {
         }
 
         // Note which counters of lost rows have grown since the previous heartbeat.
-        for (counter, total) in load.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
+        for (counter, total) in load.counts.iter().filter(|(counter, _)| is_loss_counter(*counter)) {
             if previous.is_none_or(|previous| previous.counts[counter] < total) {
                 self.record_loss_time(counter, now);
             }
         }
 
+        // Leave an empty sample behind, which shows that the subtask is able to sample.
         if let Some(sample) = load.sample.as_mut().map(std::mem::take)
             && sample != Default::default()
         {

@@ -10,6 +10,9 @@ use ef_proto::rpc::SubtaskLoad;
 /// The default of `execution.checkpointing.idle-interval` at gateways and devices.
 pub const IDLE_INTERVAL_DEFAULT_MS: u64 = 3_600_000;
 
+/// The idle interval with which no checkpoint is skipped.
+pub const NEVER_SKIP_MS: u64 = 0;
+
 /// A job is idle after this time without activity.
 const QUIET_MS: u64 = 15_000;
 
@@ -19,7 +22,7 @@ const ACTIVITY_COUNTERS: [Counter; 6] =
 /// Tracks whether a job's checkpoints still have anything to record.
 #[derive(Debug, Default)]
 pub struct IdleCheckpoints {
-    /// The interval between the checkpoints of an idle job. If it is 0, no checkpoint is skipped.
+    /// The interval between the checkpoints of an idle job, or [`NEVER_SKIP_MS`].
     interval_ms: u64,
     /// Whether a subtask has reported activity since the last decision.
     has_new_activity: bool,
@@ -34,7 +37,10 @@ pub struct IdleCheckpoints {
 impl IdleCheckpoints {
     pub fn new(plan: &Plan, interval_ms: u64) -> IdleCheckpoints {
         let may_skip = !plan.operators.iter().any(|operator| needs_checkpoints_when_idle(&operator.kind));
-        IdleCheckpoints { interval_ms: if may_skip { interval_ms } else { 0 }, ..IdleCheckpoints::default() }
+        IdleCheckpoints {
+            interval_ms: if may_skip { interval_ms } else { NEVER_SKIP_MS },
+            ..IdleCheckpoints::default()
+        }
     }
 
     pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &SubtaskLoad) {

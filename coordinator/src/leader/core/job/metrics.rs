@@ -62,7 +62,7 @@ impl ExecutionMetrics {
     /// Forgets the metrics of a subtask that is restarting, except for its counts of lost rows.
     pub fn reset_subtask(&mut self, subtask: &SubtaskId) {
         if let Some(load) = self.loads.remove(subtask) {
-            self.losses_before_restarts.add(&load.counts.only(Counter::is_told));
+            self.losses_before_restarts.add(&select_loss_counts(&load));
             self.task_times.remove(subtask);
         }
     }
@@ -136,7 +136,7 @@ impl ExecutionMetrics {
     pub fn count_lost_rows(&self) -> CounterValues {
         let mut total = self.losses_before_restarts;
         for load in self.iter_loads() {
-            total.add(&load.counts.only(Counter::is_told));
+            total.add(&select_loss_counts(load));
         }
         total
     }
@@ -194,6 +194,10 @@ pub fn sum_counters<'a>(loads: impl Iterator<Item = &'a SubtaskLoad>) -> Counter
     total.only(|counter| counter.kind() != CounterKind::Checkpoint)
 }
 
+fn select_loss_counts(load: &SubtaskLoad) -> CounterValues {
+    load.counts.only(Counter::is_told)
+}
+
 fn merge_backlogs(left: SinkBacklog, right: SinkBacklog) -> SinkBacklog {
     // A `since_ms` of 0 means that there is no time to report.
     let oldest_ms = [left.since_ms, right.since_ms].into_iter().filter(|since_ms| *since_ms > 0).min();
@@ -226,11 +230,15 @@ fn compute_task_time(previous: &CounterValues, current: &CounterValues) -> Optio
 /// Returns this subtask as the slowest task if it took longer for the same checkpoint than the slowest so far, or
 /// reports a newer checkpoint.
 fn find_new_slowest_task(slowest_so_far: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTask> {
+    // The checkpoint counters hold the id of the subtask's latest checkpoint, and the duration of each of its phases.
     let epoch = load.counts[Counter::Epoch];
     let durations = load.counts.only(|counter| counter.kind() == CounterKind::Checkpoint && counter != Counter::Epoch);
-    let to_beat =
-        slowest_so_far.map_or((0, 0), |task| (task.epoch, sum_durations_ms(&CounterValues::from(&task.parts))));
-    if (epoch, sum_durations_ms(&durations)) <= to_beat {
+    let duration_ms = sum_durations_ms(&durations);
+
+    let slowest_epoch = slowest_so_far.map_or(0, |task| task.epoch);
+    let slowest_ms = slowest_so_far.map_or(0, |task| sum_durations_ms(&CounterValues::from(&task.parts)));
+    let is_new_slowest = epoch > slowest_epoch || (epoch == slowest_epoch && duration_ms > slowest_ms);
+    if !is_new_slowest {
         return None;
     }
 

@@ -28,6 +28,11 @@ use std::collections::BTreeMap;
 /// Delay before retrying model versions that a worker could not fetch.
 const RETRY_DELAY_MS: u64 = 10_000;
 
+const NEVER_RETRY_MS: u64 = u64::MAX;
+
+/// The generation of an assignment without models.
+const NO_GENERATION: u32 = 0;
+
 /// The progress of one job's switch to new ML model versions.
 #[derive(Default)]
 pub struct ModelSwitch {
@@ -126,20 +131,12 @@ impl ModelSwitch {
             return InitialModels::Assigned;
         }
 
-        // Generation 0 means no models. A new job that keeps its savepoint's versions keeps their generation too. Any
-        // other assignment gets a number that neither the job nor its checkpoint has used.
-        let generation = if models.is_empty() {
-            0
-        } else if assigned.generation == 0 && models == restored.models {
-            restored.generation
-        } else {
-            assigned.generation.max(restored.generation) + 1
-        };
+        let generation = choose_initial_generation(&models, assigned.generation, restored);
         self.propose_assignment(ModelAssignmentChange::Start(ModelAssignment { generation, models }), context);
         InitialModels::Pending
     }
 
-    /// Returns None if the model service has not resolved the reference yet.
+    /// Returns None if the model service has not resolved the reference yet, and an error if it has no usable version.
     fn choose_initial_version(
         &self,
         reference: &ModelReference,
@@ -246,7 +243,9 @@ impl ModelSwitch {
     /// Makes the leader ask a reconnected worker again, because the earlier request or its reply may have been lost.
     pub fn forget_unanswered_load_requests(&mut self, worker: &WorkerId, regions: &FailoverRegions) {
         self.load_requests.retain(|target, is_loaded| {
-            regions.find_deploy_state(target).is_some() && (*is_loaded || target.worker != *worker)
+            let is_deployed = regions.find_deploy_state(target).is_some();
+            let may_be_lost = target.worker == *worker && !*is_loaded;
+            is_deployed && !may_be_lost
         });
     }
 
@@ -265,12 +264,12 @@ impl ModelSwitch {
     ) {
         // An invalid or corrupt model will never load, so it is not retried.
         let is_final = matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt);
-        let retry_at_ms = if is_final { u64::MAX } else { context.now + RETRY_DELAY_MS };
+        let retry_at_ms = if is_final { NEVER_RETRY_MS } else { context.now + RETRY_DELAY_MS };
         let (failed_model, version) = match error.subject.as_deref() {
             Some(ErrorSubject::Model { name, version }) => (Some(name.as_str()), *version),
             _ => (None, 0),
         };
-        let reason = if context.config.alone {
+        let reason = if context.config.is_single_job_process() {
             error.message.clone()
         } else {
             format!("worker `{}`: {}", reporter.worker, truncate_error_message(&error.message))
@@ -327,6 +326,18 @@ impl ModelSwitch {
             let message = format!("waits for a version of `{reference}` that it can load, and uses {kept}: {reason}");
             Some(StallReason::new(StallKind::Model, reference, message))
         })
+    }
+}
+
+/// A new job that keeps its savepoint's versions keeps their generation too. Any other assignment gets a number that
+/// neither the job nor its checkpoint has used.
+fn choose_initial_generation(models: &[ServedModel], last_used: u32, restored: &ModelAssignment) -> u32 {
+    if models.is_empty() {
+        NO_GENERATION
+    } else if last_used == NO_GENERATION && models == restored.models.as_slice() {
+        restored.generation
+    } else {
+        last_used.max(restored.generation) + 1
     }
 }
 

@@ -1,7 +1,7 @@
 //! Questions that the leader asks about a job's plan.
 
 use ef_proto::compact::CompactCollect;
-use ef_proto::connector::SourceConnector;
+use ef_proto::connector::{BridgeSourceOptions, SourceConnector};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
 use std::collections::BTreeSet;
@@ -41,9 +41,14 @@ pub fn is_sink(operator: &PlanOperator) -> bool {
 /// Whether an operator is a source whose rows come neither from sites nor from the parent.
 pub fn is_local_source(operator: &PlanOperator) -> bool {
     let OperatorKind::Source(source) = &operator.kind else { return false };
-    // A bridge carries rows between tiers. Without a listen address of its own, it serves this cluster's sites.
-    let reads_from_sites = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
-    !reads_from_sites && operator.kind.copied_table().is_none()
+    let reads_from_sites = matches!(&source.connector, SourceConnector::Bridge(bridge) if receives_from_sites(bridge));
+    let reads_from_parent = operator.kind.copied_table().is_some();
+    !reads_from_sites && !reads_from_parent
+}
+
+/// A bridge carries rows between tiers. Without a listen address of its own, it serves this cluster's sites.
+pub fn receives_from_sites(bridge: &BridgeSourceOptions) -> bool {
+    bridge.listen.is_empty()
 }
 
 /// Makes a message readable for users: operator names include table names.

@@ -14,6 +14,9 @@ use std::sync::Arc;
 /// Delay before a failed request to the store is retried.
 const RETRY_DELAY_MS: u64 = 1000;
 
+/// Precedes the id (epoch) of every checkpoint.
+const NO_EPOCH: Epoch = Epoch(0);
+
 /// The manifest of a job's latest completed checkpoint, and the progress of preparing a restore from it.
 pub struct RestorePoint {
     manifest: Option<Arc<Manifest>>,
@@ -48,10 +51,12 @@ impl RestorePoint {
     pub fn prepare_restore(&mut self, context: &mut JobContext<'_>) -> bool {
         let last_completed = context.last_completed_epoch();
         let loaded = self.manifest.as_ref().map(|manifest| manifest.epoch);
-        let recorded = last_completed.unwrap_or_default();
+        let recorded = last_completed.unwrap_or(NO_EPOCH);
 
-        let request = if last_completed.is_some() && loaded != last_completed {
-            LeaderEffect::Load { job: context.job_id(), epoch: recorded }
+        let request = if let Some(epoch) = last_completed
+            && loaded != Some(epoch)
+        {
+            LeaderEffect::Load { job: context.job_id(), epoch }
         } else if CLUSTER && self.last_unrecorded_epoch > recorded {
             LeaderEffect::Abandon { job: context.job_id(), recorded, upto: self.last_unrecorded_epoch }
         } else {
@@ -75,8 +80,7 @@ impl RestorePoint {
     pub fn record_manifests_abandoned(&mut self, upto: Epoch) {
         self.is_request_in_flight = false;
         if self.last_unrecorded_epoch <= upto {
-            // No unrecorded manifest is left. Epoch 0 precedes every checkpoint.
-            self.last_unrecorded_epoch = Epoch(0);
+            self.last_unrecorded_epoch = NO_EPOCH;
         }
     }
 

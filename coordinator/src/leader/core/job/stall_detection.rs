@@ -28,6 +28,9 @@ const NAMES_MAX: usize = 3;
 /// At most this many characters of a checkpoint's error are shown.
 const FAILURE_CHARS_MAX: usize = 300;
 
+/// A stall by checkpoints concerns the whole job, not a particular table or site.
+const NO_SUBJECT: &str = "";
+
 /// Finds and tracks the reason why one job makes no progress.
 pub struct StallDetector {
     tracker: JobStallTracker,
@@ -124,8 +127,7 @@ impl StallDetector {
         let StallEvidence { plan, loads, checkpoints, models, sites } = evidence;
         self.watermarks.update_from_metrics(plan, &loads, now);
 
-        // A job continues without a camera, so that must not hide anything that stalls it.
-        // So an unavailable camera source is set aside here, and ranks last.
+        // A video source whose camera is unavailable does not block the job, so it ranks after all other reasons.
         let mut blocked_task = stall::find_worst_subtask_stall(plan, &loads, now);
         let missing_camera = blocked_task.take_if(|reason| reason.kind == StallKind::Camera);
         if blocked_task.is_some() {
@@ -183,7 +185,7 @@ impl StallDetector {
             .find_map(CheckpointView::failure_reason)?;
         let excerpt: String = failure.chars().take(FAILURE_CHARS_MAX).collect();
         let message = format!("no checkpoint has completed since {}: {excerpt}", format_stall_time(last_success_ms));
-        Some(StallReason::new(StallKind::Checkpoint, "", message).caused_by(checkpoints.last_error_kind()))
+        Some(StallReason::new(StallKind::Checkpoint, NO_SUBJECT, message).caused_by(checkpoints.last_error_kind()))
     }
 
     fn detect_slow_checkpoint(
@@ -209,7 +211,7 @@ impl StallDetector {
             }
         };
         let message = format!("checkpoint {epoch} waits for {waits_for} since {}", format_stall_time(*triggered_at_ms));
-        Some(StallReason::new(StallKind::Checkpoint, "", message).caused_by(cause))
+        Some(StallReason::new(StallKind::Checkpoint, NO_SUBJECT, message).caused_by(cause))
     }
 }
 

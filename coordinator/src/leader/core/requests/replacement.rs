@@ -26,8 +26,8 @@ const REPLACEABLE: [JobState; 4] = [JobState::Running, JobState::Deploying, JobS
 impl<'a> RequestHandler<'a> {
     pub(super) fn start_planning_sql_replacement(&mut self, request: SubmitRequest) -> Result<(), Error> {
         let job = self.find_job_with_replaceable_sql(&request.replace)?;
-        // Only a request from the parent coordinator carries a split.
-        if request.part.is_none() {
+        let is_from_parent = request.part.is_some(); // only the parent coordinator sends a split
+        if !is_from_parent {
             check_job_not_owned_by_parent(job, "replace the SQL of")?;
         }
 
@@ -73,7 +73,7 @@ impl<'a> RequestHandler<'a> {
         let new_tasks = new_plan.tasks();
         let regions: Vec<u32> = (0..old_tasks.regions.max(new_tasks.regions)).collect();
 
-        // The autoscaler fits a job that waits for slots to those that exist.
+        // A waiting job need not fit if the autoscaler will lower its parallelism.
         let will_shrink = CLUSTER && job.state == JobState::Pending && is_autoscaling_enabled(&new_plan);
         let slots = SlotRequest { job_id, tasks: &new_tasks, regions: &regions };
         if !will_shrink && let Err(reason) = self.view.slot_planner().check_slots_available(slots) {
@@ -84,7 +84,8 @@ impl<'a> RequestHandler<'a> {
         // After a restore from a backup, sites may know higher numbers, and would ignore one that is reused.
         let revision = job.next_revision().max(self.view.sites.highest_revision_at_sites(job) + 1);
         response.revision = revision;
-        self.add_site_warnings(&mut response, change.text.as_ref().and_then(|sql| sql.part.as_ref()));
+        let new_split = change.text.as_ref().and_then(|new_sql| new_sql.part.as_ref());
+        self.add_site_warnings(&mut response, new_split);
         if dry_run {
             self.reply(LeaderResponse::Submit(response));
             return Ok(());
@@ -115,13 +116,7 @@ fn find_revision_identical_to_request(job: &JobRecord, request: &SubmitRequest) 
     let pending = job.pending.as_ref();
     let latest =
         pending.and_then(PendingJobChange::pending_sql_revision).cloned().unwrap_or_else(|| job.current_sql_revision());
-    let (parallelism, overrides) = match pending.and_then(|pending| pending.rescale.as_ref()) {
-        Some(change) => (change.parallelism, &change.overrides),
-        None => (job.parallelism, &job.overrides),
-    };
-
-    let has_same_parallelism =
-        request.parallelism.is_none() || (request.parallelism == parallelism && overrides.is_empty());
+    let has_same_parallelism = request.parallelism.is_none_or(|requested| has_uniform_parallelism(job, requested));
     let has_same_split = if request.part.is_some() {
         request.part == latest.part.as_ref().map(tier_split_to_wire)
     } else {
@@ -136,4 +131,12 @@ fn find_revision_identical_to_request(job: &JobRecord, request: &SubmitRequest) 
         && latest.vars == request.vars
         && latest.models == encoded_models.collect();
     is_identical.then_some(latest.revision)
+}
+
+/// Whether the job, after any pending change, has this parallelism and no operator overrides it.
+fn has_uniform_parallelism(job: &JobRecord, parallelism: u32) -> bool {
+    match job.pending.as_ref().and_then(|pending| pending.rescale.as_ref()) {
+        Some(change) => change.parallelism == Some(parallelism) && change.overrides.is_empty(),
+        None => job.parallelism == Some(parallelism) && job.overrides.is_empty(),
+    }
 }

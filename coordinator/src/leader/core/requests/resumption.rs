@@ -32,17 +32,30 @@ pub(super) fn fill_in_resume_request(request: &mut SubmitRequest, view: &Cluster
         request.parallelism = request.parallelism.or(job.parallelism);
     }
 
-    // A job that has ended before taking over its predecessor's sites has done nothing, so that one is resumed.
-    let predecessor = job.part.as_ref().and_then(|split| view.meta.held(&split.job));
-    let resumed = if job.completed == 0 { predecessor.unwrap_or(job) } else { job };
+    let resumed = choose_job_to_resume(job, view.meta);
     request.resume.clone_from(&resumed.id.0);
     request.from_savepoint = view.meta.locate_saved_state(resumed).unwrap_or_default();
     Ok(())
 }
 
+/// A job takes over its predecessor's state at sites with its first checkpoint. If it has ended before that, the sites
+/// still hold the predecessor's state, so the predecessor is resumed instead.
+fn choose_job_to_resume<'a>(job: &'a JobRecord, meta: &'a ClusterMetadata) -> &'a JobRecord {
+    if has_completed_checkpoint(job) {
+        return job;
+    }
+    let predecessor = job.part.as_ref().and_then(|split| meta.held(&split.job));
+    predecessor.unwrap_or(job)
+}
+
+fn has_completed_checkpoint(job: &JobRecord) -> bool {
+    job.completed > 0
+}
+
 fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMetadata) -> Option<String> {
-    // `Held` means that the sites retain the job's state for a successor. `completed` counts checkpoints.
-    let has_lost_sites = job.part.is_some() && job.parts != SitePartsMode::Held && job.completed > 0;
+    let had_site_state = job.part.is_some() && has_completed_checkpoint(job);
+    let is_site_state_retained = job.parts == SitePartsMode::Held;
+    let has_lost_site_state = had_site_state && !is_site_state_retained;
 
     if !job.state.has_ended() {
         Some(format!("it is {}", job.state.name()))
@@ -52,9 +65,9 @@ fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMet
         Some("it is a preview".into())
     } else if keeps_sql && job.has_read_all_input() {
         Some("it has read all its input".into())
-    } else if job.was_drained() || has_lost_sites {
+    } else if job.was_drained() || has_lost_site_state {
         let cause = if job.was_drained() { "it was drained" } else { "its sites have deleted their state" };
-        let location = meta.locate_saved_state(job)?;
+        let location = meta.locate_saved_state(job)?; // a job without saved state may start again from scratch
         Some(format!("{cause}. To continue anyway, submit its file with --from-savepoint {location}"))
     } else {
         None
@@ -80,8 +93,8 @@ pub(super) fn build_request_from_recovery_path(submitted: &SubmittedJob, dry_run
     })
 }
 
-/// Refuses a job of `efctl apply` that would write another job's rows again. For any other job that starts beside saved
-/// state, returns a notice.
+/// A job that ignores the state of an earlier job with the same input and output writes its rows again. If
+/// `efctl apply` manages (owns) the new job, that is an error. Otherwise this returns a notice.
 pub(super) fn check_for_unused_saved_state(
     submitted: &SubmittedJob,
     view: &ClusterView<'_>,

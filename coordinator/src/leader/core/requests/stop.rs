@@ -23,8 +23,10 @@ impl<'a> RequestHandler<'a> {
             self.view.check_job_has_local_operators(job, "take a savepoint of")?;
         }
 
-        // A repeated stop request with `--force` stops waiting for all edge sites, even connected ones.
-        let skips_all_sites = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
+        // The first `--force` stops waiting for offline sites, and a second one for connected sites too.
+        let was_forced_before = job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
+        let skips_all_sites = request.force && was_forced_before;
+        let waits_for_offline_sites = !request.force;
         let lost_rows = self.check_sites_and_describe_lost_rows(job, &request, skips_all_sites)?;
 
         let savepoint_id = if request.savepoint.is_some() { Some(self.generate_random_id()) } else { None };
@@ -38,7 +40,7 @@ impl<'a> RequestHandler<'a> {
         let stopping = StopParameters {
             drain: request.drain,
             savepoint: savepoint_id,
-            waits: !request.force,
+            waits: waits_for_offline_sites,
             alone: skips_all_sites,
         };
         let command = MetaCommand::Stop { job: job.id.clone(), at_ms: self.now, stopping, path };
@@ -120,7 +122,7 @@ impl<'a> RequestHandler<'a> {
 
     /// At a site, only the parent coordinator may end the jobs that it has sent.
     fn check_caller_may_end_job(&self, job: &JobRecord, action: &str) -> Result<(), Error> {
-        if self.view.config.site.is_empty() || self.view.caller.name == PARENT {
+        if !self.view.config.has_parent() || self.view.caller.name == PARENT {
             return Ok(());
         }
         check_job_not_owned_by_parent(job, action)

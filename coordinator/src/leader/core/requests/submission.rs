@@ -31,7 +31,8 @@ const PREVIEWS_MAX: usize = 8;
 
 impl RequestHandler<'_> {
     pub fn submit_or_replace_job(&mut self, request: SubmitRequest) -> Result<(), Error> {
-        if request.part.is_some() {
+        let is_from_parent = request.part.is_some();
+        if is_from_parent {
             self.submit_job_from_parent(request)
         } else if request.replace.is_empty() {
             self.submit_new_job(request, None)
@@ -111,7 +112,9 @@ impl RequestHandler<'_> {
     }
 
     pub fn explain_sql(&mut self, request: ExplainRequest) -> Result<(), Error> {
-        let split = choose_tier_split(&JobId("JOB".into()), None, self.view.meta, self.view.config);
+        let placeholder_id = JobId("JOB".into());
+        let restored_job = None;
+        let split = choose_tier_split(&placeholder_id, restored_job, self.view.meta, self.view.config);
         self.outbox.push(LeaderEffect::Explain { id: self.request_id, request, cut: split });
         Ok(())
     }
@@ -133,8 +136,8 @@ impl RequestHandler<'_> {
             // A job without a checkpoint may still have state at its sites.
             None => view.meta.jobs.get(&JobId(request.resume.clone())).filter(|job| job.parts == SitePartsMode::Held),
         };
-        let split =
-            self.choose_tier_split_for_request(&request, predecessor.map_or(&job_id, |job| &job.id), restored_job)?;
+        let split_owner = predecessor.map_or(&job_id, |job| &job.id);
+        let split = self.choose_tier_split_for_request(&request, split_owner, restored_job)?;
 
         self.outbox.push(LeaderEffect::Plan {
             id: self.request_id,
@@ -232,14 +235,19 @@ impl RequestHandler<'_> {
         )))
     }
 
-    /// Marks the offline sites in a response, and warns about this cluster's workers that will not read their tier's
-    /// tables, because sites of that tier read them instead.
+    /// Marks the offline sites in a response, and warns about the workers that sites take the place of.
     pub(super) fn add_site_warnings(&self, response: &mut SubmitResponse, split: Option<&TierSplit>) {
         for state_loss in &mut response.at_sites {
             state_loss.away = self.view.sites.is_offline(&state_loss.site);
         }
 
-        let Some(split) = split else { return };
+        if let Some(split) = split {
+            self.warn_about_bypassed_workers(response, split);
+        }
+    }
+
+    /// Once a tier has sites, they read its tables, and this cluster's workers in that tier do not.
+    fn warn_about_bypassed_workers(&self, response: &mut SubmitResponse, split: &TierSplit) {
         let tiers: BTreeSet<Tier> = split.places.iter().filter_map(|constraint| constraint.tier).collect();
         for tier in tiers {
             let mut idle = self.view.workers.iter().filter(|(_, worker)| !worker.is_lost && worker.hello.tier == tier);

@@ -4,7 +4,7 @@
 //! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::states::SiteJobState;
-use super::{RegisteredSite, SiteRegistry};
+use super::{NO_REVISION, RegisteredSite, SiteRegistry};
 use crate::leader::core::leadership::Leadership;
 use crate::meta::{ClusterMetadata, JobRecord, SiteRecord, TierSplit};
 use ef_proto::connector::BridgeSourceOptions;
@@ -123,11 +123,10 @@ impl<'a> SiteDirectory<'a> {
 
             let (Some(registered), Some(split)) = (self.find_registered_site(child.site), &job.part) else { continue };
             let is_current = registered.is_responsive(self.leadership.last_tick_ms());
-            // The child relays the reports of its own sites. A `wanted` revision of 0 means that one should not run the
-            // job.
+            // The child relays the reports of its own sites.
             for descendant in registered.descendants.values() {
                 if let Some(report) =
-                    descendant.jobs.iter().find(|report| report.job == split.job.0 && report.wanted > 0)
+                    descendant.jobs.iter().find(|report| report.job == split.job.0 && report.wanted != NO_REVISION)
                 {
                     let is_running = SiteJobState::from_report(report) == SiteJobState::Running;
                     counts.expected += 1;

@@ -6,7 +6,7 @@
 
 use super::directory::{JobAtSite, SiteDirectory};
 use super::states::SiteJobState;
-use crate::meta::JobRecord;
+use crate::meta::{JobRecord, StopParameters};
 use ef_proto::error::{Error, ErrorCode};
 
 /// When a job is stopped, how long the leader waits for a connected site to begin stopping its part of the job. The
@@ -93,8 +93,9 @@ impl<'a> SiteDirectory<'a> {
         let (Some((_, split)), Some(stopping)) = (job.revision_and_split_for_sites(), &job.stopping) else {
             return awaited;
         };
-        if stopping.alone {
-            return awaited; // the user has asked not to wait for any site
+        let StopParameters { alone: skips_all_sites, waits: waits_for_offline_sites, .. } = *stopping;
+        if skips_all_sites {
+            return awaited;
         }
 
         for part in self.list_sites_in_split(split) {
@@ -104,7 +105,7 @@ impl<'a> SiteDirectory<'a> {
 
             if !part.is_offline {
                 awaited.is_any_sending |= self.is_site_expected_to_stop(&part, job, now);
-            } else if stopping.waits {
+            } else if waits_for_offline_sites {
                 awaited.offline.push(part.site);
             }
         }

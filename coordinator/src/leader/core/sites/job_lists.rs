@@ -81,7 +81,8 @@ fn build_entry_to_drain_job(report: &SiteJob, meta: &ClusterMetadata) -> Option<
     if offered.revision != report.revision || SiteJobState::from_report(report).has_ended() {
         return None;
     }
-    Some(SiteRevision { drain: !offered.stop && !offered.hold, ..offered })
+    let is_stopping_or_paused = offered.stop || offered.hold;
+    Some(SiteRevision { drain: !is_stopping_or_paused, ..offered })
 }
 
 /// Returns the SQL of a job revision. It omits the parallelism used here: each site uses what the SQL sets, or 1.
@@ -106,7 +107,10 @@ pub fn find_sql_for_site(wanted: SiteRevision, meta: &ClusterMetadata) -> Result
 /// connected, so that the site runs that part.
 pub fn replan_pending_jobs_for_new_sites(meta: &ClusterMetadata, config: &LeaderConfig, outbox: &mut Outbox) {
     for job in meta.jobs.values() {
-        if job.state != JobState::Pending || job.part.is_some() || job.pending.is_some() || job.has_run() {
+        let awaits_first_deployment = job.state == JobState::Pending && !job.has_run();
+        let is_split_already = job.part.is_some();
+        let is_changing = job.pending.is_some();
+        if !awaits_first_deployment || is_split_already || is_changing {
             continue;
         }
         let Some(split) = choose_tier_split(&job.id, None, meta, config) else { continue };

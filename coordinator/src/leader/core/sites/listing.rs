@@ -4,9 +4,9 @@
 //! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs. A job's split (the
 //! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
-use super::RegisteredSite;
 use super::directory::SiteDirectory;
 use super::states::SiteLinkState;
+use super::{NO_REVISION, RegisteredSite};
 use crate::access::ApiCaller;
 use crate::meta::{DescendantSite, SiteRecord};
 use ef_proto::wire::generated::control::{Site, SiteBelow, SiteJob, SiteRevision};
@@ -39,14 +39,18 @@ impl<'a> SiteDirectory<'a> {
     }
 
     fn collect_job_names(&self) -> JobNames<'a> {
-        // Jobs that resume from one another share one id at sites. List the current one last, so that its name is used.
-        let current_jobs = self.meta.jobs.values().filter(|job| job.revision_and_split_for_sites().is_some());
-        self.meta
-            .jobs
-            .values()
-            .chain(current_jobs)
-            .filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)))
-            .collect()
+        let mut names = JobNames::new();
+        for job in self.meta.jobs.values() {
+            let Some(split) = &job.part else { continue };
+            names.insert(&split.job.0, &job.name);
+        }
+
+        // Jobs that resume from one another share one id at sites. The name of the current one replaces the others.
+        for job in self.meta.jobs.values().filter(|job| job.revision_and_split_for_sites().is_some()) {
+            let Some(split) = &job.part else { continue };
+            names.insert(&split.job.0, &job.name);
+        }
+        names
     }
 
     fn describe_child_site(&self, name: &str, committed: &SiteRecord, job_names: &JobNames<'_>, now: u64) -> Site {
@@ -111,17 +115,17 @@ fn determine_link_state(site: &RegisteredSite, now: u64) -> SiteLinkState {
     }
 }
 
-/// The `wanted` revision of a job that the site should not run is 0.
+/// Lists the jobs that a site has or should have, each with the SQL revision that it should run.
 fn merge_reported_and_wanted_jobs(
     reported: &[SiteJob],
     wanted: Vec<SiteRevision>,
     job_names: &JobNames<'_>,
 ) -> Vec<SiteJob> {
     let mut jobs: BTreeMap<String, SiteJob> =
-        reported.iter().map(|report| (report.job.clone(), SiteJob { wanted: 0, ..report.clone() })).collect();
+        reported.iter().map(|report| (report.job.clone(), SiteJob { wanted: NO_REVISION, ..report.clone() })).collect();
     for SiteRevision { job, revision, hold: is_paused, .. } in wanted {
         let entry = jobs.entry(job.clone()).or_insert_with(|| SiteJob { job, ..SiteJob::default() });
-        entry.wanted = if is_paused { 0 } else { revision };
+        entry.wanted = if is_paused { NO_REVISION } else { revision };
     }
 
     for (id, job) in &mut jobs {
@@ -136,16 +140,20 @@ fn descendant_to_wire(name: &str, site: &DescendantSite) -> SiteBelow {
     SiteBelow { name: name.to_string(), tier: site.tier.name().into(), labels: site.labels.clone() }
 }
 
+fn is_direct_child(site: &Site) -> bool {
+    site.parent.is_empty()
+}
+
 /// A site that has moved between this coordinator and one of its children is known to both. Keeps the newer entry.
 fn remove_duplicates_of_moved_sites(sites: &mut Vec<Site>) {
-    if sites.iter().all(|site| site.parent.is_empty()) {
+    if sites.iter().all(is_direct_child) {
         return;
     }
 
     // Only a child with a nested name, such as `region/plant`, can also be another child's descendant.
     let candidates: Vec<String> = sites
         .iter()
-        .filter(|site| site.parent.is_empty() && site.name.contains('/'))
+        .filter(|site| is_direct_child(site) && site.name.contains('/'))
         .map(|site| site.name.clone())
         .collect();
     for name in candidates {

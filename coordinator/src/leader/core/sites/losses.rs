@@ -3,8 +3,8 @@
 //! A site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site
 //! in the decision log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
 //!
-//! In a [`SiteJob`], `counted` has the site's counters that reset, `kept` those that survive restarts, and `losses`
-//! the totals that this module computes.
+//! In a [`SiteJob`], `counted` has the volatile counters, which reset, `kept` the durable ones, which survive restarts,
+//! and `losses` the totals that this module computes.
 //!
 //! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
@@ -41,13 +41,9 @@ pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJo
             continue;
         };
 
-        // If a counter has reset, its whole value is new.
-        let volatile_growth = loss_counts_or_zero(&old.counted)
-            .with(&counted.counts(), |old, new| if new < old { new } else { new - old });
-        // These counts survive restarts, so a decrease is not a reset. It means that a send buffer or a child site was
-        // removed, whose lost rows are already in the total.
+        let volatile_growth = loss_counts_or_zero(&old.counted).with(&counted.counts(), growth_of_volatile_counter);
         let durable_growth =
-            loss_counts_or_zero(&old.kept).with(&loss_counts_or_zero(&job.kept), |old, new| new.saturating_sub(old));
+            loss_counts_or_zero(&old.kept).with(&loss_counts_or_zero(&job.kept), growth_of_durable_counter);
 
         let mut totals = loss_counts_or_zero(&old.losses);
         totals.add(&volatile_growth);
@@ -56,17 +52,34 @@ pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJo
     }
 }
 
+/// A decrease means that the counter has reset, so its whole value is new.
+fn growth_of_volatile_counter(old: u64, new: u64) -> u64 {
+    if has_decreased(old, new) { new } else { new - old }
+}
+
+/// A decrease means that a send buffer or a child site was removed, whose lost rows are already in the total.
+fn growth_of_durable_counter(old: u64, new: u64) -> u64 {
+    new.saturating_sub(old)
+}
+
+fn has_decreased(old: u64, new: u64) -> bool {
+    new < old
+}
+
+fn has_passed_power_of_two(old: u64, new: u64) -> bool {
+    old.leading_zeros() != new.leading_zeros()
+}
+
 /// Whether a site's totals must be written to the replicated log now: a total has doubled, there is a new loss message,
 /// or a counter has reset (which could not be detected later). Skipping all other updates stops a site that constantly
 /// loses rows from filling the log.
 pub(super) fn must_persist_loss_totals(persisted: &[SiteJob], current: &[SiteJob]) -> bool {
     current.iter().any(|job| {
         let old = find_report_on_same_job(persisted, job).cloned().unwrap_or_default();
-        // The number of leading zeros changes whenever a total passes a power of two.
-        has_any_counter_changed(&old.losses, &job.losses, |old, new| old.leading_zeros() != new.leading_zeros())
+        has_any_counter_changed(&old.losses, &job.losses, has_passed_power_of_two)
             || loss_messages(&old) != loss_messages(job)
-            || has_any_counter_changed(&old.counted, &job.counted, |old, new| new < old)
-            || has_any_counter_changed(&old.kept, &job.kept, |old, new| new < old)
+            || has_any_counter_changed(&old.counted, &job.counted, has_decreased)
+            || has_any_counter_changed(&old.kept, &job.kept, has_decreased)
     })
 }
 

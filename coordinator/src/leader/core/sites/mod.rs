@@ -29,6 +29,9 @@ use std::collections::BTreeMap;
 /// connected, because on a slow link they may just be queued behind its rows.
 pub const SITE_HEARTBEAT_MS: u64 = 4_000;
 
+/// The `wanted` SQL revision in the status of a job that the site should not run.
+const NO_REVISION: u32 = 0;
+
 /// The leader's in-memory state of its child sites: their connections and reports, and what was last sent to sites and
 /// workers.
 #[derive(Default)]

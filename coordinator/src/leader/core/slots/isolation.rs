@@ -65,15 +65,17 @@ impl SlotPlanner<'_> {
             return None;
         }
 
-        let mut preferred = workers.to_vec();
-        self.apply_job_isolation(request, &mut preferred, &|execution| is_isolated_or_suspected(execution, now));
-        if request.fits_on_workers(preferred.clone()) {
-            return Some(preferred);
+        let mut with_suspects_isolated = workers.to_vec();
+        self.apply_job_isolation(request, &mut with_suspects_isolated, &|execution| {
+            is_isolated_or_suspected(execution, now)
+        });
+        if request.fits_on_workers(with_suspects_isolated.clone()) {
+            return Some(with_suspects_isolated);
         }
 
-        let mut allowed = workers.to_vec();
-        self.apply_job_isolation(request, &mut allowed, &JobExecution::is_isolated);
-        Some(allowed)
+        let mut with_suspects_sharing = workers.to_vec();
+        self.apply_job_isolation(request, &mut with_suspects_sharing, &JobExecution::is_isolated);
+        Some(with_suspects_sharing)
     }
 
     /// Cordons the workers on which the requested regions may not be placed.
@@ -138,7 +140,7 @@ fn cordon_unneeded_workers(request: SlotRequest<'_>, execution: &JobExecution, w
     let previous: BTreeSet<&WorkerId> =
         execution.regions.iter_last_placements().flat_map(|placement| placement.values()).collect();
     let mut candidates: Vec<&mut WorkerView> = workers.iter_mut().filter(|worker| !worker.cordoned).collect();
-    candidates.sort_by_key(|worker| !previous.contains(&worker.id));
+    candidates.sort_by_key(|worker| !previous.contains(&worker.id)); // previous workers first
 
     let mut chosen = Vec::new();
     let mut has_enough = false;

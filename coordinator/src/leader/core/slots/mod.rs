@@ -18,7 +18,7 @@ use super::workers::WorkerRegistry;
 use crate::meta::{ClusterMetadata, DeployedRegion, JobRecord};
 use crate::scheduler::{self, PlacementError, SchedulerPlacement, WorkerView};
 use ef_proto::checkpoint::StateFile;
-use ef_proto::compact::{CompactCollect, CompactSort};
+use ef_proto::compact::CompactSort;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::plan::{Plan, PlanTask, TaskGraph};
@@ -171,7 +171,10 @@ impl<'a> SlotPlanner<'a> {
         for region in request.regions {
             match place_region(request.tasks, *region, &mut workers, &BTreeMap::new()) {
                 Ok(placed) => placed_slots += placed.slots.values().sum::<u32>(),
-                Err(error) => return Err(error.with_reserved_slots(placed_slots).0),
+                Err(error) => {
+                    let PlacementError(reason) = error.with_reserved_slots(placed_slots);
+                    return Err(reason);
+                }
             }
         }
         Ok(())
@@ -216,8 +219,9 @@ impl<'a> SlotPlanner<'a> {
         let tasks = plan.tasks();
         let mut workers =
             self.list_workers_for_redeployment(SlotRequest { job_id, tasks: &tasks, regions: &pending.regions });
-        let mut preferred: SubtaskPlacement = execution.regions.iter_last_placements().flat_map(Clone::clone).collect();
-        preferred.extend(execution.prefetch.prefetched_placement().clone());
+        let last_placement: SubtaskPlacement =
+            execution.regions.iter_last_placements().flat_map(Clone::clone).collect();
+        let preferred = preferred_placement(execution, &last_placement);
 
         let mut placement = BTreeMap::new();
         for region in &pending.regions {
@@ -244,6 +248,9 @@ fn place_region(
 
 /// A subtask prefers the worker that has prefetched its state, and otherwise the one on which it last ran.
 fn preferred_placement(execution: &JobExecution, last_placement: &SubtaskPlacement) -> SubtaskPlacement {
-    let prefetched = execution.prefetch.prefetched_placement();
-    last_placement.clone().into_iter().chain(prefetched.clone()).compact_collect()
+    let mut preferred = last_placement.clone();
+    for (subtask, worker) in execution.prefetch.prefetched_placement() {
+        preferred.insert(*subtask, worker.clone());
+    }
+    preferred
 }

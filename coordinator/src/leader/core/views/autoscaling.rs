@@ -56,11 +56,14 @@ impl ClusterView<'_> {
         let partitions: u64 =
             execution.metrics.iter_operator_loads(busiest.task.root).map(|load| load.counts[Counter::Partitions]).sum();
         let key_groups = u32::from(execution.plan.max_parallelism);
+        let reads_partitions = partitions > 0;
+        let max_useful_parallelism =
+            if reads_partitions { partitions.min(key_groups.into()) as u32 } else { key_groups };
 
         Some(LoadSample {
             parallelism: input.parallelism,
             fits: input.parallelism_that_fits().max(input.parallelism),
-            useful: if partitions > 0 { partitions.min(key_groups.into()) as u32 } else { key_groups },
+            useful: max_useful_parallelism,
             rows_per_second: input_rate?,
             busy: busiest.pace.busy,
             backlog_rows: execution.metrics.estimate_source_backlog_rows(),

@@ -6,7 +6,7 @@ use crate::insight::bottleneck::JobLoad;
 use crate::insight::history::{self, ChartValues};
 use crate::leader::core::job::JobExecution;
 use crate::meta::{JobRecord, JobState};
-use ef_proto::backlog;
+use ef_proto::backlog::by_now as estimate_current_backlog;
 use ef_proto::counters::Counter;
 use ef_proto::wire::generated::control::Site;
 
@@ -47,6 +47,9 @@ fn sample_job_metrics(job: &JobRecord, execution: &JobExecution, load: &JobLoad<
     let lag_ms = execution.stalls.event_time_ms().map(|time_ms| (now as i64).saturating_sub(time_ms).max(0) as f64);
     let waiting_rows: u64 = execution.metrics.iter_loads().map(|load| load.counts[Counter::WaitingRows]).sum();
     let has_reported = input_rate.is_some();
+    let checkpoint = job.latest_checkpoint();
+    let checkpoint_ms = checkpoint.map(|record| record.completed_at_ms.saturating_sub(record.triggered_at_ms) as f64);
+    let checkpoint_bytes = checkpoint.map(|record| record.bytes as f64);
 
     history::build_chart_values(&[
         input_rate,
@@ -55,14 +58,13 @@ fn sample_job_metrics(job: &JobRecord, execution: &JobExecution, load: &JobLoad<
         load.highest_blocked_ratio(),
         lag_ms,
         has_reported.then_some(waiting_rows as f64),
-        job.latest_checkpoint()
-            .map(|checkpoint| checkpoint.completed_at_ms.saturating_sub(checkpoint.triggered_at_ms) as f64),
-        job.latest_checkpoint().map(|checkpoint| checkpoint.bytes as f64),
+        checkpoint_ms,
+        checkpoint_bytes,
     ])
 }
 
 fn sample_site_metrics(site: &Site, now: u64) -> ChartValues {
-    let (unsent, _) = backlog::by_now(site, &site.jobs, now);
+    let (unsent, _accuracy) = estimate_current_backlog(site, &site.jobs, now);
     let free_bytes = (site.free_bytes > 0).then_some(site.free_bytes as f64);
     history::build_chart_values(&[Some(unsent.rows as f64), Some(unsent.bytes as f64), free_bytes])
 }

@@ -112,7 +112,8 @@ impl<'a> ClusterView<'a> {
         self.check_no_plan_change_pending(job)?;
 
         let is_redeploying = self.executions.get(&job.id).is_some_and(|execution| execution.change.is_redeploying());
-        let may_roll_back = is_redeploying && job.before.is_some();
+        let has_previous_revision = job.before.is_some();
+        let may_roll_back = is_redeploying && has_previous_revision;
         if PlanBasis::from_job(job) != *basis || may_roll_back {
             let message = format!("job `{}` was changed while this change was being planned; try again", job.name);
             return Err(Error::new(ErrorCode::Conflict, message));

@@ -24,7 +24,8 @@ use ef_proto::ids::{OperatorId, WorkerId};
 use ef_proto::plan::{self, Plan, PlanOperator, TaskGraph};
 use ef_proto::secret::looks_like_credential;
 use ef_proto::wire::generated::control::{
-    CheckpointCounts, Holding, Holdings, Job, JobDescription, JobEvent, ListJobsResponse, OperatorStatus, Replacement,
+    CheckpointCounts, Holding, Holdings, Job, JobDescription, JobEvent, ListJobsResponse, OperatorStatus,
+    PathGuarantee, Replacement,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,6 +91,7 @@ impl ClusterView<'_> {
     pub(super) fn explain_job_state(&self, job: &JobRecord) -> StateExplanation {
         let detected = self.executions.get(&job.id).and_then(|execution| execution.stalls.current_stall());
         let full_disk = self.detect_stall_by_full_disk(job);
+        // Stall kinds are ordered by importance, the most important first.
         let stall = detected.into_iter().chain(&full_disk).min_by_key(|stall| stall.kind);
 
         let reason = match stall {
@@ -131,12 +133,7 @@ impl ClusterView<'_> {
             failed: execution.map_or(0, |execution| execution.checkpoints.history().failure_count()),
             in_flight: execution.is_some_and(|execution| execution.checkpoints.machine().in_flight().is_some()).into(),
         };
-        // The plan here covers only this tier, so a split job's end-to-end guarantees are stored with its split.
-        let guarantees = match &job.part {
-            _ if !CLUSTER => Vec::new(),
-            Some(split) if job.job_id_at_parent().is_none() => split.guarantees.clone(),
-            _ => ef_connectors::guarantee::list_paths(&plan, &|_| false),
-        };
+        let guarantees = if CLUSTER { list_delivery_guarantees(job, &plan) } else { Vec::new() };
 
         Ok(JobDescription {
             job: Some(self.summarize_job(job)),
@@ -181,6 +178,19 @@ impl ClusterView<'_> {
 /// A job that the parent coordinator has paused is shown as stopped.
 pub(super) fn displayed_state_name(job: &JobRecord) -> &'static str {
     if job.is_paused_for_parent() { "STOPPED" } else { job.state.name() }
+}
+
+/// The guarantee, such as exactly-once, of each path from a source to a sink.
+fn list_delivery_guarantees(job: &JobRecord, plan: &Plan) -> Vec<PathGuarantee> {
+    // The plan here covers only this tier, so a split job's end-to-end guarantees are stored with its split.
+    if let Some(split) = &job.part
+        && job.job_id_at_parent().is_none()
+    {
+        return split.guarantees.clone();
+    }
+
+    let may_drop_buffered_rows = |_table: &str| false;
+    ef_connectors::guarantee::list_paths(plan, &may_drop_buffered_rows)
 }
 
 fn add_metrics_to_summary(summary: &mut Job, job: &JobRecord, execution: &JobExecution) {

@@ -43,6 +43,7 @@ impl ClusterView<'_> {
         let execution = self.executions.get(&job.id);
         let parts = self.sites.list_sites_of_job(job);
 
+        // Add up the losses of deleted sites, of the send buffers here, and of the current sites.
         let mut durable = loss_counts_or_zero(&job.deleted_losses);
         for load in execution.iter().flat_map(|execution| execution.metrics.iter_loads()) {
             durable[Counter::DroppedRows] += load.backlog.map_or(0, |backlog| backlog.dropped_rows);
@@ -91,7 +92,7 @@ fn list_local_model_warnings(job: &JobRecord, execution: &JobExecution, audience
         let OperatorKind::Learn(learn) = &operator.kind else { continue };
         let loads = execution.metrics.iter_operator_loads(operator.id);
         for InputWarning { subject, detail, remedy, .. } in loads.flat_map(|load| &load.warnings) {
-            // Only the details can have values of rows.
+            // The details may quote rows, which residency options forbid sending to another tier.
             let is_withheld = audience == WarningAudience::Parent && mentions_residency_options(job);
             let detail = if is_withheld { "`efctl why` at the site has the details" } else { detail };
             warnings.push(format!("Model `{}`: {subject}: {detail}.\n{remedy}", learn.model.name));

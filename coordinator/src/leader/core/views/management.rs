@@ -5,14 +5,11 @@
 
 use super::ClusterView;
 use crate::apply::{self, ApplyContext, ApplyStep};
-use crate::leader::core::leadership::is_feature_level_supported;
+use crate::leader::core::leadership::{MANAGEMENT_FEATURE_LEVEL, is_feature_level_supported};
 use crate::leader::mailbox::ApplyDecision;
 use crate::meta::JobRecord;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::JobSpec;
-
-/// The feature level (version of the log's commands) that introduced `efctl apply` and the management of sites.
-const MANAGEMENT_FEATURE_LEVEL: u32 = 3;
 
 impl ClusterView<'_> {
     pub fn check_management_commands_supported(&self) -> Result<(), Error> {
@@ -33,9 +30,7 @@ impl ClusterView<'_> {
         pruned: &[String],
         now: u64,
     ) -> Result<ApplyDecision, Error> {
-        if self.config.alone || !self.caller.sees(name) {
-            let reason =
-                if self.config.alone { "`efctl run` runs only its own job" } else { "the token is for other jobs" };
+        if let Some(reason) = self.explain_why_apply_is_denied(name) {
             return Err(Error::new(ErrorCode::Denied, format!("cannot apply `{name}`: {reason}")));
         }
 
@@ -48,12 +43,23 @@ impl ClusterView<'_> {
             (None, _) => ApplyStep::Done(String::new()),
         };
 
+        // The response shows the job that has this name now, even if it has another owner.
         let job = self.meta.specified(name);
         Ok(ApplyDecision {
             step,
             job: job.map(|job| self.summarize_job(job)),
             text: job.map(JobRecord::current_sql_revision),
         })
+    }
+
+    fn explain_why_apply_is_denied(&self, job_name: &str) -> Option<&'static str> {
+        if self.config.is_single_job_process() {
+            Some("`efctl run` runs only its own job")
+        } else if !self.caller.sees(job_name) {
+            Some("the token is for other jobs")
+        } else {
+            None
+        }
     }
 
     pub fn list_names_of_owned_jobs(&self, owner: &str) -> Vec<String> {
@@ -65,7 +71,7 @@ impl ClusterView<'_> {
             .collect()
     }
 
-    /// Whether any job has columns that must stay in this tier, or errors that may quote an image that must.
+    /// Whether any job has data that must stay in this tier: columns, or images that its error messages may quote.
     pub fn has_job_with_residency_rules(&self) -> bool {
         if self.meta.jobs.values().any(mentions_residency_columns) {
             return true;
@@ -80,7 +86,7 @@ fn is_owned_by(job: &JobRecord, owner: &str) -> bool {
     job.ownership.as_ref().is_some_and(|ownership| ownership.owner == owner)
 }
 
-/// Plans do not keep the option, so this searches the SQL. A mention in a comment only withholds more than is needed.
+/// Plans do not keep the option, so this searches the SQL. A false match, as in a comment, errs on the safe side.
 fn mentions_residency_columns(job: &JobRecord) -> bool {
     let previous_sql = job.before.as_ref().and_then(|previous| previous.text.as_ref()).map(|revision| &revision.sql);
     job.vars

@@ -5,6 +5,7 @@
 use super::ClusterView;
 use super::workers::find_worker_of_subtask;
 use crate::leader::core::job::JobExecution;
+use crate::leader::core::job::plans::receives_from_sites;
 use crate::leader::mailbox::StreamSourceLocation;
 use ef_proto::compact::CompactCollect;
 use ef_proto::connector::SourceConnector;
@@ -38,19 +39,23 @@ impl ClusterView<'_> {
             let endpoint = execution.plan.operators.iter().find(|operator| is_endpoint_of_stream(operator, stream));
             let Some(operator) = endpoint else { continue };
 
+            let first_subtask = 0;
             let worker_id = self
                 .meta
                 .jobs
                 .get(job_id)
-                .and_then(|job| find_worker_of_subtask(job, &execution.tasks, operator.id, 0));
+                .and_then(|job| find_worker_of_subtask(job, &execution.tasks, operator.id, first_subtask));
             let Some(worker) = worker_id.and_then(|id| self.workers.get(id)) else {
                 let message = format!("the source of stream `{stream}` is not deployed yet");
                 return Err(Error::new(ErrorCode::Unavailable, message));
             };
 
-            return Ok(match worker.hello.data_address.as_str() {
-                "" => StreamSourceLocation::Here,
-                address => StreamSourceLocation::Worker(address.to_string()),
+            let address = &worker.hello.data_address;
+            let is_in_this_process = address.is_empty();
+            return Ok(if is_in_this_process {
+                StreamSourceLocation::Here
+            } else {
+                StreamSourceLocation::Worker(address.clone())
             });
         }
 
@@ -69,7 +74,8 @@ impl ClusterView<'_> {
 
 fn is_endpoint_of_stream(operator: &PlanOperator, stream: &str) -> bool {
     let OperatorKind::Source(source) = &operator.kind else { return operator.kind.published_stream() == Some(stream) };
-    matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.stream == stream && bridge.listen.is_empty())
+    let SourceConnector::Bridge(bridge) = &source.connector else { return false };
+    bridge.stream == stream && receives_from_sites(bridge)
 }
 
 /// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.
