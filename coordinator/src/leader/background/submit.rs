@@ -36,6 +36,13 @@ const SITES_START_FROM_SCRATCH: &str = "the job's part at the sites starts from 
     their beginning: sites resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. \
     To change a running job, use --replace";
 
+/// The job whose state and buffered rows at sites a new job takes over.
+struct Predecessor {
+    input: PlanInput,
+    /// Its streams between tiers.
+    bridges: PlannedBridges,
+}
+
 /// Plans a submitted job and copies the savepoint that it starts from, if any, into the job's checkpoint directory.
 /// `from_savepoint` must already be resolved to a path; `savepoint_job` is the job that took the savepoint, if it is
 /// still known.
@@ -59,22 +66,20 @@ pub async fn plan_submission(
     let mut options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
 
     // The job must fit the streams that exist already: those of its predecessor, or those that the parent expects.
-    let mut predecessor_input = None;
-    let mut old_bridges = PlannedBridges::new();
-    if let Some(TierSplitContext { cut, predecessor: Some(predecessor), .. }) = &mut split_context {
-        let old_input = PlanInput::from_job_with_matching_edition(predecessor, options.cut.clone(), planner).await?;
-        old_bridges = continue_edition_and_streams(&old_input, &mut input, &mut options, cut).await?;
-        predecessor_input = Some(old_input);
+    let mut predecessor: Option<Predecessor> = None;
+    if let Some(TierSplitContext { cut, predecessor: Some(record), .. }) = &mut split_context {
+        let old_input = PlanInput::from_job_with_matching_edition(record, options.cut.clone(), planner).await?;
+        let bridges = continue_edition_and_streams(&old_input, &mut input, &mut options, cut).await?;
+        predecessor = Some(Predecessor { input: old_input, bridges });
     } else if let Some(parent_split) = &request.part {
         let stream_fingerprint = parent_split.bridges;
         select_edition_expected_by_parent(&mut input, &options, stream_fingerprint).await?;
     }
     let split_context = split_context.as_ref();
-    let predecessor = split_context.and_then(|context| context.predecessor.as_ref());
 
     let mut planned = input.plan(options.clone()).await?;
-    if CLUSTER && let Some(old_input) = &predecessor_input {
-        input.check_changed_sql_against_newest_edition(old_input, &options).await?;
+    if CLUSTER && let Some(predecessor) = &predecessor {
+        input.check_changed_sql_against_newest_edition(&predecessor.input, &options).await?;
     }
     if CLUSTER && job.is_preview() {
         preview::remove_side_effects(&mut planned)?;
@@ -102,14 +107,8 @@ pub async fn plan_submission(
     }
 
     if savepoint_manifest.is_some() {
-        record_state_successors(
-            &mut planned,
-            predecessor_input.as_ref(),
-            savepoint_job.as_ref(),
-            &input.planner,
-            &options,
-        )
-        .await;
+        let old_input = predecessor.as_ref().map(|predecessor| &predecessor.input);
+        record_state_successors(&mut planned, old_input, savepoint_job.as_ref(), &input.planner, &options).await;
     }
 
     let PlannedJob { plan, mut notices, bridges, .. } = planned;
@@ -118,19 +117,19 @@ pub async fn plan_submission(
 
     // Refuse the job if it would lose state, unless the user allows that.
     let mut losses = StateLossReport::default();
-    let old_split = predecessor.and_then(|predecessor| predecessor.part.as_ref());
-    if let (Some(old_input), Some(old_split), Some(context)) = (&predecessor_input, old_split, split_context) {
-        losses.record_losses_at_sites(old_input, &input, old_split, context).await?;
+    let old_split = split_context.and_then(|context| context.predecessor.as_ref()?.part.as_ref());
+    if let (Some(predecessor), Some(old_split), Some(context)) = (&predecessor, old_split, split_context) {
+        losses.record_losses_at_sites(&predecessor.input, &input, old_split, context).await?;
     }
     if let Some(manifest) = savepoint_manifest {
         check_savepoint_fits_plan(manifest, &plan, allow_non_restored_state, &mut losses)?;
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
-    if old_split.is_some() && !allow_non_restored_state {
-        losses.check_nothing_lost_at_sites(&old_bridges, &bridges)?;
-    }
-    if predecessor.is_some() {
-        site_streams::check_no_new_required_column(&old_bridges, &bridges)?;
+    if let Some(predecessor) = &predecessor {
+        if old_split.is_some() && !allow_non_restored_state {
+            losses.check_nothing_lost_at_sites(&predecessor.bridges, &bridges)?;
+        }
+        site_streams::check_no_new_required_column(&predecessor.bridges, &bridges)?;
     } else if savepoint_manifest.is_some() && split.is_some() {
         notices.push(SITES_START_FROM_SCRATCH.into());
     }

@@ -49,11 +49,13 @@ pub async fn build_tier_split(
     let mut guarantees = Vec::new();
     let mut required_labels = Vec::new();
     let mut locations = Vec::new();
-    if tiers.first().is_some_and(|lowest| *lowest < local_part.here) {
+    let local_tier = local_part.here;
+    let runs_in_lower_tiers = tiers.first().is_some_and(|lowest| *lowest < local_tier);
+    if runs_in_lower_tiers {
         // Plan the whole job without splitting it, to find all locations. Some may run nothing once it is split.
         let unsplit = input.plan(PlanOptions::default()).await?;
         guarantees = unsplit.guarantees;
-        required_labels = list_required_labels(&unsplit.plan, local_part.here);
+        required_labels = list_required_labels(&unsplit.plan, local_tier);
         locations = find_edge_locations(input, unsplit.plan, local_part, &tiers, &planned.bridges).await?;
     }
 
@@ -84,7 +86,7 @@ pub async fn build_tier_split(
         guarantees,
     };
 
-    add_placement_notices(&split, sites, local_part.here, &mut planned.notices);
+    add_placement_notices(&split, sites, local_tier, &mut planned.notices);
     planned.notices.extend(required_labels.iter().filter_map(|required| required.describe_sites_without_label(sites)));
     Ok(Some(split))
 }

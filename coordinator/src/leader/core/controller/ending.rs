@@ -20,6 +20,9 @@ pub const PREVIEW_TIMEOUT_MS: u64 = 150_000;
 /// Minimum interval between the checkpoints of a stopping job that waits for its edge sites.
 const STOPPING_CHECKPOINT_PAUSE_MS: u64 = 200;
 
+/// Stands for the time of the last such checkpoint if there was none, so that the first is due at once.
+const NEVER_REQUESTED_MS: u64 = 0;
+
 impl JobController<'_> {
     /// Proposes the job's final state, unless one was proposed already.
     pub fn end_job(&mut self, final_state: JobState, reason: String) {
@@ -66,9 +69,8 @@ impl JobController<'_> {
     pub(super) fn stop_command_if_due(&self) -> Option<AgentCommand> {
         let job = self.context.job;
         let drain = job.stopping.as_ref()?.drain;
-        let waits_for_sites = self.execution.end != JobEndPhase::SitesAreDone
-            && job.awaits_sites()
-            && job.revision_and_split_for_sites().is_some();
+        let needs_rows_from_sites = job.awaits_sites() && job.revision_and_split_for_sites().is_some();
+        let waits_for_sites = needs_rows_from_sites && self.execution.end != JobEndPhase::SitesAreDone;
         if waits_for_sites { None } else { Some(AgentCommand::Stop { drain }) }
     }
 
@@ -81,7 +83,7 @@ impl JobController<'_> {
 
         match self.context.job.state {
             JobState::Running => {}
-            JobState::Stopping if self.stop_command_if_due().is_none() => {}
+            JobState::Stopping if self.stop_command_if_due().is_none() => {} // the sites have not finished yet
             JobState::Stopping => self.end_job(JobState::Finished, "stopped".into()),
             _ => self.context.propose_job_state(JobState::Running, String::new()),
         }
@@ -94,7 +96,7 @@ impl JobController<'_> {
             return;
         }
         let last_request_ms = match self.execution.end {
-            JobEndPhase::None => 0,
+            JobEndPhase::None => NEVER_REQUESTED_MS,
             JobEndPhase::AwaitsSites { requested_ms } => requested_ms,
             JobEndPhase::SitesAreDone | JobEndPhase::Decided => return,
         };

@@ -118,7 +118,7 @@ impl JobController<'_> {
         let delay_ms = self.execution.restarts.next(self.context.now, jitter)?;
 
         // A join with a site's copy of the parent's table may fail because of a bad row in that table. Such a job
-        // restarts once per checkpoint interval, so that it soon receives the corrected row.
+        // restarts at least once per checkpoint interval, so that it soon receives the corrected row.
         let joins_copied_table = self.execution.plan.operators.iter().any(|operator| operator.kind.joins_copy());
         match self.execution.checkpoints.config().interval_ms {
             Some(interval_ms) if joins_copied_table => Some(delay_ms.min(interval_ms.max(DELAY_CAP_MIN_MS))),

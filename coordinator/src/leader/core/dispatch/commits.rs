@@ -89,7 +89,7 @@ impl LeaderCore {
             MetaCommand::CreateSavepoint { id, job, .. } => self.start_savepoint(&id, &job, now),
             MetaCommand::SavepointEpoch { id, .. } => start_savepoint_copy(&id, &self.meta, &mut self.outbox),
 
-            // Changes of a job.
+            // Changes of a job. `Rescale` also carries new SQL, and `Hold` pauses the job.
             MetaCommand::Rescale { job, .. } | MetaCommand::Move { job, .. } | MetaCommand::Hold { job, .. } => {
                 self.begin_pending_change(&job, now);
             }

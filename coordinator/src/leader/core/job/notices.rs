@@ -10,11 +10,11 @@ use crate::insight::sites::slow_clock_message;
 use crate::leader::core::outbox::{Outbox, event_kind};
 use crate::losses::{self, LossNotice};
 use crate::meta::{JobRecord, JobState, MetaCommand, RunTotals};
-use crate::stall::waits_for_time;
+use crate::stall::waits_for_time as depends_on_event_time;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::Plan;
 use ef_proto::rpc::SubtaskLoad;
-use ef_proto::state_loss::{self, StateLoss};
+use ef_proto::state_loss::{self, StateLoss, left as describe_unrestored_state};
 use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub const NOTICE_ROWS_MIN: u64 = 100;
 /// Remembers what this leader has already proposed about a job.
 #[derive(Default)]
 pub struct NoticeReporter {
-    /// The keys of the notices about lost rows.
+    /// The keys of the notices about lost rows. A key is the fixed beginning of a notice's message.
     loss_keys: BTreeSet<String>,
     /// The latest messages about offline edge sites.
     absence_messages: BTreeSet<String>,
@@ -90,7 +90,7 @@ impl NoticeReporter {
     /// one when event time advances without the site, and one when the site's late rows have arrived.
     pub fn report_absent_sites(&mut self, plan: &Plan, metrics: &ExecutionMetrics, context: &mut JobContext<'_>) {
         let mut messages = BTreeSet::new();
-        if plan.operators.iter().any(waits_for_time) {
+        if plan.operators.iter().any(depends_on_event_time) {
             for (site, extent) in collect_absent_sites(metrics) {
                 messages.insert(describe_absence(&site, &extent));
             }
@@ -172,7 +172,7 @@ pub fn report_unrestored_state(
     outbox: &mut Outbox,
     now: u64,
 ) {
-    let StateLoss { lost, changed } = state_loss::left(mapping);
+    let StateLoss { lost, changed } = describe_unrestored_state(mapping);
     for (kind, lines) in [(event_kind::LOSS, lost), (event_kind::REPLACE, changed)] {
         let Some(summary) = state_loss::summary(lines) else { continue };
         let message = format!("new revision, from checkpoint {epoch}: {summary}");

@@ -31,9 +31,7 @@ impl SiteRegistry {
     ) -> Result<(), Error> {
         let name = hello.site.clone();
         let previous = self.sites.get(&name).map(|site| &site.record).or_else(|| meta.sites.get(&name));
-        // `boot` identifies the current start of the site's process, and `before` the previous one.
-        let is_same_machine =
-            previous.is_none_or(|previous| previous.boot == hello.boot || previous.boot == hello.before);
+        let is_same_machine = previous.is_none_or(|previous| is_from_same_machine(&hello, previous));
         let record = build_record_from_hello(hello, tier, previous, now);
 
         let site = self.sites.entry(name.clone()).or_insert_with(|| RegisteredSite::new(record.clone(), now));
@@ -164,18 +162,19 @@ impl RegisteredSite {
         }
     }
 
-    /// Takes the site's descendants and their statuses out of its report.
+    /// Takes the site's descendants (its own sites, and theirs) out of its report. Their names and tiers go into the
+    /// durable record; their statuses stay in memory.
     fn update_descendants_from_report(&mut self, name: &str, report: &mut SiteState) {
         let record = &mut self.record;
-        let tiers: BTreeSet<Tier> = report.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
+        let descendant_tiers: BTreeSet<Tier> = report.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
         // A report may omit the list of descendants. The known ones then remain, unless no tier has any.
         if let Some(descendants) = report.below.take() {
             record.sites = parse_descendant_sites(name, record.tier, descendants);
-        } else if tiers.is_empty() {
+        } else if descendant_tiers.is_empty() {
             record.sites.clear();
         }
 
-        record.below = tiers.into_iter().filter(|tier| *tier < record.tier).collect();
+        record.below = descendant_tiers.into_iter().filter(|tier| *tier < record.tier).collect();
         record.deleted =
             report.deleted.iter().filter(|deleted| *deleted != name && is_within(deleted, name)).cloned().collect();
         self.descendants = std::mem::take(&mut report.statuses)
@@ -217,6 +216,13 @@ impl RegisteredSite {
             outbox.push(LeaderEffect::Tell { link, told: Err(Error::new(code, reason)) });
         }
     }
+}
+
+/// Each start of a site's process has a new boot id.
+fn is_from_same_machine(hello: &SiteHello, known: &SiteRecord) -> bool {
+    let is_same_process = hello.boot == known.boot;
+    let is_next_start = hello.before == known.boot;
+    is_same_process || is_next_start
 }
 
 fn build_record_from_hello(hello: SiteHello, tier: Tier, previous: Option<&SiteRecord>, now: u64) -> SiteRecord {

@@ -73,10 +73,7 @@ impl SiteDirectory<'_> {
 
     /// Why a child site, or one of its descendants, has no open row stream. None if the site itself is offline.
     fn explain_missing_row_stream(&self, site: &str, now: u64) -> Option<String> {
-        let (child, _) =
-            self.meta.sites.iter().find(|(child, record)| {
-                *child == site || (is_within(site, child) && record.sites.contains_key(site))
-            })?;
+        let child = self.find_child_leading_to(site)?;
         let is_direct_child = child == site;
 
         let Some(registered) = self.find_registered_site(child).filter(|child| child.is_responsive(now)) else {
@@ -91,6 +88,17 @@ impl SiteDirectory<'_> {
             return None;
         }
         Some("it is connected, but its part of the job is not sending rows".to_string())
+    }
+
+    /// The direct child of this coordinator that is `site`, or has it as a descendant.
+    fn find_child_leading_to(&self, site: &str) -> Option<&str> {
+        for (child, record) in &self.meta.sites {
+            let is_descendant = is_within(site, child) && record.sites.contains_key(site);
+            if child == site || is_descendant {
+                return Some(child.as_str());
+            }
+        }
+        None
     }
 
     /// Applies only to a job that has no input but its sites.

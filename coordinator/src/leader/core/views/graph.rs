@@ -138,6 +138,7 @@ impl ClusterView<'_> {
         let plan = self.load_plan(job)?;
         let operator = find_operator_by_id(&plan, operator_id)?;
         let tasks = plan.tasks();
+        // A task is a chain of operators. Its first one (the root) reports the busy and idle time of all.
         let task_root = tasks.of(operator.id).map_or(operator.id, |task| task.root);
         let execution = self.executions.get(&job.id);
         let rates = execution.map(|execution| self.recent_subtask_rates(job, execution, now));
