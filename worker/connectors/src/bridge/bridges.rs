@@ -19,7 +19,7 @@ use ef_proto::wire::generated::bridge::{Down, Up};
 use ef_tls::member::CoordinatorList;
 use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
@@ -39,6 +39,7 @@ pub struct BridgeRegistry {
     parent: Option<ParentEndpoint>,
     sources: BridgeSourceService,
     rate_limit: Arc<SharedRateLimit>,
+    /// This site's copies of the broadcast tables that its parent publishes.
     pub(super) copies: ReceivedCopies,
 }
 
@@ -142,6 +143,7 @@ impl BridgeRegistry {
 
     /// Routes rows for the parent site through the worker's coordinator. `credentials`: the worker's TLS credentials;
     /// None: connections are not encrypted.
+    #[deprecated(note = "RENAME through with_route_through_coordinator")]
     pub fn through(
         self,
         credentials: Option<ReloadableCredentials>,
@@ -174,8 +176,9 @@ impl BridgeRegistry {
 
     /// Updates what the sources know about child sites. `deleted_sites` will not return, so no source waits for them.
     /// Offline sites may time out only while some site is connected.
+    #[deprecated(note = "RENAME hear_of_sites update_site_status")]
     pub fn hear_of_sites(&self, deleted_sites: Vec<String>, is_any_connected: bool) {
-        let mut sources = lock(&self.sources.0);
+        let mut sources = self.sources.lock_sources();
         sources.deleted_sites = Arc::new(deleted_sites.into_iter().collect());
         sources.is_any_site_connected = is_any_connected;
 
@@ -186,7 +189,7 @@ impl BridgeRegistry {
 
     /// Whether a child site, or one of its ancestors, has been deleted.
     pub fn is_deleted(&self, site: &str) -> bool {
-        let sources = lock(&self.sources.0);
+        let sources = self.sources.lock_sources();
 
         // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
@@ -195,7 +198,7 @@ impl BridgeRegistry {
 
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
     pub(super) fn publish_table(&self, stream: &str, table: TablePublication) {
-        lock(&self.sources.0).tables.insert(stream.to_owned(), table);
+        self.sources.lock_sources().tables.insert(stream.to_owned(), table);
     }
 
     /// Passes the sources that feed a broadcast table to the sink that publishes it, if that is in this process.
@@ -205,7 +208,7 @@ impl BridgeRegistry {
         sources: Vec<Arc<OperatorMetrics>>,
         checkpoint_interval_ms: Option<u64>,
     ) {
-        if let Some(table) = lock(&self.sources.0).tables.get(stream) {
+        if let Some(table) = self.sources.lock_sources().tables.get(stream) {
             table.inputs.get_or_init(|| TableInputs { sources, checkpoint_interval_ms });
         }
     }
@@ -213,13 +216,16 @@ impl BridgeRegistry {
     /// Withdraws a broadcast table, unless another run of the job has replaced it. The address of `inputs` identifies
     /// the run.
     pub(super) fn withdraw_table(&self, stream: &str, inputs: &Arc<OnceLock<TableInputs>>) {
-        lock(&self.sources.0).tables.retain(|name, other| name != stream || !Arc::ptr_eq(&other.inputs, inputs));
+        self.sources.lock_sources().tables.retain(|name, table| {
+            let is_from_this_run = name == stream && Arc::ptr_eq(&table.inputs, inputs);
+            !is_from_this_run
+        });
     }
 
     /// Routes the child sites' gRPC calls for this stream of rows to the source whose state is `hub`, replacing any
     /// source registered before.
     pub(super) fn register_source(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
-        let mut sources = lock(&self.sources.0);
+        let mut sources = self.sources.lock_sources();
         sources.share_site_status(&hub);
         let replaced = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
@@ -246,11 +252,17 @@ struct RegisteredSources {
     is_any_site_connected: bool,
 }
 
+impl BridgeSourceService {
+    fn lock_sources(&self) -> MutexGuard<'_, RegisteredSources> {
+        lock(&self.0)
+    }
+}
+
 impl RegisteredSources {
     fn share_site_status(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
         hub.deleted_sites = self.deleted_sites.clone();
-        hub.others_connected = self.is_any_site_connected;
+        hub.is_any_site_connected = self.is_any_site_connected;
     }
 }
 
@@ -266,7 +278,7 @@ impl bridge_server::Bridge for BridgeSourceService {
 
         // The first message decides whether the call receives a table (Subscribe) or sends rows (Hello).
         if let Some(Up { body: Some(Body::Subscribe(subscribe)) }) = first {
-            let Some(table) = lock(&self.0).tables.get(&subscribe.stream).cloned() else {
+            let Some(table) = self.lock_sources().tables.get(&subscribe.stream).cloned() else {
                 return Err(Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream)));
             };
             return Ok(Response::new(broadcast::stream_table_updates(table.offer, subscribe, messages)));
@@ -275,7 +287,7 @@ impl bridge_server::Bridge for BridgeSourceService {
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));
         };
-        let Some(hub) = lock(&self.0).hubs.get(&hello.stream).cloned() else {
+        let Some(hub) = self.lock_sources().hubs.get(&hello.stream).cloned() else {
             return Err(Status::unavailable(format!("no job reads stream '{}' here now", hello.stream)));
         };
         Ok(Response::new(Box::pin(spawn_site_session(hub, first, messages))))
@@ -293,7 +305,7 @@ pub struct SourceRegistration {
 
 impl Drop for SourceRegistration {
     fn drop(&mut self) {
-        let mut sources = lock(&self.sources.0);
+        let mut sources = self.sources.lock_sources();
 
         // A newer run of the job may have registered its own source under this name.
         if sources.hubs.get(&self.stream).is_some_and(|hub| Arc::ptr_eq(hub, &self.hub)) {

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 
 /// If a timer fires late, the rate limiter makes up for at most this much lost sending time.
-const SLACK_US: u64 = 100_000;
+const CATCH_UP_MAX_US: u64 = 100_000;
 /// Maximum time until a waiting sink asks the rate limiter again, because the limit may have changed.
-const WAIT_US: u64 = 1_000_000;
+const RETRY_DELAY_MAX_US: u64 = 1_000_000;
 /// Time until a waiting sink asks the rate limiter again when it is another sink's turn.
-const TURN_US: u64 = 5_000;
+const TURN_RETRY_DELAY_US: u64 = 5_000;
 
 /// A rate limiter that shares one limit in bytes per second fairly among the sinks that send to the parent site. Urgent
 /// sinks send first.
@@ -41,7 +41,7 @@ struct PriorityClass {
     next_send_us: u64,
     /// The fair-queuing virtual time: total bytes that the most recent sender had sent before its latest chunk. A
     /// sender that was idle resumes from this count, so that it cannot save up bandwidth.
-    sent_bytes: u64,
+    virtual_time_bytes: u64,
 }
 
 impl FairRateLimiter {
@@ -76,10 +76,10 @@ impl FairRateLimiter {
 
         if !sink.is_waiting {
             sink.is_waiting = true;
-            sink.sent_bytes = sink.sent_bytes.max(class.sent_bytes);
+            sink.sent_bytes = sink.sent_bytes.max(class.virtual_time_bytes);
         }
         if class.next_send_us > now_us {
-            return Some((class.next_send_us - now_us).min(WAIT_US));
+            return Some((class.next_send_us - now_us).min(RETRY_DELAY_MAX_US));
         }
 
         let sent_bytes = sink.sent_bytes;
@@ -87,10 +87,10 @@ impl FairRateLimiter {
             other.is_waiting && other.is_urgent == is_urgent && (other.sent_bytes, *other_id) < (sent_bytes, sink_id)
         });
         if is_other_sink_first {
-            return Some(TURN_US);
+            return Some(TURN_RETRY_DELAY_US);
         }
 
-        class.sent_bytes = sent_bytes;
+        class.virtual_time_bytes = sent_bytes;
         if let Some(sink) = self.sinks.get_mut(&sink_id) {
             sink.is_waiting = false;
             sink.sent_bytes = sent_bytes + bytes;
@@ -103,7 +103,7 @@ impl FairRateLimiter {
 
     fn delay_next_chunks(&mut self, cost_us: u64, is_urgent: bool, is_normal_sink_waiting: bool, now_us: u64) {
         // Every chunk delays the normal sinks, but only an urgent chunk delays the urgent ones.
-        let earliest_us = now_us.saturating_sub(SLACK_US);
+        let earliest_us = now_us.saturating_sub(CATCH_UP_MAX_US);
         self.normal.next_send_us = self.normal.next_send_us.max(earliest_us) + cost_us;
         if is_urgent {
             // Charging 4/3 of the time limits urgent sinks to three quarters of the rate.
@@ -218,7 +218,11 @@ mod tests {
         let free = bucket.add_sink(None, false);
         let limited = bucket.add_sink(Some(1000), false);
         assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 0), None);
-        assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 1_000_000), Some(WAIT_US), "the limit is of the process");
+        assert_eq!(
+            bucket.acquire_or_get_delay_us(free, 5000, 1_000_000),
+            Some(RETRY_DELAY_MAX_US),
+            "the limit is of the process"
+        );
         bucket.remove_sink(limited);
         assert_eq!(bucket.acquire_or_get_delay_us(free, 5000, 1_000_000), None);
     }

@@ -48,7 +48,7 @@ pub fn encode_batch(batch: &RecordBatch, output: &mut Vec<u8>) -> Result<()> {
 /// Decodes what [`encode_batch`] has written with this schema.
 pub fn decode_batch(schema: &SchemaRef, bytes: &[u8]) -> Result<RecordBatch> {
     let mut input = BoundedReader { bytes, budget_bytes: DECODED_BYTES_MAX };
-    let rows = input.read_count(1)?;
+    let rows = input.read_count()?;
     if rows > ROWS_MAX {
         return Err(damaged_chunk_error());
     }
@@ -165,9 +165,11 @@ fn read_values(ty: &DataType, count: usize, input: &mut BoundedReader<'_>) -> Re
         DataType::Float32 => build_primitive_array::<Float32Type>(input.read_numbers(count)?),
         DataType::Float64 => build_primitive_array::<Float64Type>(input.read_numbers(count)?),
         DataType::Decimal128(..) => {
-            let values: ScalarBuffer<i128> = match input.read_byte()? {
-                0 => ScalarBuffer::new(input.read_buffer(count * size_of::<i128>())?, 0, count),
-                _ => input.read_numbers::<i64>(count)?.into_iter().map(i128::from).collect(),
+            let is_narrowed = input.read_byte()? != 0;
+            let values: ScalarBuffer<i128> = if is_narrowed {
+                input.read_numbers::<i64>(count)?.into_iter().map(i128::from).collect()
+            } else {
+                ScalarBuffer::new(input.read_buffer(count * size_of::<i128>())?, 0, count)
             };
             Arc::new(Decimal128Array::new(values, None).with_data_type(ty.clone()))
         }
@@ -237,8 +239,9 @@ fn write_strings(strings: &BinaryArray, output: &mut Vec<u8>) -> Result<()> {
         }
     }
 
-    // Too many strings are distinct for a dictionary.
-    if indices.len() < strings.len() {
+    // The loop has stopped early if more than half of the strings are distinct.
+    let is_dictionary_abandoned = indices.len() < strings.len();
+    if is_dictionary_abandoned {
         values = strings.iter().flatten().collect();
         indices.clear();
     }
@@ -253,7 +256,7 @@ fn write_strings(strings: &BinaryArray, output: &mut Vec<u8>) -> Result<()> {
 }
 
 fn read_strings(count: usize, input: &mut BoundedReader<'_>) -> Result<ArrayRef> {
-    let dictionary_size = input.read_count(1)?;
+    let dictionary_size = input.read_count()?;
     if dictionary_size == 0 {
         return read_plain_strings(count, input);
     }
@@ -349,18 +352,14 @@ impl<'a> BoundedReader<'a> {
         Ok(*self.bytes.split_off_first().ok_or_else(damaged_chunk_error)?)
     }
 
-    /// Reads a count of items, and checks that this many items of `item_bytes` fit the allocation limit.
-    fn read_count(&mut self, item_bytes: u64) -> Result<usize> {
+    /// Reads a count of items, and checks that one byte for each would fit the allocation limit.
+    fn read_count(&mut self) -> Result<usize> {
         let count = decode_varint(&mut self.bytes).map_err(|_| damaged_chunk_error())?;
-        if count.checked_mul(item_bytes).is_some_and(|bytes| bytes <= self.budget_bytes) {
-            Ok(count as usize)
-        } else {
-            Err(damaged_chunk_error())
-        }
+        if count <= self.budget_bytes { Ok(count as usize) } else { Err(damaged_chunk_error()) }
     }
 
     fn read_length_prefixed(&mut self) -> Result<&'a [u8]> {
-        let length = self.read_count(1)?;
+        let length = self.read_count()?;
         self.bytes.split_off(..length).ok_or_else(damaged_chunk_error)
     }
 

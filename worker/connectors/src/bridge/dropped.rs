@@ -45,28 +45,25 @@ impl DroppedRecords {
     }
 
     /// Counts the unsent rows among log records `start..end`, which are about to be deleted. The parent site already
-    /// has the records before `released`.
-    pub fn count_dropped_range(&mut self, log: &mut JournalReader, start: u64, end: u64, released: u64) {
+    /// has the records before `acknowledged_end`.
+    pub fn count_dropped_range(&mut self, log: &mut JournalReader, start: u64, end: u64, acknowledged_end: u64) {
         // The parent has read past these ranges, so it no longer needs them.
-        self.silent.retain(|(_, span_end)| *span_end > released);
-        let mut next = start.max(self.upto);
-        self.upto = end;
+        self.silent.retain(|(_, span_end)| *span_end > acknowledged_end);
+        let already_counted_end = std::mem::replace(&mut self.upto, end);
+        let mut next = start.max(already_counted_end);
 
         while next < end {
             let chunk = log.read_chunk(next).ok();
-            let Some((first, count, payload)) = chunk.as_deref().and_then(parse_chunk) else {
+            let Some((chunk_start, record_count, payload)) = chunk.as_deref().and_then(parse_chunk) else {
                 // The deleted log records cannot be read to distinguish rows from watermarks, so count all of them as
                 // rows.
                 self.rows += end - next;
                 return;
             };
 
-            let chunk_end = first + u64::from(count);
-            if rows::is_rowless_chunk(count, payload) {
-                match self.silent.last_mut() {
-                    Some((_, span_end)) if *span_end == first => *span_end = chunk_end,
-                    _ => self.silent.push((first, chunk_end)),
-                }
+            let chunk_end = chunk_start + u64::from(record_count);
+            if rows::is_rowless_chunk(record_count, payload) {
+                self.add_rowless_span(chunk_start, chunk_end);
             } else {
                 self.rows += chunk_end - next;
             }
@@ -74,6 +71,13 @@ impl DroppedRecords {
         }
 
         self.silent.drain(..self.silent.len().saturating_sub(SPANS_MAX));
+    }
+
+    fn add_rowless_span(&mut self, start: u64, end: u64) {
+        match self.silent.last_mut() {
+            Some((_, previous_end)) if *previous_end == start => *previous_end = end,
+            _ => self.silent.push((start, end)),
+        }
     }
 
     pub fn rowless_spans(&self) -> Vec<Span> {

@@ -45,15 +45,19 @@ pub fn find_divergence_point(history: &[Start], known_history: &[Start], limit: 
     history.iter().map(|start| start.from).fold(limit, u64::min)
 }
 
-/// Mask for the upper 32 bits of the random id that each start of the sending job gets. Consecutive starts that resume
-/// at the same log record share these bits.
+/// Consecutive job starts that resume at the same log record form a family. They share the upper 32 bits of their
+/// random ids, so the parent site still recognises a start that a later one of its family has replaced.
 const FAMILY_MASK: u64 = !0 << 32;
+
+fn family_bits(start: &Start) -> u64 {
+    start.id & FAMILY_MASK
+}
 
 /// Appends a job start, which rewrites the log from record `from` on, to the log's history. It replaces the previous
 /// start if that began at the same record, so a job that fails repeatedly keeps a short history.
 pub fn append_job_start(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {
-        Some(last) => (last.id & FAMILY_MASK) | (random_id & !FAMILY_MASK),
+        Some(replaced) => family_bits(&replaced) | (random_id & !FAMILY_MASK),
         None => random_id,
     };
     starts.push(Start { id, from });
@@ -61,7 +65,7 @@ pub fn append_job_start(starts: &mut Vec<Start>, random_id: u64, from: u64) {
 
 /// Whether the starts are equal, or one has replaced the other in [`append_job_start`].
 fn is_same_start(a: &Start, b: &Start) -> bool {
-    a.from == b.from && (a.id ^ b.id) & FAMILY_MASK == 0
+    a.from == b.from && family_bits(a) == family_bits(b)
 }
 
 /// How many starts of a child site's job the parent site remembers. A restored backup of the child's disk is recognised

@@ -40,7 +40,7 @@ pub struct ReceiverHub {
     /// Deleted sites. Their descendant sites count as deleted as well.
     pub deleted_sites: Arc<BTreeSet<String>>,
     /// Whether any child site is connected to this site's coordinator, even one that feeds another source.
-    pub others_connected: bool,
+    pub is_any_site_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
     excluded_sites: BTreeSet<String>,
     on_gap: BridgeGapPolicy,
@@ -81,7 +81,7 @@ impl ReceiverHub {
             receiver,
             failure: None,
             deleted_sites: Arc::default(),
-            others_connected: false,
+            is_any_site_connected: false,
             excluded_sites: options.excluded.iter().cloned().collect(),
             on_gap: options.on_gap,
             stream: options.stream.clone(),

@@ -17,7 +17,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct SharedProgress {
     state: Mutex<ProgressState>,
     /// Wakes a sink that waits for disk space when log records may be deleted.
-    released: Condvar,
+    space_released: Condvar,
     /// Notifies the sender of newly committed records.
     pub changed: Notify,
     /// Ends the sending thread.
@@ -70,7 +70,7 @@ impl SharedProgress {
             is_cancelled: false,
             failure: None,
         });
-        SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
+        SharedProgress { state, space_released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
     }
 
     /// Fails if the sending thread has met a permanent error.
@@ -84,7 +84,7 @@ impl SharedProgress {
     /// Waits for disk space: until the parent site acknowledges records after `released`, or for a short time, because
     /// other files may have been deleted.
     pub fn wait_for_release(&self, released: u64) -> Result<()> {
-        let woken = self.released.wait_timeout_while(lock(&self.state), SPACE_CHECK_INTERVAL, |state| {
+        let woken = self.space_released.wait_timeout_while(lock(&self.state), SPACE_CHECK_INTERVAL, |state| {
             state.released <= released && !state.is_cancelled && state.failure.is_none()
         });
         let (state, _) = unpoisoned(woken);
@@ -125,7 +125,7 @@ impl SharedProgress {
         state.released = state.released.max(end);
         drop(state);
 
-        self.released.notify_all();
+        self.space_released.notify_all();
     }
 
     /// The records from the log's oldest to the last that a completed checkpoint covers.
@@ -150,7 +150,7 @@ impl SharedProgress {
 
     pub fn cancel_waits(&self) {
         lock(&self.state).is_cancelled = true;
-        self.released.notify_all();
+        self.space_released.notify_all();
     }
 
     pub fn stop_sender(&self) {
@@ -159,6 +159,6 @@ impl SharedProgress {
 
     pub fn record_failure(&self, error: Error) {
         lock(&self.state).failure.get_or_insert(error);
-        self.released.notify_all();
+        self.space_released.notify_all();
     }
 }

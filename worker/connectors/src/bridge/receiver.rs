@@ -232,10 +232,7 @@ impl BridgeReceiver {
             }
             Event::Snapshot(epoch) => {
                 for site in self.sites.values_mut() {
-                    let SiteCursor { generation, read, .. } = &site.cursor;
-                    let start = read.starts.last().map_or(0, |start| start.id);
-                    site.pending_positions
-                        .push_back((epoch, AckPosition { generation: *generation, start, next: read.next }));
+                    site.record_position_in_checkpoint(epoch);
                 }
                 Vec::new()
             }
@@ -261,7 +258,8 @@ impl BridgeReceiver {
         }
 
         let bytes = chunk.bytes.len() as u64;
-        if chunk.end > *received_end {
+        let has_new_records = chunk.end > *received_end;
+        if has_new_records {
             *received_end = chunk.end;
             *queued_bytes += bytes;
             queue.push_back(chunk);
@@ -302,6 +300,12 @@ impl Site {
         self.session.is_some() && self.cursor.generation > self.durable_generation
     }
 
+    fn record_position_in_checkpoint(&mut self, epoch: Epoch) {
+        let SiteCursor { generation, read, .. } = &self.cursor;
+        let start = read.starts.last().map_or(0, |start| start.id);
+        self.pending_positions.push_back((epoch, AckPosition { generation: *generation, start, next: read.next }));
+    }
+
     fn handle_completed_checkpoint(&mut self, epoch: Epoch, retained_checkpoints: usize) -> Vec<Action> {
         let was_waiting = self.is_waiting_for_checkpoint();
         self.retain_checkpointed_position(epoch, retained_checkpoints);
@@ -309,7 +313,10 @@ impl Site {
         let Some(Session { id, received_end, last_ack, .. }) = &mut self.session else { return Vec::new() };
         let session = *id;
         let mut actions = Vec::new();
-        if was_waiting && self.cursor.generation <= self.durable_generation && received_end.is_none() {
+        // The handshake has held back the site's new generation until a checkpoint stored it.
+        let has_generation_become_durable = was_waiting && self.cursor.generation <= self.durable_generation;
+        let is_still_in_handshake = received_end.is_none();
+        if has_generation_become_durable && is_still_in_handshake {
             actions.push(Action::Reply { session, answer: Answer::Renew(self.cursor.generation) });
         }
 
@@ -319,7 +326,8 @@ impl Site {
             && let Some(AckPosition { start, next, .. }) = self.retained_positions.front().copied()
         {
             let ack = Acked { start, next };
-            if last_ack.replace(ack) != Some(ack) {
+            if *last_ack != Some(ack) {
+                *last_ack = Some(ack);
                 actions.push(Action::Reply { session, answer: Answer::Acked(ack) });
             }
         }

@@ -66,7 +66,9 @@ impl ReplayFilter {
     /// Records that the site's watermark has passed this time. Returns the time after which rows must be remembered.
     pub fn advance_watermark(&mut self, passed_ms: Option<i64>) -> Option<i64> {
         // The site has finished repeating the rows that its watermark has passed.
-        self.repeated.until_ms.take_if(|until_ms| Some(*until_ms) < passed_ms);
+        if self.repeated.until_ms < passed_ms {
+            self.repeated.until_ms = None;
+        }
         self.repeated.forget_hashes_until(passed_ms);
 
         self.arrived.until_ms = self.arrived.until_ms.max(passed_ms);
@@ -87,8 +89,12 @@ impl ReplayFilter {
         ahead.extend(rows);
         ahead.sort_unstable();
 
-        let evicted = ahead.drain(..ahead.len().saturating_sub(capacity)).map(|(time_ms, _)| Some(time_ms));
-        *until_ms = evicted.filter(|time_ms| *time_ms <= max_plausible_ms).fold(*until_ms, Option::max);
+        let excess = ahead.len().saturating_sub(capacity);
+        for (evicted_ms, _hash) in ahead.drain(..excess) {
+            if max_plausible_ms.is_some_and(|max_ms| evicted_ms <= max_ms) {
+                *until_ms = Some(evicted_ms).max(*until_ms);
+            }
+        }
         ahead.shrink_to(2 * capacity);
         self.arrived.forget_hashes_until(self.arrived.until_ms);
     }

@@ -13,7 +13,7 @@ use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, new_nu
 use arrow_ipc::root_as_message;
 use arrow_schema::SchemaRef;
 use bytes::Bytes;
-use ef_proto::connector::{SourceConnector, crossing, sent_as};
+use ef_proto::connector::{SourceConnector, crossing as parse_cross_site_column_name, sent_as as find_sent_column};
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
@@ -57,6 +57,9 @@ impl SiteEventTime {
 
 /// Maximum size of the encoded schema (column names and types) that precedes a chunk of rows.
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
+
+/// A part that a chunk does not need is written with a length of 0.
+const OMITTED_PART: &[u8] = &[];
 
 /// The format in which a chunk of rows is stored and sent to the parent site. `ChunkDecoder` reads both formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,10 +113,11 @@ impl ChunkEncoder {
             let mut body = Vec::new();
             columns::encode_batch(batch, &mut body)?;
 
-            // The parts are the schema, the IPC metadata and the rows.
-            let parts: [&[u8]; 3] =
-                if batch.num_rows() == 0 { [&[], &[], &[]] } else { [&self.encoded_schema, &[], &body] };
-            for part in parts {
+            let has_rows = batch.num_rows() > 0;
+            let schema = if has_rows { self.encoded_schema.as_slice() } else { OMITTED_PART };
+            let ipc_metadata = OMITTED_PART;
+            let rows = if has_rows { body.as_slice() } else { OMITTED_PART };
+            for part in [schema, ipc_metadata, rows] {
                 write_length_prefixed(part, &mut bytes);
             }
         }
@@ -166,8 +170,10 @@ fn has_empty_batch(body: &[u8]) -> Option<bool> {
     let _schema = take_length_prefixed(&mut bytes).ok()?;
     let metadata = take_length_prefixed(&mut bytes).ok()?;
 
-    if metadata.is_empty() {
-        return Some(take_length_prefixed(&mut bytes).ok()?.is_empty());
+    let is_column_wise = metadata.is_empty();
+    if is_column_wise {
+        let rows = take_length_prefixed(&mut bytes).ok()?;
+        return Some(rows.is_empty());
     }
     Some(root_as_message(&metadata).ok()?.header_as_record_batch()?.length() == 0)
 }
@@ -313,7 +319,7 @@ impl ChunkDecoder {
 
     fn find_column_origin(&self, field: &Field, sent_schema: &Schema) -> Result<ChunkColumnOrigin> {
         let sent_index = if self.is_split_job {
-            sent_as(field, sent_schema)
+            find_sent_column(field, sent_schema)
         } else {
             sent_schema.fields.iter().position(|sent| sent.name == field.name)
         };
@@ -330,7 +336,7 @@ impl ChunkDecoder {
             None if field.nullable => Ok(ChunkColumnOrigin::Null),
             None => {
                 // The planner's name for a column between sites lists its origin, and the sink columns that it fills.
-                let (origin, sink_columns) = crossing(&field.name);
+                let (origin, sink_columns) = parse_cross_site_column_name(&field.name);
                 let name = if sink_columns.is_empty() { origin.to_owned() } else { sink_columns.join("`, `") };
                 Ok(ChunkColumnOrigin::Missing(name))
             }

@@ -191,7 +191,8 @@ impl BridgeSender {
         self.starts.drain(..start_index);
 
         // The acknowledgement does not cover records that a later job start has rewritten.
-        let released = find_divergence_point(&self.starts, &self.starts[..1], ack.next).min(self.committed_end);
+        let acknowledged_history = &self.starts[..1];
+        let released = find_divergence_point(&self.starts, acknowledged_history, ack.next).min(self.committed_end);
         if released > self.released {
             self.released = released;
             actions.push(Action::Release(released));

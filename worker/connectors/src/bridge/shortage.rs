@@ -47,15 +47,16 @@ impl LogShortage {
             return ShortageRemedy::DropOldest;
         }
 
+        // Waiting helps only while sending frees space, and a table that drops rows has chosen not to wait.
+        let can_wait = self.is_sending && !self.may_drop_rows;
+
         match exhausted {
             // Write into the disk space reserved for checkpoints: the next checkpoint then commits rows that can be
             // sent or deleted to free space.
-            ExhaustedSpace::Share if self.may_use_reserve || self.may_drop_rows || !self.is_sending => {
-                ShortageRemedy::UseReserve
-            }
+            ExhaustedSpace::Share if self.may_use_reserve || !can_wait => ShortageRemedy::UseReserve,
 
             // The log is full of rows that no checkpoint covers yet, and waiting would block that checkpoint.
-            ExhaustedSpace::Log if self.may_drop_rows || !self.is_sending => ShortageRemedy::Fail,
+            ExhaustedSpace::Log if !can_wait => ShortageRemedy::Fail,
             ExhaustedSpace::Share | ExhaustedSpace::Disk | ExhaustedSpace::Log => ShortageRemedy::Wait,
         }
     }

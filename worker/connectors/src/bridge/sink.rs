@@ -35,7 +35,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+/// The format version of [`Position`].
 const VERSION: u32 = 1;
+
+const BEFORE_ALL_CHECKPOINTS: Epoch = Epoch(0);
+
+/// The body of the record that marks the end of the input.
+const END_OF_INPUT: &[u8] = &[];
 
 /// Interval at which the free disk space is measured for the metrics.
 const SPACE_CHECK_INTERVAL_MS: u64 = 1000;
@@ -132,7 +138,26 @@ impl BridgeSink {
     /// The size at which buffered rows are cut into chunks. Rows lose their source position if they are cut, so
     /// chunks with positions may be larger.
     fn target_chunk_bytes(&self) -> usize {
-        if self.run_recorder.span.is_some() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
+        if self.labels_rows_with_offsets() { 4 * CHUNK_BYTES } else { CHUNK_BYTES }
+    }
+
+    fn labels_rows_with_offsets(&self) -> bool {
+        self.run_recorder.span.is_some()
+    }
+
+    fn needs_early_checkpoint(&self) -> bool {
+        self.bytes_since_barrier > self.bytes_since_barrier_max
+    }
+
+    /// The limit that writing `next_bytes` would exceed, if any.
+    fn find_exhausted_space(&self, next_bytes: u64) -> Option<ExhaustedSpace> {
+        if self.measure_free_bytes() < next_bytes {
+            return Some(ExhaustedSpace::Share);
+        }
+
+        // Require at most a quarter of the log to be free, or a small log would always count as full.
+        let required_bytes = next_bytes.min(self.limit_bytes / 4);
+        (self.log_bytes + required_bytes > self.limit_bytes).then_some(ExhaustedSpace::Log)
     }
 
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
@@ -228,7 +253,7 @@ impl Sink for BridgeSink {
         let span = if self.is_split_job { span } else { None };
 
         // Either all rows of a chunk have source positions, or none.
-        let changes_labelling = span.is_some() != self.run_recorder.span.is_some();
+        let changes_labelling = span.is_some() != self.labels_rows_with_offsets();
 
         // Flush early between two spans, because a buffer that is cut into several chunks loses its positions.
         let buffered_rows: u64 = self.run_recorder.runs.iter().map(|run| run.rows).sum();
@@ -293,16 +318,14 @@ impl Sink for BridgeSink {
         let must_deliver = matches!(self.input_end, BridgeInputEnd::Finished | BridgeInputEnd::Draining);
         let is_waiting = must_deliver && self.progress.released_end() < self.journal.next_record();
 
-        // Epoch 0 precedes all checkpoints, so none of them counts as published.
-        Ok(if is_waiting { PublishProgress::UpTo(Epoch(0)) } else { PublishProgress::All })
+        Ok(if is_waiting { PublishProgress::UpTo(BEFORE_ALL_CHECKPOINTS) } else { PublishProgress::All })
     }
 
     fn on_input_end(&mut self) -> Result<()> {
         self.flush_rows_and_event_time()?;
         self.input_end = BridgeInputEnd::Finished;
 
-        // An empty record marks the end of the input.
-        self.append_rowless_record(&[])
+        self.append_rowless_record(END_OF_INPUT)
     }
 
     fn on_job_stop(&mut self) {
@@ -321,7 +344,7 @@ impl Sink for BridgeSink {
     }
 
     fn wants_checkpoint(&mut self) -> bool {
-        let is_due = self.bytes_since_barrier > self.bytes_since_barrier_max && !self.has_requested_checkpoint;
+        let is_due = self.needs_early_checkpoint() && !self.has_requested_checkpoint;
         self.has_requested_checkpoint |= is_due;
         is_due
     }
@@ -332,15 +355,7 @@ impl Sink for BridgeSink {
         // Allow half a chunk for the next batch.
         let next_bytes = (self.buffered_bytes + CHUNK_BYTES / 2) as u64;
 
-        loop {
-            let exhausted = if self.measure_free_bytes() < next_bytes {
-                ExhaustedSpace::Share
-            } else if self.log_bytes + next_bytes.min(self.limit_bytes / 4) > self.limit_bytes {
-                ExhaustedSpace::Log
-            } else {
-                break;
-            };
-
+        while let Some(exhausted) = self.find_exhausted_space(next_bytes) {
             let released = self.progress.released_end();
             match self.choose_shortage_remedy(exhausted, next_bytes, released) {
                 ShortageRemedy::DropOldest => self.drop_oldest_log_file()?,
@@ -352,7 +367,7 @@ impl Sink for BridgeSink {
                 // Only a checkpoint can free space here, so hold back rows only after enough were written to trigger an
                 // early checkpoint.
                 ShortageRemedy::UseReserve | ShortageRemedy::Fail => {
-                    if self.bytes_since_barrier > self.bytes_since_barrier_max {
+                    if self.needs_early_checkpoint() {
                         return Ok(true);
                     }
                     break;

@@ -10,7 +10,7 @@
 //! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
 //! partition is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old
 //! rows, the input is detached until these are read: its watermark follows its sites, and the job's other
-//! inputs do not wait for it.
+//! inputs do not wait for it. Checkpoints and the task's events call this state `apart`.
 
 mod links;
 mod notices;
@@ -30,9 +30,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// A child site whose event time lags by at most this much counts as caught up. Also how long a newly joined site may
 /// take to send its first watermark.
 const TOLERATED_LAG_MS: i64 = 60_000;
-
-/// A site that has held back event time for this long is reported to the user.
-const LONG_MS: i64 = 600_000;
 
 /// The watermark of a partition that has none yet.
 const NO_WATERMARK: i64 = i64::MIN;
@@ -109,7 +106,8 @@ impl SiteWatermarks {
     fn restore_site(&mut self, site: &str, mut state: SiteTimeSnapshot, now_ms: i64) {
         // A site that had sent no watermark yet joins again now. Checkpoints mark a joining site as behind only for
         // older releases, so that mark is removed.
-        let joined_ms = (state.behind && state.watermark.is_none()).then_some(now_ms);
+        let joins_again = state.behind && state.watermark.is_none();
+        let joined_ms = joins_again.then_some(now_ms);
         if state.joins {
             state.behind = false;
         }
@@ -285,6 +283,10 @@ impl SiteWatermarks {
         self.partitions.iter().any(|(name, partition)| name != site && partition.is_open() && !partition.reported.idle)
     }
 
+    fn are_awaited_sites_fully_read(&self) -> bool {
+        self.partitions.values().filter(|partition| partition.is_awaited()).all(|partition| partition.is_fully_read)
+    }
+
     /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest
     /// watermark.
     fn detect_slow_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
@@ -312,8 +314,11 @@ impl SiteWatermarks {
             partition.state.slow_clock.get_or_insert(watermark);
         }
 
-        if !self.past_limit.is_exceeded(watermark, now_ms) && partition.state.slow_clock.take().is_some() {
-            // The clock was set. Like a site that has timed out, this one counts again when it is near the others.
+        let was_clock_corrected =
+            partition.state.slow_clock.is_some() && !self.past_limit.is_exceeded(watermark, now_ms);
+        if was_clock_corrected {
+            partition.state.slow_clock = None;
+            // Like a site that has timed out, this one counts again when it is near the others.
             partition.mark_behind();
         }
     }
@@ -325,9 +330,8 @@ impl SiteWatermarks {
         if !self.is_detached {
             return;
         }
-        if !is_near_other_inputs
-            && self.partitions.values().any(|partition| partition.is_awaited() && !partition.is_fully_read)
-        {
+        let has_caught_up = is_near_other_inputs || self.are_awaited_sites_fully_read();
+        if !has_caught_up {
             return;
         }
         self.is_detached = false;
@@ -412,21 +416,19 @@ impl SiteWatermarks {
 
     /// The event-time state of each child site, to store in a checkpoint.
     pub fn snapshot_sites(&self) -> impl Iterator<Item = (&String, SiteTimeSnapshot)> {
-        self.partitions.iter().map(|(site, partition)| {
-            let joins = partition.joined_ms.is_some() && !partition.state.behind;
-            let behind = partition.state.behind || joins;
-            let apart = self.is_detached && partition.is_awaited();
-            (
-                site,
-                SiteTimeSnapshot {
-                    away: self.offline_sites.offline_time(site),
-                    behind,
-                    joins,
-                    apart,
-                    ..partition.state
-                },
-            )
-        })
+        self.partitions.iter().map(|(site, partition)| (site, self.snapshot_site(site, partition)))
+    }
+
+    fn snapshot_site(&self, site: &str, partition: &SitePartition) -> SiteTimeSnapshot {
+        let is_joining = partition.joined_ms.is_some() && !partition.state.behind;
+        SiteTimeSnapshot {
+            away: self.offline_sites.offline_time(site),
+            // Older releases do not know `joins`, and treat a joining site as behind.
+            behind: partition.state.behind || is_joining,
+            joins: is_joining,
+            apart: self.is_detached && partition.is_awaited(),
+            ..partition.state
+        }
     }
 }
 

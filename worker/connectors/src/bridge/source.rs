@@ -37,7 +37,7 @@ const VERSION: u32 = 1;
 /// How long `poll` waits when there are no rows.
 const WAIT_MS: u64 = 10;
 /// Number of recent notices about restored sites that are reported with each heartbeat.
-const REWINDS_MAX: usize = 20;
+const REWRITE_NOTICES_MAX: usize = 20;
 
 /// The checkpointed state of a source that receives rows from child sites.
 #[derive(Debug, Serialize, Deserialize)]
@@ -73,14 +73,14 @@ pub struct BridgeSource {
     table: String,
     stream: String,
     decoder: ChunkDecoder,
-    partitions: SiteWatermarks,
-    /// None: the rows have no known event time.
+    site_watermarks: SiteWatermarks,
+    /// Drops repeated rows by their event time, with one of `replay_filters` per site. None: the rows have no event time.
     repeat_dropper: Option<RepeatedRowDropper>,
     replay_filters: BTreeMap<String, ReplayFilter>,
     /// For rows without event time: how far each site's source partitions have arrived, and how many rows were
     /// repeated.
     arrived_positions: BTreeMap<String, ArrivedPositions>,
-    repeated_rows: u64,
+    rows_dropped_by_position: u64,
     /// The sites' watermarks are readings of their clocks, so one that is ahead of this machine's clock is wrong.
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
@@ -113,6 +113,8 @@ struct RestoredSites {
 
 impl RestoredSites {
     fn decode(blobs: &[Vec<u8>], options: &Options) -> Result<RestoredSites> {
+        // A source that the planner has added, when it split a job across sites, has no address of its own.
+        let is_split_job = options.listen.is_empty();
         let mut restored = RestoredSites::default();
 
         for blob in blobs {
@@ -124,7 +126,7 @@ impl RestoredSites {
 
             if position.stream == options.stream {
                 restored.add_position(position, options);
-            } else if options.listen.is_empty() {
+            } else if is_split_job {
                 // The savepoint belongs to another job, whose senders no longer run at the child sites, so ignore its
                 // read positions.
                 tracing::info!(
@@ -190,22 +192,22 @@ impl BridgeSource {
 
         let now_ms = clock();
         let uses_site_watermarks = source.watermark.is_none();
-        let mut partitions =
+        let mut site_watermarks =
             SiteWatermarks::new(uses_site_watermarks, options.max_hold_ms, sites.times, &options.sites, now_ms);
-        partitions.set_max_behind(options.max_behind_ms);
+        site_watermarks.set_max_behind(options.max_behind_ms);
         if let Some(startup_end_ms) = sites.startup_end_ms {
-            partitions.restore_startup_deadline(startup_end_ms, now_ms);
+            site_watermarks.restore_startup_deadline(startup_end_ms, now_ms);
         }
 
         Ok(BridgeSource {
             table: source.table.clone(),
             stream: options.stream.clone(),
             decoder: ChunkDecoder::new(source),
-            partitions,
+            site_watermarks,
             repeat_dropper: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
             replay_filters: sites.replay_filters,
             arrived_positions: sites.arrived_positions,
-            repeated_rows: 0,
+            rows_dropped_by_position: 0,
             follows_clock: options.follows_clock,
             rewrite_notices: Vec::new(),
             last_read_site: String::new(),
@@ -222,8 +224,8 @@ impl BridgeSource {
     /// Opens partitions for sites that have connected for the first time.
     fn register_new_sites(&mut self, receiver: &BridgeReceiver) {
         for (site, _) in receiver.cursors() {
-            if !self.partitions.has_site(site) {
-                self.partitions.register_site(site, (self.clock)());
+            if !self.site_watermarks.has_site(site) {
+                self.site_watermarks.register_site(site, (self.clock)());
             }
         }
     }
@@ -239,7 +241,9 @@ impl BridgeSource {
             }
 
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
-            self.rewrite_notices.drain(..self.rewrite_notices.len().saturating_sub(REWINDS_MAX - 1));
+            if self.rewrite_notices.len() == REWRITE_NOTICES_MAX {
+                self.rewrite_notices.remove(0);
+            }
             self.rewrite_notices.push(SiteAbsence {
                 site: site.clone(),
                 since_ms: now_ms,
@@ -251,7 +255,7 @@ impl BridgeSource {
 
     fn encode_position(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
         let mut times: BTreeMap<String, SiteTimeSnapshot> =
-            self.partitions.snapshot_sites().map(|(site, time)| (site.clone(), time)).collect();
+            self.site_watermarks.snapshot_sites().map(|(site, time)| (site.clone(), time)).collect();
 
         let mut sites = BTreeMap::new();
         for (site, cursor) in receiver.cursors() {
@@ -265,7 +269,7 @@ impl BridgeSource {
         }
 
         // The sites that remain in `times` have no cursor, because they have never connected.
-        let settled_ms = self.partitions.pending_startup_deadline_ms((self.clock)());
+        let settled_ms = self.site_watermarks.pending_startup_deadline_ms((self.clock)());
         let position =
             Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(times), settled_ms };
         serde_json::to_vec(&position).internal(|| {
@@ -304,7 +308,7 @@ impl BridgeSource {
         let row_count = batch.num_rows();
         let arrived = self.arrived_positions.entry(site.to_owned()).or_default();
         let new_rows = drop_repeated_runs(arrived, &self.decoder.runs, batch, site_count)?;
-        self.repeated_rows += (row_count - new_rows.num_rows()) as u64;
+        self.rows_dropped_by_position += (row_count - new_rows.num_rows()) as u64;
         Ok(new_rows)
     }
 
@@ -334,8 +338,8 @@ impl BridgeSource {
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
             // An empty record marks the end of the site's input.
-            self.partitions.close_partition(site);
-            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+            self.site_watermarks.close_partition(site);
+            return Ok(self.site_watermarks.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         }
 
         let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
@@ -352,8 +356,8 @@ impl BridgeSource {
         }
 
         let batch = self.drop_repeated_rows(site, batch, time.watermark, now_ms)?;
-        self.partitions.record_rows_read(site, batch.num_rows() as u64);
-        self.partitions.record_event_time(site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
+        self.site_watermarks.record_rows_read(site, batch.num_rows() as u64);
+        self.site_watermarks.record_event_time(site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
         Ok(PollResult::Batch(SourceBatch {
             lane: partition,
             batch,
@@ -367,15 +371,15 @@ impl BridgeSource {
 
 impl PartitionTimes for BridgeSource {
     fn are_senders_idle(&self) -> bool {
-        self.partitions.are_all_idle()
+        self.site_watermarks.are_all_idle()
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
-        self.partitions.save_watermarks(watermarks);
+        self.site_watermarks.save_watermarks(watermarks);
     }
 
     fn restored_watermark(&self, partition: usize) -> Option<i64> {
-        self.partitions.restored_watermark(partition)
+        self.site_watermarks.restored_watermark(partition)
     }
 }
 
@@ -398,25 +402,25 @@ impl Source for BridgeSource {
         self.register_new_sites(&hub.receiver);
         let now_ms = (self.clock)();
         self.handle_log_rewrites(&mut hub.receiver, now_ms);
-        self.partitions.check_site_links(now_ms, hub.others_connected, |site| SiteLinkStatus {
+        self.site_watermarks.check_site_links(now_ms, hub.is_any_site_connected, |site| SiteLinkStatus {
             is_connected: hub.receiver.is_connected(site),
             has_backlog: hub.receiver.has_backlog(site),
             is_gone: hub.is_site_removed(site),
         });
 
         // The task must learn of new partitions and watermarks before it gets further rows.
-        if let Some(event) = self.partitions.next_event() {
+        if let Some(event) = self.site_watermarks.next_event() {
             return Ok(event);
         }
 
-        let site =
-            read_order::choose_next_site(&hub.receiver, &self.partitions, watermarks, &self.last_read_site).cloned();
+        let site = read_order::choose_next_site(&hub.receiver, &self.site_watermarks, watermarks, &self.last_read_site)
+            .cloned();
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last_read_site.clone_from(&site);
-        let Some(partition) = self.partitions.partition_number(&site) else {
+        let Some(partition) = self.site_watermarks.partition_number(&site) else {
             // Reopen the site's partition, which was closed because the site was deleted or its input had ended.
-            self.partitions.register_site(&site, now_ms);
-            return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+            self.site_watermarks.register_site(&site, now_ms);
+            return Ok(self.site_watermarks.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
 
         let Some((chunk, first_unread, flow_control)) = hub.receiver.take_chunk(&site) else {
@@ -472,18 +476,18 @@ impl Source for BridgeSource {
     }
 
     fn list_offline_sites(&self) -> Vec<SiteAbsence> {
-        [self.partitions.list_absent_sites((self.clock)()), self.rewrite_notices.clone()].concat()
+        [self.site_watermarks.list_absent_sites((self.clock)()), self.rewrite_notices.clone()].concat()
     }
 
     fn find_lagging_site(&self) -> Option<LaggingSite> {
-        self.partitions.find_slowest_site()
+        self.site_watermarks.find_slowest_site()
     }
 
     fn update_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::LostRows, lock(&self.hub).receiver.count_lost_rows());
         metrics.set(
             Counter::Duplicates,
-            self.repeat_dropper.as_ref().map_or(self.repeated_rows, |dropper| dropper.dropped),
+            self.repeat_dropper.as_ref().map_or(self.rows_dropped_by_position, |dropper| dropper.dropped),
         );
     }
 }

@@ -50,19 +50,16 @@ impl Subscription {
         loop {
             let TableOffer { table, is_stale } = self.offer.borrow_and_update().clone();
             if let Some(table) = table {
-                // A restarted publisher must not take a site back to the version of its checkpoint.
-                let update = if is_stale && table.version() < self.copy.version {
-                    TableUpdate { version: self.copy.version, checksum: self.copy.checksum, ..TableUpdate::default() }
-                } else {
-                    table.build_update_for(&self.copy).map_err(Status::failed_precondition)?
-                };
+                let update = self.build_update(&table, is_stale).map_err(Status::failed_precondition)?;
+                let has_staleness_changed = self.was_stale != Some(is_stale);
+                let have_rows_changed = update.checksum != self.copy.checksum;
 
-                // A version that changes only the rows of other sites is not sent.
-                let is_due = self.was_stale != Some(is_stale) || update.checksum != self.copy.checksum;
                 self.was_stale = Some(is_stale);
                 self.copy.version = update.version;
                 self.copy.checksum = update.checksum;
-                if is_due {
+
+                // A version that changes only the rows of other sites is not sent.
+                if has_staleness_changed || have_rows_changed {
                     return Ok(TableUpdate { is_stale, ..update });
                 }
             }
@@ -71,6 +68,19 @@ impl Subscription {
                 return Err(Status::unavailable("the job that publishes the table has stopped"));
             }
         }
+    }
+
+    fn build_update(&self, table: &PublishedTable, is_stale: bool) -> Result<TableUpdate, String> {
+        // A publisher that has restarted from a checkpoint may be behind the site, which then keeps its newer copy.
+        let is_site_ahead = is_stale && table.version() < self.copy.version;
+        if is_site_ahead {
+            return Ok(TableUpdate {
+                version: self.copy.version,
+                checksum: self.copy.checksum,
+                ..TableUpdate::default()
+            });
+        }
+        table.build_update_for(&self.copy)
     }
 }
 

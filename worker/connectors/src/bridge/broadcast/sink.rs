@@ -8,6 +8,7 @@
 use super::PublishedTable;
 use super::serve::{TableInputs, TableOffer, TablePublication};
 use super::stored::{self, TABLE_BYTES_MAX};
+use super::table::ALL_SITES;
 use crate::bridge::BridgeRegistry;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -30,13 +31,13 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The sink's checkpointed state is this format version and whether the table is complete. The rows are in [`FILE`].
-const VERSION: u8 = 1;
+const STATE_FORMAT: u8 = 1;
 const FILE: &str = "table";
 
 /// An unbounded table counts as complete when it has had rows, and then none for this long.
-const SILENT_MS: i64 = 500;
+const COMPLETE_AFTER_SILENCE_MS: i64 = 500;
 /// An unbounded table that has had no rows at all counts as complete after this time.
-const EMPTY_MS: i64 = 5_000;
+const COMPLETE_IF_EMPTY_MS: i64 = 5_000;
 
 /// A checkpoint is overdue when a change has waited this much longer than the checkpoint interval.
 const OVERDUE_MS: i64 = 5_000;
@@ -44,6 +45,9 @@ const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
 
 /// Number of versions that may wait for their checkpoint. An older one is skipped.
 const PREPARED_MAX: usize = 2;
+
+/// Stands in `prepared_version` while the first checkpoint is requested. No table has this version: they start at 1.
+const FIRST_CHECKPOINT_REQUESTED: u64 = 0;
 
 /// Publishes a table to the sites that join it.
 pub struct BroadcastSink {
@@ -94,9 +98,10 @@ impl BroadcastSink {
         restore: &SinkRestore<'_>,
     ) -> Result<BroadcastSink> {
         let options = stored::decode_options(spec)?;
-        let (mut table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
+        let restored_blob = restore.blobs.first().map(Vec::as_slice);
+        let (mut table, is_complete) = match (restored_blob, restore.files.first()) {
             (None, _) => (PublishedTable::default(), options.completion == TableCompletion::AtOnce),
-            (Some([VERSION, is_complete]), Some(state)) => {
+            (Some([STATE_FORMAT, is_complete]), Some(state)) => {
                 let bytes = std::fs::read(state.directory.path().join(FILE))
                     .corrupt(|| format!("cannot read the state of table `{}`", sink.table))?;
                 (PublishedTable::decode(&bytes)?, *is_complete == 1)
@@ -113,7 +118,7 @@ impl BroadcastSink {
         }
 
         // A restored table is offered at once, but as stale, because the sources may have newer rows.
-        let is_committed = is_complete && !restore.blobs.is_empty();
+        let is_committed = is_complete && restored_blob.is_some();
         let offer =
             watch::Sender::new(TableOffer { table: is_committed.then(|| Arc::new(table.clone())), is_stale: true });
         let inputs = Arc::new(OnceLock::new());
@@ -133,7 +138,7 @@ impl BroadcastSink {
             table,
             is_complete,
             now_ms: context.now_ms,
-            silence_deadline_ms: context.now_ms + EMPTY_MS,
+            silence_deadline_ms: context.now_ms + COMPLETE_IF_EMPTY_MS,
             prepared: VecDeque::new(),
             offer,
             inputs,
@@ -154,22 +159,43 @@ impl BroadcastSink {
         }
     }
 
-    /// Offers changes whose checkpoint is overdue, and reports to the sites whether their copies are stale.
-    fn refresh_offer(&mut self) {
+    /// Whether changes have waited for their checkpoint much longer than the checkpoint interval.
+    fn is_offer_overdue(&self) -> bool {
         let interval_ms = self.inputs.get().and_then(|inputs| inputs.checkpoint_interval_ms).filter(|ms| *ms > 0);
         let overdue_after_ms =
             OVERDUE_MS.saturating_add_unsigned(interval_ms.unwrap_or(CHECKPOINT_INTERVAL_DEFAULT_MS));
-        if !self.is_complete || self.offered_version() == Some(self.table.version()) {
+        self.now_ms - self.offer_fresh_at_ms > overdue_after_ms
+    }
+
+    fn is_input_silent(&self) -> bool {
+        self.now_ms >= self.silence_deadline_ms
+    }
+
+    fn is_any_source_disconnected(&self) -> bool {
+        let Some(inputs) = self.inputs.get() else { return false };
+        inputs.sources.iter().any(|source| !source.is_connected.load(Ordering::Relaxed))
+    }
+
+    fn offer_overdue_changes(&mut self) {
+        let has_unoffered_changes = self.is_complete && self.offered_version() != Some(self.table.version());
+        if !has_unoffered_changes {
             self.offer_fresh_at_ms = self.now_ms;
-        } else if self.now_ms - self.offer_fresh_at_ms > overdue_after_ms && self.now_ms >= self.silence_deadline_ms {
+        } else if self.is_offer_overdue() && self.is_input_silent() {
             // Checkpoints are stalled. The input has paused, so this version is unlikely to hold half of an update.
             self.offer_table(Arc::new(self.table.clone()));
         }
+    }
 
+    fn report_staleness_to_sites(&self) {
         // A source that has reconnected needs a moment to deliver the changes that it has missed.
-        let may_have_missed_changes = self.offer_fresh_at_ms < self.disconnected_ms + SILENT_MS;
-        let is_stale = may_have_missed_changes || self.now_ms - self.offer_fresh_at_ms > overdue_after_ms;
-        self.offer.send_if_modified(|offer| std::mem::replace(&mut offer.is_stale, is_stale) != is_stale);
+        let may_have_missed_changes = self.offer_fresh_at_ms < self.disconnected_ms + COMPLETE_AFTER_SILENCE_MS;
+        let is_stale = may_have_missed_changes || self.is_offer_overdue();
+
+        self.offer.send_if_modified(|offer| {
+            let has_changed = offer.is_stale != is_stale;
+            offer.is_stale = is_stale;
+            has_changed
+        });
     }
 
     fn check_table_size(&self) -> Result<()> {
@@ -218,8 +244,7 @@ impl Sink for BroadcastSink {
             };
 
             let site = match sites {
-                // Without a site column, all sites get the row.
-                None => Some(""),
+                None => Some(ALL_SITES),
                 // A row that names no site cannot match at any site.
                 Some(sites) if sites.is_null(row) => None,
                 Some(sites) => Some(sites.value(row)).filter(|site| !site.is_empty()),
@@ -232,7 +257,7 @@ impl Sink for BroadcastSink {
             }
         }
 
-        self.silence_deadline_ms = self.now_ms + SILENT_MS;
+        self.silence_deadline_ms = self.now_ms + COMPLETE_AFTER_SILENCE_MS;
         self.check_table_size()
     }
 
@@ -244,14 +269,17 @@ impl Sink for BroadcastSink {
         self.now_ms = now_ms;
 
         // Silence counts only while the table's rows could arrive.
-        let mut sources = self.inputs.get().into_iter().flat_map(|inputs| &inputs.sources);
-        if !sources.all(|source| source.is_connected.load(Ordering::Relaxed)) {
+        if self.is_any_source_disconnected() {
             self.disconnected_ms = now_ms;
-            self.silence_deadline_ms = now_ms + if self.table.size_bytes() == 0 { EMPTY_MS } else { SILENT_MS };
+            let wait_ms = if self.table.size_bytes() == 0 { COMPLETE_IF_EMPTY_MS } else { COMPLETE_AFTER_SILENCE_MS };
+            self.silence_deadline_ms = now_ms + wait_ms;
         }
-        self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silence_deadline_ms;
+        if self.options.completion == TableCompletion::Silence && self.is_input_silent() {
+            self.is_complete = true;
+        }
 
-        self.refresh_offer();
+        self.offer_overdue_changes();
+        self.report_staleness_to_sites();
         Ok(())
     }
 
@@ -259,8 +287,7 @@ impl Sink for BroadcastSink {
     fn wants_checkpoint(&mut self) -> bool {
         let is_first = self.is_complete && self.prepared_version.is_none();
         if is_first {
-            // Versions start at 1. So this prevents a second request, and `prepare` still sees a new version.
-            self.prepared_version = Some(0);
+            self.prepared_version = Some(FIRST_CHECKPOINT_REQUESTED);
         }
         is_first
     }
@@ -274,7 +301,7 @@ impl Sink for BroadcastSink {
             }
             self.prepared.push_back((epoch, Arc::new(self.table.clone())));
         }
-        Ok(vec![VERSION, self.is_complete.into()])
+        Ok(vec![STATE_FORMAT, self.is_complete.into()])
     }
 
     fn stage_for_checkpoint(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {

@@ -29,7 +29,9 @@ use std::time::Duration;
 
 /// The position is this format version, the time until which the copy was current, and the copy. Empty: there is no
 /// copy.
-const VERSION: u8 = 1;
+const POSITION_FORMAT: u8 = 1;
+
+const ONLY_PARTITION: usize = 0;
 
 const POLL_MS: u64 = 10;
 
@@ -81,16 +83,16 @@ impl TableCopySource {
         let mut encoded = None;
         let mut current_until_ms = 0;
         if let Some(blob) = restored.first().filter(|blob| !blob.is_empty()) {
-            let Some((time, copy)) = blob.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) else {
+            let Some((time_ms, copy)) = split_position_into_time_and_copy(blob) else {
                 return Err(Error::corrupt(format!("the stored copy of table `{table}` has an unknown format")));
             };
             restored_copy = Some(Arc::new(SiteTableCopy::decode(copy)?));
             encoded = Some(copy.to_vec());
-            current_until_ms = i64::from_le_bytes(*time);
+            current_until_ms = time_ms;
         }
 
-        // The last column is the row kind.
-        let columns = &source.physical.fields[..source.physical.len() - 1];
+        let row_kind_column = source.physical.len() - 1;
+        let columns = &source.physical.fields[..row_kind_column];
         let row_format =
             RowFormat::of(columns).invalid(|| format!("the columns of table `{table}` cannot be copied"))?;
 
@@ -141,9 +143,25 @@ impl TableCopySource {
             self.current_until_ms = (self.clock)();
         }
         if let Some(status) = &mut self.in_use {
-            status.current_until_ms = (!is_current).then_some(self.current_until_ms);
+            // The metrics show this time only for an outdated copy.
+            status.current_until_ms = if is_current { None } else { Some(self.current_until_ms) };
         }
     }
+
+    fn wait_briefly_for_first_copy(&self) {
+        for _ in 0..FIRST_COPY_MS / POLL_MS {
+            if lock(&self.received).copy.is_some() {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(POLL_MS));
+        }
+    }
+}
+
+/// Returns None if the position has an unknown format.
+fn split_position_into_time_and_copy(position: &[u8]) -> Option<(i64, &[u8])> {
+    let (time, copy) = position.strip_prefix(&[POSITION_FORMAT])?.split_first_chunk::<8>()?;
+    Some((i64::from_le_bytes(*time), copy))
 }
 
 impl Source for TableCopySource {
@@ -154,11 +172,8 @@ impl Source for TableCopySource {
     /// Fails until the site has a copy, so that the previous revision keeps running: the new one could process no rows.
     /// The subscription continues, so a later attempt finds the copy.
     fn check_ready(&mut self) -> Result<()> {
-        for _ in 0..FIRST_COPY_MS / POLL_MS {
-            if !self.is_first_subscription || lock(&self.received).copy.is_some() {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(POLL_MS));
+        if self.is_first_subscription {
+            self.wait_briefly_for_first_copy();
         }
 
         match &*lock(&self.received) {
@@ -173,7 +188,7 @@ impl Source for TableCopySource {
     fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
         if !self.is_open {
             self.is_open = true;
-            return Ok(PollResult::Opened(0));
+            return Ok(PollResult::Opened(ONLY_PARTITION));
         }
 
         let ReceivedCopy { copy, is_current, stall_reason, .. } = lock(&self.received).clone();
@@ -189,7 +204,7 @@ impl Source for TableCopySource {
             self.current_until_ms = self.current_until_ms.max(copy.changed_ms());
             self.wants_checkpoint = true;
             return Ok(PollResult::Batch(SourceBatch {
-                lane: 0,
+                lane: ONLY_PARTITION,
                 batch,
                 errors: None,
                 field_errors: 0,
@@ -211,7 +226,7 @@ impl Source for TableCopySource {
         if self.has_large_position() && lock(&self.received).is_current {
             time_ms -= time_ms % STORED_TIME_STEP_MS;
         }
-        Ok([&[VERSION][..], &time_ms.to_le_bytes(), copy].concat())
+        Ok([&[POSITION_FORMAT][..], &time_ms.to_le_bytes(), copy].concat())
     }
 
     fn has_large_position(&self) -> bool {
@@ -233,7 +248,7 @@ impl Source for TableCopySource {
                 rows: copy.rows().len() as u64,
                 checksum: copy.checksum(),
                 changed_ms: copy.changed_ms(),
-                current_until_ms: (!lock(&self.received).is_current).then_some(self.current_until_ms),
+                current_until_ms: if lock(&self.received).is_current { None } else { Some(self.current_until_ms) },
             });
         }
         Ok(())

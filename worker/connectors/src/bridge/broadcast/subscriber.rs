@@ -28,6 +28,9 @@ const AWAITING_FIRST_COPY: &str = "the job waits for the site's first copy of th
 const UNUSED_CHECKS_MAX: u32 = 36;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The list of subscriptions and the subscriber's thread each hold one reference to a [`SharedCopy`].
+const REFERENCES_WHEN_UNUSED: usize = 2;
+
 /// What a site has received of a broadcast table.
 #[derive(Clone, Debug, Default)]
 pub struct ReceivedCopy {
@@ -80,8 +83,8 @@ impl ReceivedCopies {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut subscriptions = lock(&self.0);
 
-            // The list and the thread have one reference each.
-            if Arc::strong_count(shared) > 2 {
+            let is_used_by_source = Arc::strong_count(shared) > REFERENCES_WHEN_UNUSED;
+            if is_used_by_source {
                 continue;
             }
 
@@ -166,8 +169,10 @@ impl TableSubscriber {
 
             let updated = copy.with_update_applied(&update)?;
             *wants_whole = updated.is_none();
-            copy =
-                Arc::new(updated.ok_or_else(|| Status::aborted("its changes do not fit the copy; fetching it whole"))?);
+            let Some(updated) = updated else {
+                return Err(Status::aborted("its changes do not fit the copy; fetching it whole"));
+            };
+            copy = Arc::new(updated);
 
             let mut received = lock(received);
             received.copy = Some(copy.clone());
@@ -183,6 +188,7 @@ fn mark_copy_outdated(received: &SharedCopy, code: Code, reason: &str) -> bool {
     if received.copy.is_none() {
         received.stall_reason = Some(format!("{AWAITING_FIRST_COPY}: {reason}"));
     } else if code == Code::FailedPrecondition {
+        // The parent is reachable, but refuses to send the table, for example because it is too large.
         received.stall_reason = Some(format!("the site keeps its old copy: {reason}"));
     }
     std::mem::take(&mut received.is_current)

@@ -18,13 +18,19 @@ use std::sync::Arc;
 /// them then gets the whole partition, which is smaller than the deletions would have been.
 const DELETED_BYTES_SLACK: usize = 256;
 
+/// The address of the rows that every site gets.
+pub(super) const ALL_SITES: &str = "";
+
+/// The version that a site reports while it has no copy. It precedes all changes.
+const NO_COPY_VERSION: u64 = 0;
+
 /// The rows of a broadcast table at the tier that publishes it.
 #[derive(Clone, Debug)]
 pub struct PublishedTable {
     /// Counts the changes, starting at 1.
     version: u64,
     changed_ms: i64,
-    /// The rows by site. The partition `""` is for all sites.
+    /// The rows by their address: a site's name, or [`ALL_SITES`].
     partitions: BTreeMap<Arc<str>, Partition>,
     /// The partition of each key that has a row.
     site_by_key: BTreeMap<Bytes, Arc<str>>,
@@ -65,7 +71,7 @@ impl PublishedTable {
         self.bytes
     }
 
-    /// Sets the row of a key. `site`: the site that gets the row, or `""` for all.
+    /// Sets the row of a key. `site`: the site that gets the row, or [`ALL_SITES`].
     pub fn upsert(&mut self, site: &str, key: Bytes, row: Bytes, now_ms: i64) {
         if self.partitions.get(site).and_then(|partition| partition.get_row(&key)) == Some(&row) {
             return;
@@ -128,13 +134,14 @@ impl PublishedTable {
 
     /// The partition for all sites, and those of this site and its descendants.
     fn partitions_for_site(&self, site: &str) -> Vec<&Partition> {
+        // Site names are paths, so `plant-a/line-3` sorts among the names that begin with `plant-a`.
         let own_partitions = self
             .partitions
             .range::<str, _>((Included(site), Unbounded))
             .take_while(|(name, _)| name.starts_with(site))
             .filter(|(name, _)| !name.is_empty() && is_within(name, site))
             .map(|(_, partition)| partition);
-        self.partitions.get("").into_iter().chain(own_partitions).collect()
+        self.partitions.get(ALL_SITES).into_iter().chain(own_partitions).collect()
     }
 
     /// The update that brings a site's copy to this version. The error is the reason why the site can have none.
@@ -152,14 +159,17 @@ impl PublishedTable {
         let checksum = partitions.iter().map(|partition| partition.checksum).fold(0, u64::wrapping_add);
         let update = TableUpdate { version: self.version, checksum, changed_ms: self.changed_ms, ..Default::default() };
 
-        // Version 0 means that the site has no copy. A copy with the right checksum needs no rows.
-        if copy.version > 0 && copy.checksum == checksum {
+        // A copy with the right checksum needs no rows.
+        let has_copy = copy.version != NO_COPY_VERSION;
+        if has_copy && copy.checksum == checksum {
             return Ok(update);
         }
 
         // A copy that differs without being older dates from before a restore of the publisher, and an empty partition
         // may have lost its deletions to `compact`. The log cannot repair either copy.
-        let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
+        let predates_restore = copy.version >= self.version;
+        let may_have_lost_deletions = bytes == 0;
+        let is_whole = !has_copy || predates_restore || may_have_lost_deletions;
         let rows = collect_changes(partitions, copy.version, is_whole);
         let changes = stored::encode(&StoredTable { rows, ..StoredTable::default() }).into();
         Ok(TableUpdate { is_whole, changes, ..update })
@@ -192,7 +202,7 @@ impl PublishedTable {
 
 /// The changes after `copy_version`, or all current rows if the copy is replaced as a whole.
 fn collect_changes(partitions: Vec<&Partition>, copy_version: u64, is_whole: bool) -> Vec<StoredTableRow> {
-    let base_version = if is_whole { 0 } else { copy_version };
+    let base_version = if is_whole { NO_COPY_VERSION } else { copy_version };
     let mut rows = Vec::new();
     for partition in partitions {
         for (_, (key, row)) in partition.log.range((Excluded(base_version), Unbounded)) {
@@ -214,7 +224,9 @@ impl Partition {
     }
 
     fn record_change(&mut self, version: u64, key: Bytes, row: Option<Bytes>) {
-        match self.versions.insert(key.clone(), version).and_then(|previous| self.log.remove(&previous)) {
+        // Remove the key's previous change from the log and from the totals.
+        let previous_version = self.versions.insert(key.clone(), version);
+        match previous_version.and_then(|version| self.log.remove(&version)) {
             Some((_, Some(previous))) => {
                 self.checksum = self.checksum.wrapping_sub(row_hash(&key, &previous));
                 self.row_bytes -= row_bytes(&key, &previous);

@@ -48,17 +48,21 @@ impl SiteCursor {
     /// version.
     pub fn first_unread_record(&self, history: &[Start]) -> u64 {
         let current = find_divergence_point(history, &self.read.starts, self.read.next);
-        self.given_up.iter().filter_map(|old| old.find_common_end(history)).fold(current, u64::max)
+        self.old_positions().filter_map(|old| old.find_common_end(history)).fold(current, u64::max)
     }
 
     /// Whether the log that the job starts `history` have written descends from the same disk as the log being read. A
     /// site forgets acknowledged starts, so the common start may be left only in an old read position.
     pub(super) fn is_copy_of_same_log(&self, history: &[Start]) -> bool {
-        shares_job_start(history, &self.read.starts)
-            || self
-                .given_up
-                .iter()
-                .any(|old| shares_job_start(history, &old.starts) && shares_job_start(&old.starts, &self.read.starts))
+        if shares_job_start(history, &self.read.starts) {
+            return true;
+        }
+        self.old_positions()
+            .any(|old| shares_job_start(history, &old.starts) && shares_job_start(&old.starts, &self.read.starts))
+    }
+
+    fn old_positions(&self) -> std::slice::Iter<'_, LogReadPosition> {
+        self.given_up.iter()
     }
 
     /// Switches the read position to the version of the child site's log that the job starts `history` have written.
@@ -66,32 +70,52 @@ impl SiteCursor {
     pub(super) fn switch_to_history(&mut self, history: Vec<Start>, end: u64) {
         let next = self.first_unread_record(&history).min(end);
 
-        // A copy of the site's disk that continues where it was last read repeats nothing.
-        let resumes_old_position = self.given_up.iter().any(|old| resumes_at_position(&history, end, old));
+        self.record_divergence(&history, end);
+        self.recover_forgotten_starts(&history);
+        self.prune_old_positions(&history, end);
 
-        // Remember the position in the previous version of the log, even if the new version continues at the same
-        // record: two copies of a site's disk can take turns connecting.
-        let is_rewritten = find_divergence_point(&history, &self.read.starts, self.read.next).min(end) < self.read.next;
-        let is_copy = self.is_copy_of_same_log(&history);
-        if is_rewritten || (is_copy && !continues_history(&history, &self.read.starts)) {
-            self.given_up.push(self.read.clone());
-        }
-        if is_rewritten && !resumes_old_position {
+        merge_histories(&mut self.read.starts, history);
+        self.read.next = next;
+    }
+
+    /// If the new version of the log departs from the one being read, keeps the current position as an old one, and
+    /// records whether rows may be repeated.
+    fn record_divergence(&mut self, history: &[Start], end: u64) {
+        let common_end = find_divergence_point(history, &self.read.starts, self.read.next).min(end);
+        let are_read_records_rewritten = common_end < self.read.next;
+        let is_copy = self.is_copy_of_same_log(history);
+
+        // A copy of the site's disk that continues where it was last read repeats nothing.
+        let resumes_old_position = self.old_positions().any(|old| resumes_at_position(history, end, old));
+        if are_read_records_rewritten && !resumes_old_position {
             self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
         }
 
-        // A returning copy gets back the starts that it has forgotten, by which the other copies are recognised.
-        if !shares_job_start(&history, &self.read.starts)
-            && let Some(old) = self.given_up.iter().rfind(|old| shares_job_start(&history, &old.starts))
-        {
+        // Two copies of a site's disk can take turns connecting, so the position is needed even without a rewrite.
+        let is_other_copy = is_copy && !continues_history(history, &self.read.starts);
+        if are_read_records_rewritten || is_other_copy {
+            self.given_up.push(self.read.clone());
+        }
+    }
+
+    /// A site forgets its acknowledged job starts, but they are what links the copies of its disk. So when a copy
+    /// returns, its full history is taken from the position at which it was last read.
+    fn recover_forgotten_starts(&mut self, history: &[Start]) {
+        if shares_job_start(history, &self.read.starts) {
+            return;
+        }
+        if let Some(old) = self.given_up.iter().rfind(|old| shares_job_start(history, &old.starts)) {
             self.read.starts = old.starts.clone();
         }
+    }
 
-        // An old position at which this log resumes becomes the current one again.
-        self.given_up.retain(|old| !resumes_at_position(&history, end, old));
-        self.given_up.drain(..self.given_up.len().saturating_sub(OLD_POSITIONS_MAX));
-        merge_histories(&mut self.read.starts, history);
-        self.read.next = next;
+    /// Removes the old position that becomes the current one again, and the oldest ones beyond the limit.
+    fn prune_old_positions(&mut self, history: &[Start], end: u64) {
+        let old_positions = &mut self.given_up;
+        old_positions.retain(|old| !resumes_at_position(history, end, old));
+
+        let excess = old_positions.len().saturating_sub(OLD_POSITIONS_MAX);
+        old_positions.drain(..excess);
     }
 }
 

@@ -1,5 +1,9 @@
 //! Answers the Hello with which a child site opens a connection: fences an outdated copy of its log, assigns a new
 //! generation (a fencing token), or names the record to continue from.
+//!
+//! The site stores its outgoing rows in a log of numbered records. The Hello has the log's generation, the records
+//! `first..end` that it can send, and its `starts`: the job starts that wrote it, which reveal a restored or copied disk.
+//! A renewal is the answer that assigns a generation. The site stores it, and then sends another Hello.
 
 use super::{Action, BridgeReceiver, Session, Site, SiteCursor};
 use crate::bridge::history::{LogReadPosition, continues_history};
@@ -9,6 +13,9 @@ use ef_proto::wire::generated::bridge::{Hello, Span, Start};
 
 /// The generation of a log to which none has been assigned yet.
 const NO_GENERATION: u64 = 0;
+
+/// The first rewritten record of a log that keeps its generation, and so rewrites none.
+const NO_REWRITE: u64 = u64::MAX;
 
 impl BridgeReceiver {
     pub(super) fn handle_hello(&mut self, session: u64, mut hello: Hello) -> Vec<Action> {
@@ -42,7 +49,7 @@ impl BridgeReceiver {
 
         let has_missed_renewal = hello.generation < site.cursor.generation;
         site.cursor.generation = site.cursor.generation.max(hello.generation);
-        site.cursor.switch_to_history(std::mem::take(&mut hello.starts), u64::MAX);
+        site.cursor.switch_to_history(std::mem::take(&mut hello.starts), NO_REWRITE);
         if has_missed_renewal {
             site.open_session_for_renewal(session, hello.end, &mut actions);
         } else {
@@ -116,7 +123,8 @@ impl Site {
         let cursor = &mut self.cursor;
         let has_deleted_unread_records = hello.first > cursor.read.next;
         if has_deleted_unread_records {
-            let rows = count_rows_in_gap(cursor.read.next, hello.first, &hello.silent);
+            let rowless_spans = &hello.silent;
+            let rows = count_rows_in_gap(cursor.read.next, hello.first, rowless_spans);
             actions.push(Action::ReportLostRows { site: hello.site, from: cursor.read.next, to: hello.first, rows });
             if on_gap == BridgeGapPolicy::Continue {
                 cursor.read.next = hello.first;
@@ -132,7 +140,7 @@ impl Site {
     }
 }
 
-/// The number of log records in `from..to` that were rows.
+/// The number of log records in `from..to` that were rows. The others held only a watermark or the end of the input.
 fn count_rows_in_gap(from: u64, to: u64, rowless_spans: &[Span]) -> u64 {
     let rowless_records = rowless_spans.iter().map(|span| span.to.min(to).saturating_sub(span.from.max(from))).sum();
     (to - from).saturating_sub(rowless_records)

@@ -3,6 +3,7 @@
 //!
 //! The log holds the rows that wait for the parent site. A record is committed once a checkpoint covers it, and
 //! released once the parent has acknowledged it. The reserve is the part of the disk that is kept free for checkpoints.
+//! Three limits can be exhausted: the `Log`'s own size, the `Share` of the disk for unsent rows, and the whole `Disk`.
 
 use super::BridgeSink;
 use crate::bridge::CHUNK_BYTES_MAX;
@@ -107,15 +108,17 @@ impl BridgeSink {
         self.disk_budget.available_bytes(DiskUse::Uplink, self.log_bytes)
     }
 
+    /// The larger allowance that the disk budget gives to the logs of sources.
+    fn measure_free_bytes_with_reserve(&self) -> u64 {
+        self.disk_budget.available_bytes(DiskUse::Input, 0)
+    }
+
     /// Measures the free space, and updates what depends on it.
     pub(super) fn refresh_free_space(&mut self) -> Result<()> {
         self.free_bytes = self.measure_free_bytes();
 
         // Delete old rows to free space even while no new row arrives, because other users of the disk need the space.
-        while self.free_bytes == 0
-            && self.choose_shortage_remedy(ExhaustedSpace::Share, 0, self.progress.released_end())
-                == ShortageRemedy::DropOldest
-        {
+        while self.free_bytes == 0 && self.may_drop_oldest_log_file() {
             self.drop_oldest_log_file()?;
             self.free_bytes = self.measure_free_bytes();
         }
@@ -123,12 +126,22 @@ impl BridgeSink {
         // Only committed rows can be sent or dropped, so request a checkpoint long before others fill the log.
         self.bytes_since_barrier_max = self.disk_budget.max_bytes_between_checkpoints().min(self.limit_bytes / 4);
 
+        self.report_time_until_log_is_full();
+        Ok(())
+    }
+
+    fn may_drop_oldest_log_file(&self) -> bool {
+        let next_write_bytes = 0;
+        let remedy = self.choose_shortage_remedy(ExhaustedSpace::Share, next_write_bytes, self.progress.released_end());
+        remedy == ShortageRemedy::DropOldest
+    }
+
+    fn report_time_until_log_is_full(&mut self) {
         let (_, bytes_per_hour) = self.write_rate.rows_and_bytes_per_hour(self.now_ms);
         let remaining_bytes = u128::from(self.limit_bytes.saturating_sub(self.log_bytes));
         if let Some(until_full_ms) = (remaining_bytes * 3_600_000).checked_div(bytes_per_hour.into()) {
             self.disk_budget.record_time_until_full(until_full_ms as u64);
         }
-        Ok(())
     }
 
     /// Decides what to do about a lack of disk space. `bytes`: size of the next write. `released`: the position up to
@@ -144,7 +157,7 @@ impl BridgeSink {
             may_drop_rows: self.dropped.is_some(),
             has_droppable_file: self.journal.oldest_file_end(committed).is_some(),
             is_sending: released < committed,
-            may_use_reserve: self.is_at_barrier && self.disk_budget.available_bytes(DiskUse::Input, 0) >= bytes,
+            may_use_reserve: self.is_at_barrier && self.measure_free_bytes_with_reserve() >= bytes,
         };
         shortage.choose_remedy(exhausted)
     }

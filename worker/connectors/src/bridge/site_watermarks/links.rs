@@ -6,12 +6,12 @@ use super::{SiteLinkStatus, SiteWatermarks, TOLERATED_LAG_MS};
 use crate::PollResult;
 
 impl SiteWatermarks {
-    /// Called periodically: stops waiting for sites that were offline for too long. `others_connected`: a site of any
+    /// Called periodically: stops waiting for sites that were offline for too long. `is_any_site_connected`: a site of any
     /// input is connected.
     pub fn check_site_links(
         &mut self,
         now_ms: i64,
-        others_connected: bool,
+        is_any_site_connected: bool,
         link_status: impl Fn(&str) -> SiteLinkStatus,
     ) {
         if !self.offline_sites.is_check_due(now_ms) {
@@ -27,7 +27,7 @@ impl SiteWatermarks {
         self.offline_sites.update_offline_times(
             now_ms,
             links.iter().map(|(site, link)| (site, link.is_connected)),
-            others_connected,
+            is_any_site_connected,
         );
         for (site, link) in &links {
             self.apply_link_status(site, *link, now_ms);

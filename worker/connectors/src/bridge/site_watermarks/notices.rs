@@ -3,12 +3,15 @@
 //! All kinds of notice are a [`SiteAbsence`]. Its `let_go` means that event time no longer waits for the site. Its
 //! `since_ms` is an event time for a slow clock or a late join, and otherwise a processing time.
 
+use super::SiteWatermarks;
 use super::partition::{SitePartition, is_recent};
-use super::{LONG_MS, SiteWatermarks};
 use ef_proto::rpc::{LaggingSite, SiteAbsence};
 
 /// Maximum number of offline or lagging sites that are reported to the user.
 const REPORTED_MAX: usize = 100;
+
+/// An offline site that has held back event time for this long is reported to the user.
+const REPORT_OFFLINE_AFTER_MS: u64 = 600_000;
 
 impl SiteWatermarks {
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
@@ -36,7 +39,7 @@ impl SiteWatermarks {
         let late_join = partition.late_join.filter(|join| is_recent(join.detected_ms, now_ms));
         let since_ms = match (late_join, self.offline_sites.offline_time(site)) {
             (Some(join), _) => join.event_time_ms,
-            (None, Some(offline)) if is_behind || offline.waited_ms >= LONG_MS as u64 => offline.since_ms,
+            (None, Some(offline)) if is_behind || offline.waited_ms >= REPORT_OFFLINE_AFTER_MS => offline.since_ms,
             (None, _) => return None,
         };
         Some(SiteAbsence {
@@ -53,7 +56,10 @@ impl SiteWatermarks {
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
         let (site, slowest) =
             self.partitions.iter().filter(|(_, partition)| partition.is_awaited() && !partition.is_idle()).min_by_key(
-                |(site, partition)| (partition.state.watermark, self.offline_sites.offline_time(site).is_none()),
+                |(site, partition)| {
+                    let is_connected = self.offline_sites.offline_time(site).is_none();
+                    (partition.state.watermark, is_connected)
+                },
             )?;
 
         let highest_watermark = self.partitions.values().filter_map(|partition| partition.state.watermark).max();

@@ -5,11 +5,17 @@
 //! near the other sites again. The rows that it sends while it catches up are counted as late, and reported to the
 //! user.
 
-use super::{LONG_MS, TOLERATED_LAG_MS};
+use super::TOLERATED_LAG_MS;
 use crate::bridge::absence::{OfflineSites, OfflineTime};
 use crate::bridge::rows::SiteEventTime;
 use crate::bridge::slow_clock::EventTimePace;
 use serde::{Deserialize, Serialize};
+
+/// A site whose lag has not shrunk within this time is not catching up.
+const LAG_SAMPLE_INTERVAL_MS: i64 = 600_000;
+
+/// How long a notice about a late join or late rows is shown to the user.
+const NOTICE_LIFETIME_MS: i64 = 600_000;
 
 /// The checkpointed event-time state of one site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +66,8 @@ pub(super) struct SitePartition {
     pub(super) reported: SiteEventTime,
     /// Number of rows read from the site since its last watermark.
     pub(super) rows_since_watermark: u64,
-    /// The job's event time has advanced past this site's watermark, and the site has not caught up since.
+    /// The job's event time has advanced past this site's watermark, and the site has not caught up since. This only
+    /// makes its rows count as late; `state.behind` decides whether event time waits for it.
     pub(super) is_catching_up: bool,
     /// The event time that a lagging site has to reach to count as caught up.
     pub(super) catch_up_target_ms: Option<i64>,
@@ -148,7 +155,7 @@ impl SitePartition {
         // Compare the lag with an earlier sample, to see whether it shrinks.
         let current = LagSample { measured_ms: now_ms, lag_ms };
         let earlier = *self.lag_sample.get_or_insert(current);
-        let is_sample_due = now_ms.saturating_sub(earlier.measured_ms) >= LONG_MS;
+        let is_sample_due = now_ms.saturating_sub(earlier.measured_ms) >= LAG_SAMPLE_INTERVAL_MS;
         if is_sample_due {
             self.lag_sample = Some(current);
         }
@@ -166,7 +173,8 @@ impl SitePartition {
         let has_caught_up = !self.state.behind && self.state.watermark >= self.catch_up_target_ms;
 
         // Do not report a new site's first rows as late if they bring the site up to the job's current event time.
-        if !has_caught_up || !self.is_new {
+        let has_joined_on_time = self.is_new && has_caught_up;
+        if !has_joined_on_time {
             self.unreported_late_rows += rows;
         }
         self.is_new = false;
@@ -203,5 +211,5 @@ impl SitePartition {
 
 /// Whether an event is recent enough to be reported to the user.
 pub(super) fn is_recent(at_ms: i64, now_ms: i64) -> bool {
-    now_ms.saturating_sub(at_ms) < LONG_MS
+    now_ms.saturating_sub(at_ms) < NOTICE_LIFETIME_MS
 }
