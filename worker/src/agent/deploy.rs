@@ -79,12 +79,12 @@ pub(super) struct StartedTask {
 /// An error, with the id of the operator that caused it.
 pub(super) type OperatorFailure = (OperatorId, Error);
 
-/// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs. `root` holds the job's
-/// checkpoints, and `local_copies` are this worker's copies of their files.
+/// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs. `local_copies` are this
+/// worker's copies of the files in `checkpoint_store`.
 pub(super) async fn restore_and_start_tasks(
     context: DeploymentContext,
     mut request: DeployRequest,
-    root: StoreRoot,
+    checkpoint_store: StoreRoot,
     local_copies: Option<JobStateCopies>,
 ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
     let plan = Plan::decode(&request.plan).map_err(failure_without_operator)?;
@@ -123,24 +123,27 @@ pub(super) async fn restore_and_start_tasks(
     });
 
     let transfer = assign_states_to_operators(request.restore.as_mut(), &plan);
-    let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
-    let copies = local_copies.clone().zip(request.restore.as_ref().map(|manifest| manifest.epoch));
+    let mut downloaded_states: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
+    let restored_epoch = request.restore.as_ref().map(|manifest| manifest.epoch);
+    let copies = local_copies.clone().zip(restored_epoch);
     for (subtask, state) in list_states_to_download(&request, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, state.index);
-        let downloaded = download_boxed(root.clone(), state, resources.scratch.path().join(name), copies.clone())
-            .await
-            .map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?;
-        restored.entry(subtask).or_default().push(downloaded);
+        let downloaded =
+            download_boxed(checkpoint_store.clone(), state, resources.scratch.path().join(name), copies.clone())
+                .await
+                .map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?;
+        downloaded_states.entry(subtask).or_default().push(downloaded);
     }
 
-    // The prefetched files have been restored, and need no more protection.
+    // Files that were downloaded ahead of this deployment have now been restored, so they may be deleted again.
     if let Some(copies) = &local_copies {
-        copies.protect_from_deletion(&[]);
+        let still_needed_files = &[];
+        copies.protect_from_deletion(still_needed_files);
     }
 
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let building = tokio::task::spawn_blocking(move || {
-        TaskBuilder::new(&context, &request, &plan, wiring, resources, restored, transfer)?.start_threads()
+        TaskBuilder::new(&context, &request, &plan, wiring, resources, downloaded_states, transfer)?.start_threads()
     });
     let (started, metrics) = building.await.map_err(failure_from_join_error)??;
     Ok((started, metrics, models))
@@ -191,6 +194,7 @@ struct BuiltTask {
     subtasks: Vec<SubtaskId>,
 }
 
+/// A task reads either from a connector, or from other tasks through an input gate.
 enum Task {
     Source(Box<SourceTask>),
     Gated(Box<InputGateTask>),
@@ -209,8 +213,8 @@ impl<'a> TaskBuilder<'a> {
         let backend = config::backend(&plan.config).map_err(failure_without_operator)?;
         let memory_bytes = compute_memory_share(context.config.memory_bytes, request.slots, context.config.slots);
         let stores = StateStoreFactory::open(backend, resources.scratch.path(), memory_bytes, context.id.incarnation);
-        let memory_share = stores.operator_memory_bytes(memory_bytes) as usize
-            / count_local_stateful_subtasks(plan, |subtask| wiring.is_on_this_worker(subtask)).max(1);
+        let stateful_subtasks = count_local_stateful_subtasks(plan, |subtask| wiring.is_on_this_worker(subtask));
+        let memory_share = stores.operator_memory_bytes(memory_bytes) as usize / stateful_subtasks.max(1);
 
         let options =
             JobConfig::parse(&plan.config).map_err(|e| failure_without_operator(Error::invalid(e.to_string())))?;

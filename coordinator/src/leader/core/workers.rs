@@ -45,8 +45,8 @@ pub struct RegisteredWorker {
 
 /// The progress of moving the tasks off a worker that is shutting down.
 struct WorkerShutdown {
-    /// When the moves must begin, prefetched or not: halfway to the worker's deadline, which leaves time for the
-    /// checkpoint.
+    /// When the moves must begin, even if the new workers are still downloading the state. It is halfway to the
+    /// worker's deadline, which leaves time for the checkpoint.
     move_deadline_ms: u64,
     /// The deployments whose move has been proposed.
     moved: BTreeSet<DeploymentId>,
@@ -232,20 +232,23 @@ impl WorkerRegistry {
     ) {
         let Some(worker) = self.workers.get(id) else { return };
 
+        let injects_missing_cancel_bug = config.skip_fence;
+        let is_single_job_process = config.alone;
+
         for HeldDeployment { deployment, .. } in &worker.hello.deployments {
             let job = meta.jobs.get(&deployment.job);
             let region = job.filter(|job| !job.state.has_ended()).and_then(|job| job.regions.get(&deployment.region));
             if let Some(region) = region {
                 let is_current = region.incarnation == deployment.incarnation && region.slots.contains_key(id);
-                if is_current || config.skip_fence {
+                if is_current || injects_missing_cancel_bug {
                     continue;
                 }
             }
 
             // A job that was cancelled without a savepoint never resumes. Unlike `Cancel`, `End` lets its connectors
-            // delete their data on external servers.
+            // delete their data on external servers. A single-job process keeps that data for its next start.
             let is_abandoned = job.is_some_and(|job| job.abandoned && deployment.incarnation <= job.incarnation);
-            let command = if is_abandoned && !config.alone { AgentCommand::End } else { AgentCommand::Cancel };
+            let command = if is_abandoned && !is_single_job_process { AgentCommand::End } else { AgentCommand::Cancel };
             self.send_command(id, deployment.clone(), command, outbox);
         }
     }
@@ -275,7 +278,10 @@ impl WorkerRegistry {
     /// decided earlier may still arrive there.
     pub fn move_tasks_off_stopping_workers(&mut self, meta: &ClusterMetadata, outbox: &mut Outbox, now: u64) {
         for (worker, registered) in &mut self.workers {
-            let (Some(shutdown), Some(_)) = (&mut registered.shutdown, registered.session) else { continue };
+            if registered.session.is_none() {
+                continue;
+            }
+            let Some(shutdown) = &mut registered.shutdown else { continue };
 
             let mut deployments = list_deployments_on_worker(worker, meta);
             // Propose each move only once: `insert` returns false for a deployment that is already being moved.

@@ -17,11 +17,11 @@ impl LeaderLoop {
         let Some(author) = &entry.author else { return };
         let line = self.core.append_to_audit_log(index, author, &entry.command);
 
-        // The process that served the request also logs it, with the request id but without a `/replace` suffix.
+        // The process that served the request also mentions the change in its ordinary log.
         let request_id = &author.call;
         if CLUSTER && self.is_proposed_by_this_process(entry) && !request_id.is_empty() {
             let (action, target) = audit::parse_action_and_target(&line);
-            let request = request_id.split('/').next();
+            let request = strip_request_id_suffix(request_id);
             tracing::info!(
                 request,
                 who = author.name,
@@ -55,6 +55,11 @@ pub(super) fn identify_audit_author(caller: &ApiCaller, at_ms: u64, command: &Me
     Some(audit_author_for_command(&author, command))
 }
 
+/// Undoes the `/replace` that [`audit_author_for_command`] may have appended.
+fn strip_request_id_suffix(request_id: &str) -> Option<&str> {
+    request_id.split('/').next()
+}
+
 /// Returns the author to record in the audit log. Replacing a job's SQL and rescaling it share one command, so a
 /// replacement is marked by appending `/replace` to the author's request id. Older versions copy that id unchanged, so
 /// they regenerate the same audit lines.
@@ -66,7 +71,8 @@ fn audit_author_for_command(author: &AuditAuthor, command: &MetaCommand) -> Audi
     author
 }
 
-/// A site or worker connecting or disconnecting is not a change by a user, so it is not audited.
+/// Only changes by users are audited. The exceptions below are the cluster's own bookkeeping: a site or worker connects
+/// or disconnects, the coordinators make a routine change to their group, or an upgrade of sites takes its next step.
 fn is_audited(command: &MetaCommand) -> bool {
     match command {
         MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_) => false,

@@ -1,7 +1,8 @@
 //! Executes the effects that the leader's state machine returns. Those that need the store or the planner run in
 //! background tasks, whose results return to the loop as events.
 //!
-//! A manifest lists the files of one checkpoint, and an epoch is a checkpoint's id.
+//! A manifest lists the files of one checkpoint, and an epoch is a checkpoint's id. For a job split between this
+//! cluster and edge sites, a `cut` selects the part that runs here. The build constant `CLUSTER` is false for devices.
 
 use super::{EffectCause, LeaderLoop};
 use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId};
@@ -26,7 +27,9 @@ impl LeaderLoop {
             LeaderEffect::Load { job, epoch } => self.spawn_manifest_read(job, epoch),
             // Abandoned manifests matter only when a cluster is restored from the store, which a device never is.
             LeaderEffect::Abandon { .. } if !CLUSTER => {}
-            LeaderEffect::Abandon { job, recorded, upto } => self.spawn_manifest_abandonment(job, recorded, upto),
+            LeaderEffect::Abandon { job, recorded: last_completed, upto: last_abandoned } => {
+                self.spawn_manifest_abandonment(job, last_completed, last_abandoned)
+            }
             LeaderEffect::Sweep { job, kept: retained_epochs, last_completed } => {
                 self.spawn_garbage_collection(job, retained_epochs, last_completed)
             }
@@ -101,13 +104,14 @@ impl LeaderLoop {
         });
     }
 
-    fn spawn_manifest_abandonment(&self, job: JobId, recorded: Epoch, upto: Epoch) {
+    fn spawn_manifest_abandonment(&self, job: JobId, last_completed: Epoch, last_abandoned: Epoch) {
         let stores = self.stores.clone();
         let location = self.checkpoint_location(&job);
 
         self.spawn_event_task(async move {
-            let result = async { stores.abandon_manifests(&job, location?, recorded, upto).await }.await;
-            LeaderEvent::Abandoned { job, upto, result }
+            let result =
+                async { stores.abandon_manifests(&job, location?, last_completed, last_abandoned).await }.await;
+            LeaderEvent::Abandoned { job, upto: last_abandoned, result }
         });
     }
 

@@ -141,7 +141,8 @@ impl LeaderLoop {
             return;
         }
 
-        // The task takes over the caller's channel, and forwards the leader's response if planning succeeds.
+        // Either the task (if planning fails) or the loop (otherwise) responds, but the caller's channel has
+        // only one sender. So the task takes that sender, and the loop replies to the task, which forwards that.
         let Some(call) = self.pending_calls.get_mut(&id) else { return };
         let (reply_to_task, leader_response) = oneshot::channel();
         let reply_to_caller = std::mem::replace(&mut call.reply, reply_to_task);

@@ -420,8 +420,7 @@ typed_calls! {
         sends LeaderRequest::SourceOf { stream },
         expects LeaderResponse::Source(response) => response;
     /// Submits the parent's job at this site.
-///
-/// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.
+    /// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.
     fn submit_for_parent(request: SubmitRequest) -> SubmitResponse,
         sends LeaderRequest::Submit(request),
         expects LeaderResponse::Submit(response) => response;

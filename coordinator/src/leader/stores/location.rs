@@ -45,7 +45,12 @@ impl CheckpointLocation {
     /// started with. It should if only `configured` has the job's directory, or if `configured` has its latest
     /// checkpoint: a coordinator started on a copy of a data directory then leaves the original untouched.
     pub fn should_move_to(&self, configured: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
-        configured.has_checkpoint(job, newest) || !self.may_hold_job(job) && configured.may_hold_job(job)
+        if configured.has_checkpoint(job, newest) {
+            return true;
+        }
+
+        let is_missing_here = !self.may_hold_job(job);
+        is_missing_here && configured.may_hold_job(job)
     }
 
     /// Fails if the job's checkpoint directory is missing. Opening it would create it.

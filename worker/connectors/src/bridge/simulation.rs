@@ -307,34 +307,7 @@ impl World {
                     sender::Action::PersistIdentity { generation, starts } => {
                         (site.generation, site.starts) = (generation, starts)
                     }
-                    sender::Action::Send(next) => {
-                        if next < site.first {
-                            return Err(format!("log record {next} is asked for, and deleted below {}", site.first));
-                        }
-
-                        let end = *site.chunk_ends.iter().find(|end| **end > next).expect("a chunk with this record");
-                        let first =
-                            *site.chunk_ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
-                        let rows = &site.rows[first as usize..end as usize];
-
-                        // A record number must always denote the same row, unless a later job start has rewritten it.
-                        for (record, row) in (first..).zip(rows) {
-                            let Some(start) = site.find_job_start_of_record(record) else { continue };
-                            let before = self.sent.insert((start, record), *row);
-                            if before.is_some_and(|before| before != *row) {
-                                return Err(format!(
-                                    "record {record} has changed: it held row {before:?} and now holds row {row}"
-                                ));
-                            }
-                        }
-
-                        let bytes: Bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
-                        events.push_back(sender::Event::Sent { end, bytes: bytes.len() as u64 });
-                        if let Some(link) = &mut site.link {
-                            let chunk = ReceivedChunk { first, end, bytes };
-                            link.up.push_back(receiver::Event::Chunk { session: link.session, chunk });
-                        }
-                    }
+                    sender::Action::Send(next) => events.push_back(self.send_chunk_with_record(disk, next)?),
                     sender::Action::Release(next) => {
                         site.first = site.first.max(next);
                         self.release_count += 1;
@@ -347,23 +320,53 @@ impl World {
         Ok(())
     }
 
+    /// Returns the event that confirms the send.
+    fn send_chunk_with_record(&mut self, disk: usize, next: u64) -> Result<sender::Event, String> {
+        let site = &mut self.sites[disk];
+        if next < site.first {
+            return Err(format!("log record {next} is asked for, and deleted below {}", site.first));
+        }
+
+        let end = *site.chunk_ends.iter().find(|end| **end > next).expect("a chunk with this record");
+        let first = *site.chunk_ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
+        let rows = &site.rows[first as usize..end as usize];
+
+        // A record number must always denote the same row, unless a later job start has rewritten it.
+        for (record, row) in (first..).zip(rows) {
+            let Some(start) = site.find_job_start_of_record(record) else { continue };
+            let before = self.sent.insert((start, record), *row);
+            if before.is_some_and(|before| before != *row) {
+                return Err(format!("record {record} has changed: it held row {before:?} and now holds row {row}"));
+            }
+        }
+
+        let bytes: Bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
+        let sent = sender::Event::Sent { end, bytes: bytes.len() as u64 };
+        if let Some(link) = &mut site.link {
+            let chunk = ReceivedChunk { first, end, bytes };
+            link.up.push_back(receiver::Event::Chunk { session: link.session, chunk });
+        }
+        Ok(sent)
+    }
+
     // The following methods simulate the network.
 
     /// Delivers one message in either direction.
     fn deliver_next_message(&mut self, disk: usize) -> CheckResult {
         let is_lost = self.injects_fault_one_in(60);
         let is_repeated = self.injects_fault_one_in(60);
+        let deliveries = if is_lost { 0 } else { 1 + u32::from(is_repeated) };
         let is_towards_parent = self.rng.random_bool(0.5);
         let Some(link) = &mut self.sites[disk].link else { return Ok(()) };
 
         if is_towards_parent {
             let Some(event) = link.up.pop_front() else { return Ok(()) };
-            for _ in 0..if is_lost { 0 } else { 1 + u32::from(is_repeated) } {
+            for _ in 0..deliveries {
                 self.deliver_to_parent(disk, event.clone())?;
             }
         } else {
             let Some(answer) = link.down.pop_front() else { return Ok(()) };
-            for _ in 0..if is_lost { 0 } else { 1 + u32::from(is_repeated) } {
+            for _ in 0..deliveries {
                 self.notify_sender(disk, sender::Event::Answered(answer.clone()))?;
             }
         }
@@ -387,7 +390,7 @@ impl World {
             }
         }
 
-        let received = match &event {
+        let premature_ack = match &event {
             receiver::Event::Chunk { chunk, .. } if self.bug == Bug::AcknowledgesReceipt => Some(chunk.end),
             _ => None,
         };
@@ -397,7 +400,7 @@ impl World {
         }
 
         self.execute_receiver_actions(actions)?;
-        if let (Some(next), Some(start)) = (received, self.sites[disk].starts.last().copied()) {
+        if let (Some(next), Some(start)) = (premature_ack, self.sites[disk].starts.last().copied()) {
             self.notify_sender(disk, sender::Event::Answered(Answer::Acked(Acked { start: start.id, next })))?;
         }
         Ok(())
@@ -429,35 +432,12 @@ impl World {
     // The following methods simulate the parent site.
 
     fn read_next_chunk(&mut self) -> CheckResult {
-        let Some((chunk, first_unread, action)) = self.receiver.take_chunk(SITE_NAME) else { return Ok(()) };
+        let Some((chunk, first_unread, flow_control)) = self.receiver.take_chunk(SITE_NAME) else { return Ok(()) };
         if self.injects_fault_one_in(30) {
-            let lost_before = self.state.lost.clone();
-            let lost_count_before = self.lost;
-            // Simulate rows that the receiving table rejects. Their site may reconnect before the receiver learns of
-            // the rejection.
-            self.execute_receiver_actions(vec![action])?;
-
-            if self.injects_fault_one_in(2) {
-                let newest = self.sites.len() - 1;
-                self.sites[newest].link = None;
-                self.connect(newest)?;
-                while self.sites[newest].link.as_ref().is_some_and(|link| !link.up.is_empty()) {
-                    self.deliver_next_message(newest)?;
-                }
-            }
-
-            let session = match self.bug {
-                Bug::ForgetsRefused => self.sites.last().and_then(|site| site.link.as_ref()).map(|link| link.session),
-                _ => self.receiver.roll_back_last_chunk(SITE_NAME),
-            };
-
-            // The rollback also undoes the losses that a handshake has reported meanwhile.
-            (self.state.lost, self.lost) = (lost_before, lost_count_before);
-            return self.execute_receiver_actions(
-                session.map(|session| Action::Close { session, why: "refused" }).into_iter().collect(),
-            );
+            return self.reject_taken_chunk(flow_control);
         }
 
+        // With this planted bug, the rows were already applied on arrival.
         let skipped =
             if self.bug == Bug::DedupsByTime { usize::MAX } else { first_unread.saturating_sub(chunk.first) as usize };
         for row in decode_rows(&chunk).skip(skipped) {
@@ -470,8 +450,37 @@ impl World {
             }
         }
 
-        self.execute_receiver_actions(vec![action])?;
+        self.execute_receiver_actions(vec![flow_control])?;
         self.check_rows_match_cursor()
+    }
+
+    /// Simulates rows that the receiving table rejects.
+    fn reject_taken_chunk(&mut self, flow_control: Action) -> CheckResult {
+        let lost_before = self.state.lost.clone();
+        let lost_count_before = self.lost;
+        self.execute_receiver_actions(vec![flow_control])?;
+
+        // The site may reconnect before the receiver learns of the rejection.
+        if self.injects_fault_one_in(2) {
+            let newest = self.sites.len() - 1;
+            self.sites[newest].link = None;
+            self.connect(newest)?;
+            while self.sites[newest].link.as_ref().is_some_and(|link| !link.up.is_empty()) {
+                self.deliver_next_message(newest)?;
+            }
+        }
+
+        let session = match self.bug {
+            Bug::ForgetsRefused => self.sites.last().and_then(|site| site.link.as_ref()).map(|link| link.session),
+            _ => self.receiver.roll_back_last_chunk(SITE_NAME),
+        };
+
+        // The rollback also undoes the losses that a handshake has reported meanwhile.
+        self.state.lost = lost_before;
+        self.lost = lost_count_before;
+
+        let Some(session) = session else { return Ok(()) };
+        self.execute_receiver_actions(vec![Action::Close { session, why: "refused" }])
     }
 
     fn cursors(&self) -> BTreeMap<String, SiteCursor> {

@@ -74,7 +74,7 @@ pub struct BridgeSource {
     stream: String,
     decoder: ChunkDecoder,
     site_watermarks: SiteWatermarks,
-    /// Drops repeated rows by their event time, with one of `replay_filters` per site. None: the rows have no event time.
+    /// Drops repeated rows by their event time, with one of `replay_filters` per site. None: they have no event time.
     repeat_dropper: Option<RepeatedRowDropper>,
     replay_filters: BTreeMap<String, ReplayFilter>,
     /// For rows without event time: how far each site's source partitions have arrived, and how many rows were

@@ -90,6 +90,15 @@ impl ArrivedPartition {
         let partition_length = run.end.saturating_add(run.unread);
         self.repeats && run.start < self.end && self.end <= partition_length
     }
+
+    /// For a run that is repeated in part: if 50 rows had arrived and it begins with row 45, its first 5 are repeats.
+    fn count_overlapping_rows(&self, run: &SourceRun) -> u64 {
+        match self.rows.checked_sub(run.first_row) {
+            Some(overlap) if overlap <= run.rows => overlap,
+            // The site's row numbers do not match those that have arrived, so all rows are kept.
+            _ => 0,
+        }
+    }
 }
 
 /// How far the partitions of one site have arrived, least recently read first. Part of the source's checkpoints.
@@ -116,9 +125,7 @@ impl ArrivedPositions {
                     return run.rows;
                 }
 
-                // The run is repeated in part: if 50 rows had arrived and it begins with row 45, its first 5 are
-                // repeats. If the numbers do not fit, all rows are kept.
-                repeated_rows = arrived.rows.checked_sub(run.first_row).filter(|rows| *rows <= run.rows).unwrap_or(0);
+                repeated_rows = arrived.count_overlapping_rows(run);
             }
             partitions.remove(index);
         }

@@ -121,17 +121,17 @@ impl BridgeUplink {
             };
             let is_refused = matches!(disconnect, DisconnectReason::Refused(_));
             if has_resumed && !is_refused {
-                // The connection has worked again, so earlier errors are news if they return.
+                // The connection has worked again, so log earlier errors once more if they recur.
                 logged_errors.clear();
             }
             self.report_disconnect(&url, reason, is_refused, &mut logged_errors);
 
+            let has_tried_all_urls = (attempt + 1) % urls.len() == 0;
             if is_refused {
                 pause = PAUSE_MAX;
             } else if has_resumed {
                 pause = PAUSE_MIN;
-            } else if (attempt + 1) % urls.len() == 0 {
-                // Double the pause between connection attempts after each round over all URLs of the parent site.
+            } else if has_tried_all_urls {
                 pause = (pause * 2).min(PAUSE_MAX);
             }
             tokio::time::sleep(pause).await;

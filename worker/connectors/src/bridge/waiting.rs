@@ -12,10 +12,10 @@ const SAMPLES_MAX: usize = 1024;
 struct BacklogSample {
     at_ms: u64,
     /// The number of the first log record that this sample covers.
-    first: u64,
-    /// Rows written to the log before this sample's first record; likewise for `bytes`.
-    rows: u64,
-    bytes: u64,
+    first_record: u64,
+    /// The totals that had been written to the log before `first_record`.
+    rows_before: u64,
+    bytes_before: u64,
 }
 
 /// The part of a site's log that waits for the parent site. All zero if no row waits.
@@ -34,9 +34,9 @@ pub struct BacklogTracker {
     /// How often the sampling interval was doubled: each sample of the backlog covers 2^`doublings` chunks of the log.
     doublings: u32,
     chunks_in_sample: u64,
-    /// The total of rows written to the log; likewise for `bytes`.
-    rows: u64,
-    bytes: u64,
+    /// The totals written to the log, including what the parent site has acknowledged.
+    total_rows: u64,
+    total_bytes: u64,
 }
 
 impl BacklogTracker {
@@ -46,12 +46,18 @@ impl BacklogTracker {
             if self.samples.len() == SAMPLES_MAX {
                 self.drop_every_second_sample();
             }
-            self.samples.push_back(BacklogSample { at_ms, first: first_record, rows: self.rows, bytes: self.bytes });
+            self.samples.push_back(BacklogSample {
+                at_ms,
+                first_record,
+                rows_before: self.total_rows,
+                bytes_before: self.total_bytes,
+            });
         }
 
-        self.chunks_in_sample = (self.chunks_in_sample + 1) % (1 << self.doublings);
-        self.rows += rows;
-        self.bytes += bytes;
+        let chunks_per_sample: u64 = 1 << self.doublings;
+        self.chunks_in_sample = (self.chunks_in_sample + 1) % chunks_per_sample;
+        self.total_rows += rows;
+        self.total_bytes += bytes;
     }
 
     fn drop_every_second_sample(&mut self) {
@@ -65,7 +71,7 @@ impl BacklogTracker {
 
     /// Removes the records before `next` from the backlog.
     pub fn release_records_before(&mut self, next: u64) {
-        while self.samples.get(1).is_some_and(|second| second.first <= next) {
+        while self.samples.get(1).is_some_and(|second| second.first_record <= next) {
             self.samples.pop_front();
         }
 
@@ -79,16 +85,16 @@ impl BacklogTracker {
     /// Estimates the backlog between log records `released` and `end`.
     pub fn estimate_backlog(&self, released: u64, end: u64) -> Backlog {
         // Find the sample that covers the first record which the parent has not acknowledged.
-        let index = self.samples.partition_point(|sample| sample.first <= released).saturating_sub(1);
+        let index = self.samples.partition_point(|sample| sample.first_record <= released).saturating_sub(1);
 
         // Skip samples that hold only watermarks, so that the age is that of the oldest row.
-        let released_rows = self.samples.get(index).map_or(0, |sample| sample.rows);
-        let oldest = self.samples.range(index..).take_while(|sample| sample.rows == released_rows).last();
+        let released_rows = self.samples.get(index).map_or(0, |sample| sample.rows_before);
+        let oldest = self.samples.range(index..).take_while(|sample| sample.rows_before == released_rows).last();
 
         match oldest {
-            Some(oldest) if released < end && self.rows > oldest.rows => Backlog {
-                rows: self.rows - oldest.rows,
-                bytes: self.bytes - oldest.bytes,
+            Some(oldest) if released < end && self.total_rows > oldest.rows_before => Backlog {
+                rows: self.total_rows - oldest.rows_before,
+                bytes: self.total_bytes - oldest.bytes_before,
                 // 0 would mean that no row waits.
                 since_ms: oldest.at_ms.max(1),
             },

@@ -34,15 +34,16 @@ struct ChannelSender {
 impl ChannelSender {
     /// Whether `leader` has time sources, and all of them feed this sender too.
     fn has_all_time_sources_of(&self, leader: &ChannelSender) -> bool {
-        let is_same_index = self.subtask_index == leader.subtask_index;
-
         !leader.time_sources.is_empty()
-            && leader.time_sources.iter().all(|required| {
-                let is_same_subtask = !required.covers_all_subtasks && is_same_index;
-                self.time_sources
-                    .iter()
-                    .any(|source| source.id == required.id && (source.covers_all_subtasks || is_same_subtask))
-            })
+            && leader.time_sources.iter().all(|required| self.is_fed_by(required, leader.subtask_index))
+    }
+
+    /// Whether this sender gets the watermarks of all those subtasks of `required` that feed subtask `leader_index`.
+    fn is_fed_by(&self, required: &TimeSource, leader_index: u32) -> bool {
+        let needs_only_own_index = !required.covers_all_subtasks && self.subtask_index == leader_index;
+        self.time_sources
+            .iter()
+            .any(|source| source.id == required.id && (source.covers_all_subtasks || needs_only_own_index))
     }
 
     /// Whether all time sources of this sender feed the group, and it follows all subtasks of at least one.
@@ -66,7 +67,10 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
             senders.push(ChannelSender { subtask_index, time_sources: sources.clone() });
         }
         // Each channel of this edge gets the range of all of them.
-        siblings.resize(senders.len(), first_channel..senders.len());
+        let edge_channels = first_channel..senders.len();
+        for _ in edge_channels.clone() {
+            siblings.push(edge_channels.clone());
+        }
     }
 
     Ok(InputLayout {
@@ -158,36 +162,44 @@ fn can_other_consumer_block_table(plan: &Plan, mut table_side: Vec<OperatorId>) 
 
 /// Walks upstream from an operator, and collects the unbounded sources whose watermarks reach it.
 fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
-    let mut upstream = vec![TimeSource { id, covers_all_subtasks: false }];
+    // The operators that feed `id`, and those of them with a shuffle on at least one path to it.
+    let mut upstream = vec![id];
+    let mut upstream_of_shuffle: Vec<OperatorId> = Vec::new();
     let mut sources = Vec::new();
+
     for op in plan.operators.iter().rev() {
-        // Skip operators that are not upstream. Of several paths, one with a shuffle is enough (`true` is the maximum).
-        let Some(covers_all_subtasks) =
-            upstream.iter().filter(|visited| visited.id == op.id).map(|visited| visited.covers_all_subtasks).max()
-        else {
+        if !upstream.contains(&op.id) {
             continue;
-        };
-        if let OperatorKind::Source(source) = &op.kind
-            && !source.connector.is_bounded()
-        {
-            // A bridge receives rows from edge sites, and carries the watermarks of the original sources there.
-            let ids = match &source.connector {
-                SourceConnector::Bridge(bridge) if !bridge.time_sources.is_empty() => bridge.time_sources.as_slice(),
-                _ => std::slice::from_ref(&op.id),
-            };
-            sources.extend(
-                ids.iter()
-                    .map(|id| TimeSource { id: *id, covers_all_subtasks: covers_all_subtasks || op.parallelism == 1 }),
-            );
+        }
+
+        let is_shuffled = upstream_of_shuffle.contains(&op.id);
+        for &id in list_watermark_origins(op) {
+            sources.push(TimeSource { id, covers_all_subtasks: is_shuffled || op.parallelism == 1 });
         }
 
         let table_input = op.kind.shared_input();
         for edge in plan.inputs_of(op.id).filter(|edge| table_input != Some(edge.input)) {
-            let is_shuffled = edge.exchange != ExchangeStrategy::Forward;
-            upstream.push(TimeSource { id: edge.from, covers_all_subtasks: covers_all_subtasks || is_shuffled });
+            upstream.push(edge.from);
+            if is_shuffled || edge.exchange != ExchangeStrategy::Forward {
+                upstream_of_shuffle.push(edge.from);
+            }
         }
     }
     sources
+}
+
+/// The unbounded sources whose watermarks enter the plan at this operator.
+fn list_watermark_origins(op: &PlanOperator) -> &[OperatorId] {
+    let OperatorKind::Source(source) = &op.kind else { return &[] };
+    if source.connector.is_bounded() {
+        return &[];
+    }
+
+    match &source.connector {
+        // A bridge receives rows from edge sites, and carries the watermarks of the original sources there.
+        SourceConnector::Bridge(bridge) if !bridge.time_sources.is_empty() => bridge.time_sources.as_slice(),
+        _ => std::slice::from_ref(&op.id),
+    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ impl<'a> TaskBuilder<'a> {
         if Feature::Site.is_built() && self.plan.has_withheld_errors(op.id) {
             metrics.withheld.get_or_init(|| WithheldMessages::new(&op.name));
         }
-        // A standalone binary samples no rows.
+        // The build constant `CLUSTER` is false for devices, which sample no rows.
         if CLUSTER {
             self.set_up_row_sampling(op, &metrics);
         }
@@ -55,7 +55,9 @@ impl<'a> TaskBuilder<'a> {
 
     fn set_up_image_sampling(&self, op: &PlanOperator, metrics: &OperatorMetrics) {
         let mut image_sources = self.plan.operators.iter().filter(|source| source.kind.reads_images()).peekable();
-        if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
+        let may_carry_images =
+            image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes);
+        if may_carry_images {
             // Show images only if that does not take them out of their site. A source is constrained to an edge tier
             // only if the coordinator, which receives the samples, is elsewhere.
             let shows_images =

@@ -43,14 +43,20 @@ pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamS
 
 /// Whether the state of either input has a TTL. A sink's upsert materializer does not count.
 fn has_expiring_state(kind: &OperatorKind) -> bool {
-    !kind.is_materializer() && (kind.ttl_ms(0).is_some() || kind.ttl_ms(1).is_some())
+    const LEFT_INPUT: usize = 0;
+    const RIGHT_INPUT: usize = 1;
+
+    !kind.is_materializer() && (kind.ttl_ms(LEFT_INPUT).is_some() || kind.ttl_ms(RIGHT_INPUT).is_some())
 }
 
 /// Whether the operator may emit an unchanged result again, as an update that refreshes TTLs downstream. An insert-only
 /// one, such as `DISTINCT`, may do so only if all its consumers handle retractions anyway.
 fn may_repeat_results(plan: &Plan, op: &PlanOperator) -> bool {
     let is_insert_only = plan.inserting().contains(&op.id);
-    !is_insert_only || matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
+    if !is_insert_only {
+        return true;
+    }
+    matches!(op.kind, OperatorKind::GroupAggregate(_)) && feeds_only_retracting_aggregates(plan, op)
 }
 
 fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
@@ -70,13 +76,11 @@ fn feeds_only_retracting_aggregates(plan: &Plan, op: &PlanOperator) -> bool {
 /// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an
 /// operator.
 fn depends_on_arrival_order(kind: &OperatorKind) -> bool {
-    use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
-
-    // `Own` is a user-defined aggregate, which may depend on the order.
+    use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own as UserDefined};
     let mut calls = kind.aggregates().unwrap_or_default().iter();
     matches!(kind, OperatorKind::TopN(_))
         || kind.is_bridge()
-        || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
+        || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | UserDefined))
 }
 
 /// Whether the operator must send the time of its newest result at the end of input, so that an operator downstream can
@@ -104,7 +108,7 @@ pub(super) fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventT
     // Only the operators from the first merge with another input onwards can meet that input.
     let meets_other_input = downstream
         .iter()
-        .skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some())
+        .skip_while(|next| !merges_watermarks(plan, next))
         .any(|next| buffers_rows_by_time(next) || fires_by_clock_when_idle(next));
 
     if meets_other_input || downstream.iter().any(|next| fires_by_clock_when_idle(next)) {
@@ -112,6 +116,11 @@ pub(super) fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventT
     } else {
         None
     }
+}
+
+/// Whether the operator's event time comes from several inputs. The table of a broadcast join does not count.
+fn merges_watermarks(plan: &Plan, op: &PlanOperator) -> bool {
+    plan.inputs_of(op.id).count() != 1 && op.kind.shared_input().is_none()
 }
 
 fn is_window_operator(op: &PlanOperator) -> bool {

@@ -148,11 +148,14 @@ impl<'a> TaskBuilder<'a> {
     /// the source reads such a table from its beginning.
     fn create_table_load_tracker(&self, op: &PlanOperator, source: &Source) -> Option<TableLoad> {
         let is_new = self.find_restored_state(op.id).is_none();
-        if source.connector.is_bounded() || op.kind.is_bridge() || !is_new || !feeds_broadcast_table(self.plan, op.id) {
+        let is_external_stream = !source.connector.is_bounded() && !op.kind.is_bridge();
+        let loads_table = is_new && is_external_stream && feeds_broadcast_table(self.plan, op.id);
+        if !loads_table {
             return None;
         }
 
-        Some(TableLoad::new(JobConfig::parse(&self.plan.config).ok()?.checkpoints.config(None).timeout_ms))
+        let checkpoint_timeout_ms = JobConfig::parse(&self.plan.config).ok()?.checkpoints.config(None).timeout_ms;
+        Some(TableLoad::new(checkpoint_timeout_ms))
     }
 
     /// Whether the operator is a broadcast join whose table has a source with a [`TableLoad`].
@@ -190,8 +193,8 @@ impl<'a> TaskBuilder<'a> {
         let source = resolved.as_ref();
         let subtask_context = self.create_subtask_context(&source.table, op, subtask.index);
         let mut reader = self.open_source_reader(op.id, source, &subtask_context, &positions)?;
-        let position_readers = list_sinks_needing_source_positions(self.plan, op, source);
-        if !position_readers.is_empty() {
+        let sinks_needing_positions = list_sinks_needing_source_positions(self.plan, op, source);
+        if !sinks_needing_positions.is_empty() {
             reader.track_spans();
         }
 
@@ -203,15 +206,13 @@ impl<'a> TaskBuilder<'a> {
         self.restore_event_time(op.id, &mut event_time, watermark);
 
         let calc = Calc { filter: None, project: source.project.clone() };
+        let injected_bugs = &self.context.config.bugs;
         let (gate, _) = self.wiring.take_gate(subtask);
         Ok(SourceTask {
             subtask,
             name: op.name.clone(),
             source: reader,
-            skip_replay_bug: self
-                .context
-                .config
-                .bugs
+            skip_replay_bug: injected_bugs
                 .skip_replay
                 .clone()
                 .map(|positions| (positions, self.context.id.job.clone())),
@@ -227,7 +228,7 @@ impl<'a> TaskBuilder<'a> {
             outlasts_input: self.plan.feeds_broadcast(op.id),
             defers_checkpoints: self.must_finish_before_checkpoint(op.id, source),
             table_load: self.create_table_load_tracker(op, source),
-            sinks_needing_positions: position_readers,
+            sinks_needing_positions,
             state: Default::default(),
         })
     }
@@ -291,11 +292,13 @@ fn extract_parked_rows(op: &PlanOperator, subtask_index: u32, positions: &mut [V
     Ok(if subtask_index == 0 { parked } else { ParkedLateRows::default() })
 }
 
-/// The sinks that send a source's rows to the parent site in the order of reading, and without their event time.
+/// The sinks that send a source's rows to the parent site in the order of reading, and without their event time. They
+/// label the rows with source offsets, by which the parent recognises those that a restored site sends again.
 fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
     let mut sinks = Vec::new();
     // A bounded source with event time reorders its rows.
-    if !Feature::Site.is_built() || source.watermark.is_some() && source.connector.is_bounded() {
+    let reorders_rows = source.watermark.is_some() && source.connector.is_bounded();
+    if !Feature::Site.is_built() || reorders_rows {
         return sinks;
     }
 

@@ -2,7 +2,7 @@
 //! generation (a fencing token), or names the record to continue from.
 //!
 //! The site stores its outgoing rows in a log of numbered records. The Hello has the log's generation, the records
-//! `first..end` that it can send, and its `starts`: the job starts that wrote it, which reveal a restored or copied disk.
+//! `first..end` that it can send, and its `starts`: the job starts that wrote it, which reveal a restored disk.
 //! A renewal is the answer that assigns a generation. The site stores it, and then sends another Hello.
 
 use super::{Action, BridgeReceiver, Session, Site, SiteCursor};

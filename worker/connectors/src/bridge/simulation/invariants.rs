@@ -12,11 +12,26 @@ fn first_needed_record(site: &SimulatedBridgeSite, state: &ParentState) -> Optio
     Some(state.cursors.get(SITE_NAME)?.first_unread_record(&site.starts))
 }
 
+/// False for a record that holds only a watermark.
+fn is_data_row(row: u64) -> bool {
+    row & ROWLESS_FLAG == 0
+}
+
 impl World {
+    fn current_site(&self) -> &SimulatedBridgeSite {
+        self.sites.last().expect("there is one")
+    }
+
     pub(super) fn check_step_invariants(&mut self) -> CheckResult {
-        let site = self.sites.last().expect("there is one");
-        // Invariant: the site deletes no log record that a retained checkpoint of the parent still needs, unless it has
-        // dropped that record to free space.
+        self.check_needed_records_are_retained()?;
+        self.check_generation_has_not_decreased()?;
+        self.check_lost_row_count()
+    }
+
+    /// The site deletes no log record that a retained checkpoint of the parent still needs, unless it has dropped that
+    /// record to free space.
+    fn check_needed_records_are_retained(&self) -> CheckResult {
+        let site = self.current_site();
         for next in self.retained_checkpoints.iter().filter_map(|checkpoint| first_needed_record(site, checkpoint)) {
             if next.max(site.dropped) < site.first {
                 return Err(format!(
@@ -32,7 +47,11 @@ impl World {
             }
         }
 
-        // The generation (fencing token) of a site's log never decreases while the parent's job runs.
+        Ok(())
+    }
+
+    /// The generation (fencing token) of a site's log never decreases while the parent's job runs.
+    fn check_generation_has_not_decreased(&mut self) -> CheckResult {
         let generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).max().unwrap_or_default();
         if generation < self.generation {
             return Err(format!(
@@ -42,7 +61,11 @@ impl World {
         }
 
         self.generation = generation;
-        let lost = self.state.lost.iter().filter(|row| **row & ROWLESS_FLAG == 0).count() as u64;
+        Ok(())
+    }
+
+    fn check_lost_row_count(&self) -> CheckResult {
+        let lost = self.state.lost.iter().filter(|row| is_data_row(**row)).count() as u64;
         match self.receiver.count_lost_rows() {
             counted if counted == lost => Ok(()),
             counted => Err(format!("{lost} rows are lost, but {counted} are counted as lost")),
@@ -65,7 +88,7 @@ impl World {
         if let Some(row) = lost.iter().find(|row| !self.disk_by_committed_row.contains_key(row)) {
             return Err(format!("row {row} is lost before its checkpoint has completed"));
         }
-        if lost.iter().filter(|row| **row & ROWLESS_FLAG == 0).count() as u64 != *rows {
+        if lost.iter().filter(|row| is_data_row(**row)).count() as u64 != *rows {
             return Err(format!("{rows} rows are counted as lost of {lost:?}"));
         }
 
@@ -90,7 +113,7 @@ impl World {
             return Ok(());
         }
 
-        let site = self.sites.last().expect("there is one");
+        let site = self.current_site();
         let state = ParentState { cursors: self.cursors(), ..ParentState::default() };
         // A site that has not connected since its disk was replaced has no read position, so use 0.
         let next = first_needed_record(site, &state).unwrap_or_default() as usize;
@@ -109,7 +132,7 @@ impl World {
     /// After the link is restored, every row that a checkpoint of the site covers is at the parent or declared lost.
     pub(super) fn check_all_rows_arrived(&self) -> CheckResult {
         self.check_rows_match_cursor()?;
-        let site = self.sites.last().expect("there is one");
+        let site = self.current_site();
         let rows: HashSet<u64> = self.state.rows.iter().chain(&self.state.lost).copied().collect();
         match site.rows[..site.committed_end() as usize].iter().find(|row| !rows.contains(row)) {
             Some(row) => Err(format!("committed row {row} has not arrived")),

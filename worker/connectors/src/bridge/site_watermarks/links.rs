@@ -6,8 +6,8 @@ use super::{SiteLinkStatus, SiteWatermarks, TOLERATED_LAG_MS};
 use crate::PollResult;
 
 impl SiteWatermarks {
-    /// Called periodically: stops waiting for sites that were offline for too long. `is_any_site_connected`: a site of any
-    /// input is connected.
+    /// Called periodically: stops waiting for sites that were offline for too long.
+    /// `is_any_site_connected` covers all inputs of the job.
     pub fn check_site_links(
         &mut self,
         now_ms: i64,
