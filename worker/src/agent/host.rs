@@ -327,8 +327,13 @@ impl<'a> HostLoop<'a> {
         }
     }
 
+    /// Whether the coordinator has accepted this worker on the current stream. Only then are heartbeats scheduled.
+    fn is_welcomed(&self) -> bool {
+        self.heartbeat_at.is_some()
+    }
+
     fn on_coordinator_welcome(&mut self, heartbeat_interval_ms: u64) {
-        if self.heartbeat_at.is_none() {
+        if !self.is_welcomed() {
             tracing::info!("the coordinator has accepted this worker");
         }
         self.logged_errors.clear();
@@ -380,7 +385,7 @@ impl<'a> HostLoop<'a> {
             }
             link::CoordinatorLinkEvent::Down { url, reason } => {
                 if !self.has_closed_stream {
-                    let was_connected = self.heartbeat_at.is_some();
+                    let was_connected = self.is_welcomed();
                     let subject = if was_connected { "the connection to the coordinator" } else { "no connection to" };
                     self.log_connection_error(format!("{subject} {url}: {reason}"));
                 }

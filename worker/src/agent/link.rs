@@ -165,7 +165,7 @@ async fn run_reconnect_loop(
     let mut backoff = Backoff::default();
     let Some(mut url) = coordinators.urls().into_iter().next() else { return };
     loop {
-        let mut alternative = None;
+        let mut responding_url = None;
         let welcomed = Arc::new(AtomicBool::new(false));
         let reason = loop {
             match run_remote_session(&url, &coordinators, member.as_ref(), &events, &welcomed).await {
@@ -173,7 +173,7 @@ async fn run_reconnect_loop(
                 Err(StreamEndReason::Broken(reason)) => break reason,
                 Err(StreamEndReason::Silent { other }) => {
                     let reason = format!("the coordinator is silent, but {} answers", other.as_str());
-                    alternative = Some(other);
+                    responding_url = Some(other);
                     break reason;
                 }
                 // With a new certificate, reconnect to the same address at once.
@@ -191,8 +191,8 @@ async fn run_reconnect_loop(
 
         // Try the coordinator that is known to respond, or else the next one in the list, which may have changed.
         let urls = coordinators.urls();
-        let next = urls.iter().position(|other| *other == url).map_or(0, |index| (index + 1) % urls.len());
-        url = alternative.unwrap_or_else(|| urls[next].clone());
+        let next_index = urls.iter().position(|other| *other == url).map_or(0, |index| (index + 1) % urls.len());
+        url = responding_url.unwrap_or_else(|| urls[next_index].clone());
         let delay = backoff.next_delay(urls.len());
 
         // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
@@ -282,7 +282,7 @@ async fn exchange_messages(
             let error = Error::from_status(&status);
             if error.code == ErrorCode::Denied {
                 // Present this connection error as a refusal message from the coordinator, so that the worker
-                // handles both in the same way.
+                // handles both in the same way. The election term of a refusal is ignored.
                 let refusal = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error) };
                 events.send(CoordinatorLinkEvent::Message(refusal)).await.map_err(|_| StreamEndReason::HostGone)?;
             }

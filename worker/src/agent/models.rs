@@ -35,6 +35,10 @@ pub(super) struct DeploymentModels {
 /// `learning` feature omit the loading code.
 type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
+fn references_registry_model(kind: &OperatorKind) -> bool {
+    kind.about().reference().is_some()
+}
+
 impl DeploymentModels {
     /// For a caller that loads and offers the versions itself.
     pub fn new(registry: ModelRegistry, offered: OfferedGeneration) -> DeploymentModels {
@@ -50,7 +54,7 @@ impl DeploymentModels {
         let operators = plan
             .operators
             .iter()
-            .filter(|op| op.kind.about().reference().is_some())
+            .filter(|op| references_registry_model(&op.kind))
             .filter(|op| (0..op.parallelism).any(|index| is_local(SubtaskId { operator: op.id, index })))
             .map(|op| (op.id, op.kind.clone()))
             .collect();
@@ -86,8 +90,8 @@ impl DeploymentModels {
         self.offered.offer(generation);
     }
 
-    /// Creates the subtask of an operator that uses the model registry. `switches_at_once` injects a bug for the tests
-    /// to find.
+    /// Creates the subtask of an operator that uses the model registry. Only tests set `switches_at_once`: it injects
+    /// the bug of switching to new versions without waiting for the barrier.
     pub fn create_model_operator(
         &self,
         (plan, job): (&Plan, &JobId),
@@ -97,6 +101,7 @@ impl DeploymentModels {
         switches_at_once: bool,
     ) -> Result<Box<dyn StreamOperator>> {
         let find_versions = || self.offered.versions(op.id);
+        let version_origin = (plan.name.as_str(), job, op.id);
 
         Ok(match &op.kind {
             OperatorKind::Score(spec) => {
@@ -104,19 +109,15 @@ impl DeploymentModels {
             }
             OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, find_versions()?, &op.schema)),
             OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, find_versions()?, index)),
+            // A patch memory is a model that detects anomalies in images.
             #[cfg(feature = "vision")]
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. })
                 if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory =>
             {
                 use crate::operator::learn::PatchMemoryOperator;
 
-                let publisher = ModelVersionPublisher::new(
-                    self.registry.clone(),
-                    spec,
-                    publish,
-                    (&plan.name, job, op.id),
-                    stall_reporter,
-                );
+                let publisher =
+                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, version_origin, stall_reporter);
                 PatchMemoryOperator::create(spec, publisher, bridges, &op.schema, plan.max_parallelism)?
             }
             #[cfg(not(feature = "vision"))]
@@ -128,13 +129,8 @@ impl DeploymentModels {
                 Box::new(SiteSumsOperator::new(spec, federation, find_versions()?, plan.max_parallelism)?)
             }
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
-                let publisher = ModelVersionPublisher::new(
-                    self.registry.clone(),
-                    spec,
-                    publish,
-                    (&plan.name, job, op.id),
-                    stall_reporter,
-                );
+                let publisher =
+                    ModelVersionPublisher::new(self.registry.clone(), spec, publish, version_origin, stall_reporter);
                 // The other half merges the sums of all sites and publishes the model.
                 if spec.federation.is_some() {
                     return Ok(Box::new(SiteMergeOperator::new(

@@ -78,7 +78,10 @@ pub struct DeploymentAgent {
 }
 
 /// The generation number of a set of model versions, and the future that loads them.
-type PendingModelLoad = (u32, Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Send>>);
+struct PendingModelLoad {
+    generation: u32,
+    loading: Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Send>>,
+}
 
 enum AgentStage {
     Idle,
@@ -234,9 +237,12 @@ impl DeploymentAgent {
     fn start_loading_models(&mut self, assignment: ModelAssignment) {
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated =
-            self.pending_model_load.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
+            self.pending_model_load.as_ref().is_some_and(|pending| pending.generation == assignment.generation);
         if Feature::Learning.is_built() && !is_repeated && !self.is_stopping {
-            self.pending_model_load = Some((assignment.generation, models.load_assigned_models(assignment)));
+            self.pending_model_load = Some(PendingModelLoad {
+                generation: assignment.generation,
+                loading: models.load_assigned_models(assignment),
+            });
         }
     }
 
@@ -270,6 +276,7 @@ impl DeploymentAgent {
             AgentStage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
                 job.tasks.iter().for_each(|started| started.control.cancel());
+                // The stage becomes `Gone` only when the cancelled tasks have exited.
                 self.stage = AgentStage::Deployed { job, uploads: Vec::new() };
             }
             AgentStage::Idle | AgentStage::Gone => {}
@@ -285,7 +292,7 @@ impl DeploymentAgent {
         let copies = self.local_state_copies();
 
         self.stage = AgentStage::Starting(tokio::spawn(async move {
-            let root = open_job_checkpoint_store(request.plan.clone(), request.state.clone(), &id.job)
+            let checkpoint_store = open_job_checkpoint_store(request.plan.clone(), request.state.clone(), &id.job)
                 .await
                 .map_err(|error| failure_without_operator(error.or_kind(ErrorKind::StateStore)))?;
             let context = DeploymentContext {
@@ -298,9 +305,10 @@ impl DeploymentAgent {
                 events: task_events,
                 is_final_run,
             };
-            let (started, metrics, models) = restore_and_start_tasks(context, request, root.clone(), copies).await?;
+            let (started, metrics, models) =
+                restore_and_start_tasks(context, request, checkpoint_store.clone(), copies).await?;
             Ok(DeployedTasks {
-                checkpoint_store: root,
+                checkpoint_store,
                 tasks: started,
                 subtask_metrics: metrics,
                 models: models.map(Box::new),
@@ -382,7 +390,7 @@ async fn wait_for_tasks_to_start(stage: &mut AgentStage) -> std::result::Result<
 /// Waits until the job's next set of model versions is loaded. Never resolves if none is being loaded.
 async fn wait_for_model_load(pending_load: &mut Option<PendingModelLoad>) -> (u32, Result<ModelGeneration>) {
     match pending_load {
-        Some((generation, loading)) => (*generation, loading.await),
+        Some(PendingModelLoad { generation, loading }) => (*generation, loading.await),
         None => std::future::pending().await,
     }
 }

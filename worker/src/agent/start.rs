@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::{ExchangeTimeouts, NetworkExchange};
 use crate::{config, resources};
 use ef_proto::ids::WorkerId;
-use ef_proto::placement::{Tier, fits};
+use ef_proto::placement::{Tier, fits as matches_pattern};
 use ef_tls::member::{
     self, CertificateRenewer, CoordinatorFlags, Enrolment, MemberHandle, RenewalClocks, StoredIdentity, TlsFiles,
 };
@@ -25,6 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UdpSocket, lookup_host};
 use tonic::transport::Uri;
+
+const ANY_FREE_PORT: u16 = 0;
 
 /// Retry interval for finding a route to the coordinator: the network may not be up yet.
 const ROUTE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,7 +79,8 @@ impl WorkerStartFlags {
         }
 
         let coordinators = member::CoordinatorList::open(&directory, urls.clone());
-        if urls[0].starts_with("http:") {
+        let is_plaintext = urls[0].starts_with("http:");
+        if is_plaintext {
             return self.resolve_without_tls(&directory, coordinators, urls);
         }
 
@@ -102,7 +105,7 @@ impl WorkerStartFlags {
         let (tier, site) = self.resolve_tier_and_site(&identity)?;
         let listen = match self.data_listen {
             Some(listen) => listen,
-            None => SocketAddr::new(wait_for_local_address(&coordinators.urls()).await, 0),
+            None => SocketAddr::new(wait_for_local_address(&coordinators.urls()).await, ANY_FREE_PORT),
         };
         let exchange =
             NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
@@ -129,7 +132,7 @@ impl WorkerStartFlags {
         coordinators: member::CoordinatorList,
         urls: Vec<String>,
     ) -> Result<ResolvedWorkerSetup> {
-        let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
+        let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], ANY_FREE_PORT)));
         config::check_data_listen(listen, self.insecure)?;
 
         let data_dir = WorkerDataDir::open(directory)?;
@@ -191,7 +194,9 @@ impl WorkerStartFlags {
             (Some(id), _) => id.clone(),
             (None, Some(previous_identity)) => previous_identity.name.clone(),
             (None, None) => {
-                data_dir.load_or_store_id(resources::host_name().filter(|name| validate_worker_id(name).is_ok()))?.0
+                let host_name = resources::host_name().filter(|name| validate_worker_id(name).is_ok());
+                let WorkerId(name) = data_dir.load_or_store_id(host_name)?;
+                name
             }
         };
 
@@ -232,7 +237,8 @@ impl WorkerStartFlags {
         let site_pattern = identity.site.as_str();
         let default_site = if site_pattern.contains('*') { "" } else { site_pattern };
         let site = self.site.clone().unwrap_or_else(|| default_site.into());
-        if !site_pattern.is_empty() && !fits(site_pattern, &site) {
+        let is_site_restricted = !site_pattern.is_empty();
+        if is_site_restricted && !matches_pattern(site_pattern, &site) {
             return Err(Error::invalid(format!(
                 "--site {site:?}: the token with which this worker joined is for `{site_pattern}`; set a matching \
                  site with --site"
@@ -283,7 +289,7 @@ async fn find_local_address_towards(url: &str) -> std::io::Result<IpAddr> {
     for remote_address in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
         let wildcard: IpAddr =
             if remote_address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((wildcard, 0)).await?;
+        let socket = UdpSocket::bind((wildcard, ANY_FREE_PORT)).await?;
         match socket.connect(remote_address).await {
             Ok(()) => return Ok(socket.local_addr()?.ip()),
             Err(e) => last_error = e,

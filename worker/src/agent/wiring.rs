@@ -38,8 +38,16 @@ pub(super) struct TaskWiring {
     gates: BTreeMap<SubtaskId, TaskGate>,
     /// A sender into each task's input gate, which stays valid after the task has taken the gate.
     senders: HashMap<SubtaskId, GateSender<TaskControlMessage>>,
-    /// 0: buffer debloating is off.
+    /// The target of buffer debloating, as in Flink, or [`DEBLOATING_OFF`].
     pub debloat_target_ms: u64,
+}
+
+/// Describes the channels into one task. Both lists have one item per channel.
+struct InputChannels {
+    /// The operator input that the channel feeds.
+    input_numbers: Vec<usize>,
+    /// None if the sender is on this worker.
+    remote_senders: Vec<Option<RemoteInputChannel>>,
 }
 
 /// A handle for sending control messages to a task and cancelling it, even while it is blocked on a channel to another
@@ -80,17 +88,18 @@ impl TaskWiring {
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
 
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
-            let (inputs, channels) = wiring.describe_input_channels(plan, root)?;
+            let InputChannels { input_numbers, remote_senders } = wiring.describe_input_channels(plan, root)?;
             // The tasks of a simulation share a thread, so a send must never block.
             let is_simulated = context.stand_ins.is_some();
-            let gate = create_input_gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
+            let gate =
+                create_input_gate(input_numbers.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
             gate.enable_debloating(if is_simulated { DEBLOATING_OFF } else { debloat_target_ms });
-            if channels.iter().any(Option::is_some) {
-                inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
+            if remote_senders.iter().any(Option::is_some) {
+                inbound.insert(root, InboundGate { inlet: gate.inlet(), channels: remote_senders });
             }
             // Any channel serves here: senders for the other channels are derived from this one.
             wiring.senders.insert(root, gate.sender(0));
-            wiring.gates.insert(root, (gate, inputs));
+            wiring.gates.insert(root, (gate, input_numbers));
         }
 
         let registration = match &context.exchange {
@@ -128,23 +137,18 @@ impl TaskWiring {
         TaskControlHandle { gate, send_queues }
     }
 
-    /// Describes the input channels of the task that starts at `root`. Returns the operator input that each channel
-    /// feeds, and the schema and sender of each remote channel.
-    fn describe_input_channels(
-        &self,
-        plan: &Plan,
-        root: SubtaskId,
-    ) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
-        let mut inputs = Vec::new();
-        let mut channels = Vec::new();
+    /// Describes the input channels of the task that starts at `root`.
+    fn describe_input_channels(&self, plan: &Plan, root: SubtaskId) -> Result<InputChannels> {
+        let mut input_numbers = Vec::new();
+        let mut remote_senders = Vec::new();
         for edge in plan.inputs_of(root.operator) {
             let from = find_operator(plan, edge.from)?;
             for index in sending_subtask_range(edge, from, root.index) {
-                inputs.push(edge.input);
-                channels.push(self.describe_input_if_remote(plan, edge, from, index)?);
+                input_numbers.push(edge.input);
+                remote_senders.push(self.describe_input_if_remote(plan, edge, from, index)?);
             }
         }
-        Ok((inputs, channels))
+        Ok(InputChannels { input_numbers, remote_senders })
     }
 
     fn describe_input_if_remote(

@@ -43,7 +43,9 @@ impl PerRowArrayAggregateOperator {
         item_schema.fields.push(Field::new("row", DataType::Int32, false));
 
         let mut plan = plan.clone();
-        plan.items.project.push(item_schema.column(item_schema.len() - 1));
+        // Pass each item's row index through the subquery's filter and projection, to group the items by it afterwards.
+        let row_index_column = item_schema.column(item_schema.len() - 1);
+        plan.items.project.push(row_index_column);
         let arguments = CompiledCalc::compile(&plan.items, &item_schema, &plan.argument_schema())?;
         Ok(PerRowArrayAggregateOperator {
             plan,
@@ -70,8 +72,8 @@ impl PerRowArrayAggregateOperator {
             // The subquery's WHERE clause may reject all of these items.
             let Some(arguments) = self.arguments.run(&item_rows, &EvalContext::at(now_ms))? else { continue };
 
-            let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
-            let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
+            let row_indexes = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
+            let groups: Vec<u32> = row_indexes.values().iter().map(|row| *row as u32).collect();
             // Order-dependent aggregates, such as FIRST_VALUE, see the items in array order.
             let first_sequence = u64::from(chunk[0].element);
             accumulators.update(&groups, arguments.columns(), None, first_sequence, RowSelection::All(groups.len()))?;
@@ -112,7 +114,8 @@ impl StreamOperator for PerRowArrayAggregateOperator {
 
         let mut columns = batch.columns()[..forwarded_columns].to_vec();
         columns.extend(accumulators.build_results(&Vec::from_iter(0..batch.num_rows() as u32))?);
-        columns.extend_from_slice(&batch.columns()[array_column + 1..]);
+        let row_kind_if_changelog = &batch.columns()[array_column + 1..];
+        columns.extend_from_slice(row_kind_if_changelog);
         context.emit(&self.output, columns, FAILURE_MESSAGE)
     }
 }

@@ -14,7 +14,7 @@ use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
-use ef_registry::profile::bin;
+use ef_registry::profile::bin as find_bin;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl StreamOperator for DriftBinsOperator {
             let values = batch.column(*column).as_primitive::<Float64Type>();
             // Without a profile, all values fall into the first bin.
             let bins = values.iter().map(|value| match value {
-                Some(value) if !value.is_nan() => profile.map_or(0, |profile| bin(profile, value) as i64),
+                Some(value) if !value.is_nan() => profile.map_or(0, |profile| find_bin(profile, value) as i64),
                 _ => plan::Bins::MISSING,
             });
 

@@ -39,6 +39,9 @@ use std::hash::BuildHasher;
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
+/// The number of the stream's input. The other input carries the table's changes.
+const STREAM_INPUT: usize = 0;
+
 /// The number of candidate row pairs on which the join condition is evaluated at a time.
 const PAIRS_MAX: usize = 8192;
 /// Limits the bytes of the table rows among those pairs, because a row may hold a large geometry.
@@ -61,6 +64,13 @@ struct BroadcastTable {
 struct KeyRows {
     key: InlineBytes,
     rows: SmallVec<[u32; 2]>,
+}
+
+/// A change to the table row with this primary key.
+struct TableChange {
+    key: Box<[u8]>,
+    /// None deletes the row.
+    new_row: Option<Box<[u8]>>,
 }
 
 impl BroadcastTable {
@@ -97,9 +107,8 @@ pub struct BroadcastJoinOperator {
     primary_key: Vec<usize>,
     /// If the table has no primary key, rows are keyed by this counter so that all are kept. They are never retracted.
     next_row_number: u64,
-    /// The broadcast table's changes to apply at the next barrier: a primary key with its new row, or None to delete
-    /// it.
-    pending_changes: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
+    /// The broadcast table's changes to apply at the next barrier.
+    pending_changes: Vec<TableChange>,
     pending_since_ms: Option<i64>,
     has_seen_barrier: bool,
     /// The decoded broadcast table; None if it must be rebuilt after a change.
@@ -174,7 +183,8 @@ impl BroadcastJoinOperator {
             let new_row = match RowKind::from_i8(*kind) {
                 // In a copied table, a delete clears all rows before the next version arrives.
                 Some(RowKind::Delete) if self.plan.copied => {
-                    self.pending_changes = self.rows.keys().map(|key| (key.clone(), None)).collect();
+                    self.pending_changes =
+                        self.rows.keys().map(|key| TableChange { key: key.clone(), new_row: None }).collect();
                     continue;
                 }
                 // An `UpdateBefore` comes alone if the updated row fails a condition, such as HAVING.
@@ -191,7 +201,7 @@ impl BroadcastJoinOperator {
             let filled = fill_unavailable_values(&self.row_format, &batch.columns()[..width], row, &|| {
                 self.find_latest_row(&key)
             })?;
-            self.pending_changes.push((key, new_row.map(|new_row| filled.unwrap_or(new_row))));
+            self.pending_changes.push(TableChange { key, new_row: new_row.map(|new_row| filled.unwrap_or(new_row)) });
         }
 
         Ok(())
@@ -202,14 +212,14 @@ impl BroadcastJoinOperator {
         self.pending_changes
             .iter()
             .rev()
-            .filter(|(key, _)| **key == *primary_key)
-            .find_map(|(_, row)| row.as_deref())
+            .filter(|change| *change.key == *primary_key)
+            .find_map(|change| change.new_row.as_deref())
             .or_else(|| self.rows.get(primary_key).map(|row| &**row))
     }
 
     fn apply_pending_changes(&mut self) -> Result<()> {
         self.pending_since_ms = None;
-        for (key, new_row) in std::mem::take(&mut self.pending_changes) {
+        for TableChange { key, new_row } in std::mem::take(&mut self.pending_changes) {
             let previous = match &new_row {
                 Some(new_row) => self.rows.insert(key.clone(), new_row.clone()),
                 None => self.rows.remove(&key),
@@ -348,7 +358,7 @@ fn estimate_entry_bytes(key: &[u8], row: &[u8]) -> usize {
 impl StreamOperator for BroadcastJoinOperator {
     fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         match input {
-            0 => self.join_stream_batch(&batch, context),
+            STREAM_INPUT => self.join_stream_batch(&batch, context),
             _ => self.on_table_batch(&batch, context.now_ms),
         }
     }
@@ -398,13 +408,15 @@ impl StreamOperator for BroadcastJoinOperator {
                 continue;
             }
             for _ in 0..take_u32(&mut rest)? {
-                self.pending_changes.push((take_bytes(&mut rest)?, Some(take_bytes(&mut rest)?)));
+                let key = take_bytes(&mut rest)?;
+                let row = take_bytes(&mut rest)?;
+                self.pending_changes.push(TableChange { key, new_row: Some(row) });
             }
         }
 
         // Without a primary key, the keys are row numbers. Continue after the highest.
         let highest_key =
-            self.pending_changes.iter().filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).max();
+            self.pending_changes.iter().filter_map(|change| Some(u64::from_be_bytes(*change.key.first_chunk()?))).max();
         self.next_row_number = match highest_key {
             Some(row_number) if self.primary_key.is_empty() => row_number + 1,
             _ => 0,

@@ -41,34 +41,36 @@ pub trait OutputCollector {
 /// The memory that one output batch may take, in bytes. A job that exceeds it fails, before it exhausts the worker's
 /// memory.
 #[derive(Clone, Copy, Debug)]
-pub struct BatchBudget(usize);
+pub struct BatchBudget {
+    limit_bytes: usize,
+}
 
 impl BatchBudget {
-    pub const UNLIMITED: BatchBudget = BatchBudget(usize::MAX);
+    pub const UNLIMITED: BatchBudget = BatchBudget { limit_bytes: usize::MAX };
 
     /// The budget in a job that has this much of the worker's memory. A small share still allows an ordinary batch.
     pub fn from_job_memory(memory_bytes: u64) -> BatchBudget {
         const BYTES_MIN: usize = 64 << 20;
-        BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(BYTES_MIN))
+        BatchBudget { limit_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(BYTES_MIN) }
     }
 
     /// Raises the budget to twice the size of an input batch, so that an operator does not fail just for forwarding it.
     pub fn raise_for_input(&mut self, bytes: usize) {
-        self.0 = self.0.max(bytes.saturating_mul(2));
+        self.limit_bytes = self.limit_bytes.max(bytes.saturating_mul(2));
     }
 
     pub fn bytes(self) -> usize {
-        self.0
+        self.limit_bytes
     }
 
     pub fn check_fits(self, bytes: usize) -> Result<()> {
-        if bytes <= self.0 {
+        if bytes <= self.limit_bytes {
             return Ok(());
         }
         let message = format!(
             "one batch of the operator's results takes more than the job's share of worker.memory ({} MB); make its rows \
              smaller, for example by bounding the frame of LISTAGG or ARRAY_AGG, or give the worker more memory",
-            self.0 >> 20
+            self.limit_bytes >> 20
         );
         Err(Error::new(ErrorCode::Unavailable, message))
     }

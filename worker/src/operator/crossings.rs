@@ -156,8 +156,9 @@ impl StreamOperator for CrossingsOperator {
         self.positions.advance_ttl_clock(context.now_ms);
         let slots = self.positions.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
 
-        // The last key column defines each row's line. It is parsed again only when it changes.
-        let definitions = keys[keys.len() - 1].as_string::<i32>();
+        // The key ends with a string that defines the row's line. It is parsed again only when it changes.
+        let line_column = &keys[keys.len() - 1];
+        let definitions = line_column.as_string::<i32>();
         let mut parsed_definition = "";
         let mut parsed_line = CountingLine::parse(parsed_definition);
 

@@ -43,8 +43,13 @@ const NO_WATERMARK: i64 = i64::MIN;
 
 const CANNOT_SELECT: &str = "cannot select the rows of a deduplication";
 
-/// A row that may be its key's first: its event time, its index in the batch, and its key's slot.
-type CandidateRow = (i64, u32, u32);
+/// A row that may be its key's first.
+struct CandidateRow {
+    time_ms: i64,
+    /// The row's index in the batch.
+    row: u32,
+    slot: u32,
+}
 
 /// What has become of a key's first row.
 #[derive(Default)]
@@ -52,7 +57,10 @@ enum FirstRowState {
     #[default]
     None,
     /// The event time and the encoding of the earliest row so far, which waits for the watermark.
-    Buffered(i64, Box<[u8]>),
+    Buffered {
+        time_ms: i64,
+        row: Box<[u8]>,
+    },
     Emitted,
 }
 
@@ -62,7 +70,7 @@ impl KeyedStateEntry for FirstRowState {
     fn encode_entry(&self, out: &mut Vec<u8>) {
         match self {
             FirstRowState::None => {}
-            FirstRowState::Buffered(time_ms, row) => {
+            FirstRowState::Buffered { time_ms, row } => {
                 out.push(BUFFERED_TAG);
                 out.extend_from_slice(&time_ms.to_le_bytes());
                 put_bytes(row, out);
@@ -75,7 +83,8 @@ impl KeyedStateEntry for FirstRowState {
         let Some((tag, rest)) = bytes.split_first() else { return Ok(FirstRowState::None) };
         *bytes = rest;
         Ok(match *tag {
-            BUFFERED_TAG => FirstRowState::Buffered(take_i64(bytes)?, take_bytes(bytes)?),
+            BUFFERED_TAG => FirstRowState::Buffered { time_ms: take_i64(bytes)?, row: take_bytes(bytes)? },
+            // `EMITTED_TAG`, or a row of an older job's Top-N.
             _ => FirstRowState::Emitted,
         })
     }
@@ -85,15 +94,15 @@ impl KeyedStateEntry for FirstRowState {
     }
 
     fn heap_bytes(&self) -> usize {
-        if let FirstRowState::Buffered(_, row) = self { row.len() + ROW_OVERHEAD_BYTES } else { 0 }
+        if let FirstRowState::Buffered { row, .. } = self { row.len() + ROW_OVERHEAD_BYTES } else { 0 }
     }
 
     fn buffered_row_count(&self) -> usize {
-        usize::from(matches!(self, FirstRowState::Buffered(..)))
+        usize::from(matches!(self, FirstRowState::Buffered { .. }))
     }
 
     fn next_timer_ms(&self) -> Option<i64> {
-        if let FirstRowState::Buffered(time_ms, _) = self { Some(*time_ms) } else { None }
+        if let FirstRowState::Buffered { time_ms, .. } = self { Some(*time_ms) } else { None }
     }
 }
 
@@ -211,21 +220,21 @@ impl DeduplicateOperator {
         let mut candidates = self.select_candidate_rows(&batch, &rows, store)?;
 
         // In time order, a key's earliest row comes first and sets the state that makes the loop skip its other rows.
-        candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
+        candidates.sort_unstable_by_key(|candidate| (candidate.time_ms, candidate.row));
         let mut released = Vec::new();
         let mut rows_to_buffer = Vec::new();
-        for (time_ms, row, slot) in candidates {
+        for CandidateRow { time_ms, row, slot } in candidates {
             let state = match self.first_rows.entry(slot) {
                 FirstRowState::Emitted => continue,
-                FirstRowState::Buffered(buffered_ms, _) if *buffered_ms <= time_ms => continue,
+                FirstRowState::Buffered { time_ms: buffered_ms, .. } if *buffered_ms <= time_ms => continue,
                 _ if release_until_ms.is_some_and(|until_ms| time_ms <= until_ms) => {
                     released.push((time_ms, row));
                     FirstRowState::Emitted
                 }
                 _ => {
-                    rows_to_buffer.push((time_ms, row, slot));
+                    rows_to_buffer.push(CandidateRow { time_ms, row, slot });
                     // The row is filled in below, where all rows to buffer are encoded at once.
-                    FirstRowState::Buffered(time_ms, Box::default())
+                    FirstRowState::Buffered { time_ms, row: Box::default() }
                 }
             };
             self.first_rows.update_entry(slot, |first| *first = state);
@@ -254,7 +263,7 @@ impl DeduplicateOperator {
                 FirstRowState::Emitted => {}
                 // The row is late: rows with later times may already have been emitted.
                 _ if time_ms <= self.watermark => self.untimely.count_late(1, time_ms, self.watermark),
-                _ => candidates.push((time_ms, row, slot)),
+                _ => candidates.push(CandidateRow { time_ms, row, slot }),
             }
         }
         Ok(candidates)
@@ -262,10 +271,11 @@ impl DeduplicateOperator {
 
     /// Encodes these rows of the batch into their keys' state.
     fn store_buffered_rows(&mut self, batch: &RecordBatch, rows_to_buffer: Vec<CandidateRow>) -> Result<()> {
-        let rows = UInt32Array::from_iter_values(rows_to_buffer.iter().map(|(_, row, _)| *row));
+        let rows = UInt32Array::from_iter_values(rows_to_buffer.iter().map(|candidate| candidate.row));
         let encoded = self.row_format.encode(&gather_rows(batch.columns(), &rows, CANNOT_SELECT)?, "encoding rows")?;
-        for (row, (time_ms, _, slot)) in encoded.iter().zip(rows_to_buffer) {
-            self.first_rows.update_entry(slot, |first| *first = FirstRowState::Buffered(time_ms, row.data().into()));
+        for (row, CandidateRow { time_ms, slot, .. }) in encoded.iter().zip(rows_to_buffer) {
+            self.first_rows
+                .update_entry(slot, |first| *first = FirstRowState::Buffered { time_ms, row: row.data().into() });
         }
         Ok(())
     }
@@ -276,8 +286,8 @@ impl DeduplicateOperator {
         for (index, &slot) in due_slots.iter().enumerate() {
             self.first_rows.prefetch_upcoming_entry(due_slots, index);
             let previous = self.first_rows.update_entry(slot, |first| std::mem::replace(first, FirstRowState::Emitted));
-            if let FirstRowState::Buffered(row_ms, row) = previous {
-                due_rows.push((row_ms, row));
+            if let FirstRowState::Buffered { time_ms, row } = previous {
+                due_rows.push((time_ms, row));
             }
         }
         self.first_rows.remove_empty_keys();

@@ -21,10 +21,16 @@ type RangeEvaluator<'a> = dyn FnMut(Range<usize>) -> Result<()> + 'a;
 /// The rows that an operator has left out because an expression failed.
 pub struct FailedRows {
     table: String,
-    /// The columns of the operator's inputs: each one's name, and its cast to text if it has one.
-    columns: Vec<(String, Option<CompiledExpr>)>,
+    /// The columns of the operator's inputs.
+    columns: Vec<InputColumn>,
     pending: ErrorRows,
     total_rows: u64,
+}
+
+struct InputColumn {
+    name: String,
+    /// None if the column's type has no such cast.
+    cast_to_string: Option<CompiledExpr>,
 }
 
 impl FailedRows {
@@ -33,7 +39,8 @@ impl FailedRows {
         let columns = fields.map(|field| {
             let input = Box::new(Expr::column(0, field.ty.clone()));
             let cast = Expr { kind: ExprKind::Cast { input, safe: true }, ty: DataType::String };
-            (field.name.clone(), CompiledExpr::compile(&cast, &Schema::new(vec![field.clone()])).ok())
+            let cast_to_string = CompiledExpr::compile(&cast, &Schema::new(vec![field.clone()])).ok();
+            InputColumn { name: field.name.clone(), cast_to_string }
         });
         FailedRows { table: table.into(), columns: columns.collect(), pending: ErrorRows::default(), total_rows: 0 }
     }
@@ -63,8 +70,8 @@ impl FailedRows {
     /// out.
     fn record_failed_row(&mut self, columns: &[ArrayRef], row: usize, error: Error) {
         let mut values = Vec::new();
-        for ((name, cast), column) in self.columns.iter_mut().zip(columns) {
-            let Some(cast) = cast else { continue };
+        for (InputColumn { name, cast_to_string }, column) in self.columns.iter_mut().zip(columns) {
+            let Some(cast) = cast_to_string else { continue };
             let Ok(text) = cast.evaluate_columns(&[column.slice(row, 1)], 1, &EvalContext::default()) else { continue };
             values.push(format!("{name}={}", if text.is_valid(0) { text.as_string::<i32>().value(0) } else { "NULL" }));
         }

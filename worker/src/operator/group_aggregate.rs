@@ -29,6 +29,10 @@ use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use values::GroupAggregateValues;
 
+/// Input batches are numbered from 1.
+const FIRST_BATCH: u32 = 1;
+const NO_BATCH: u32 = 0;
+
 /// GROUP BY without a window, and SELECT DISTINCT. Emits a changelog.
 pub struct GroupAggregateOperator {
     plan: plan::GroupAggregate,
@@ -89,7 +93,7 @@ impl GroupAggregateOperator {
             state: KeyedState::with_values(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             fractions: PercentileFractions::default(),
             last_batch_by_group: Vec::new(),
-            batch_number: 0,
+            batch_number: NO_BATCH,
             touched_groups: Vec::new(),
             groups: Vec::new(),
             signs: Vec::new(),
@@ -116,13 +120,13 @@ impl GroupAggregateOperator {
     /// Sets `touched_groups` to the batch's groups, each listed once.
     fn collect_touched_groups(&mut self) {
         if self.last_batch_by_group.len() < self.state.keys().slot_bound() {
-            self.last_batch_by_group.resize(self.state.keys().slot_bound(), 0);
+            self.last_batch_by_group.resize(self.state.keys().slot_bound(), NO_BATCH);
         }
 
-        // 0 stands for no batch. When the numbers wrap around, the old ones must be forgotten.
-        self.batch_number = self.batch_number.wrapping_add(1).max(1);
-        if self.batch_number == 1 {
-            self.last_batch_by_group.fill(0);
+        // When the numbers wrap around, the old ones must be forgotten.
+        self.batch_number = self.batch_number.checked_add(1).unwrap_or(FIRST_BATCH);
+        if self.batch_number == FIRST_BATCH {
+            self.last_batch_by_group.fill(NO_BATCH);
         }
 
         self.touched_groups.clear();
@@ -196,13 +200,14 @@ impl GroupAggregateOperator {
     /// Decides what each touched group emits. The state must not have been marked as changed by this batch yet.
     fn build_changelog(&self, has_changed: &[bool]) -> Changelog {
         let mut changelog = Changelog::default();
+        let old_result_count = has_changed.len() as u32;
         let mut old_index = 0u32;
 
         for (group, key_index) in self.touched_groups.iter().zip(0u32..) {
             // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
             let was_emitted = self.state.has_value(*group);
-            // The new results follow the old ones, of which there is one per entry of `has_changed`.
-            let new_index = has_changed.len() as u32 + key_index;
+            // The new results follow the old ones.
+            let new_index = old_result_count + key_index;
 
             match (was_emitted, self.has_rows(*group)) {
                 (false, true) => changelog.push(RowKind::Insert, key_index, new_index),
@@ -349,7 +354,7 @@ impl StreamOperator for GroupAggregateOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes() + self.last_batch_by_group.capacity() * 4
+        self.state.memory_bytes() + self.last_batch_by_group.capacity() * size_of::<u32>()
     }
 }
 

@@ -40,22 +40,36 @@ impl ModelGuardOperator {
     }
 }
 
-/// Sums the rows of a batch by model version, which is its first column. Each version gets one sum for each further
-/// column: the number of scored rows, and then the number of bad rows for each guard.
-fn sum_by_version(batch: &RecordBatch, retractions: &[bool]) -> BTreeMap<u32, Vec<i64>> {
+/// The sums of one model version's input rows.
+struct VersionSums {
+    scored_rows: i64,
+    bad_rows_by_guard: Vec<i64>,
+}
+
+fn sum_by_version(batch: &RecordBatch, retractions: &[bool]) -> BTreeMap<u32, VersionSums> {
     let columns: Vec<_> = batch.columns().iter().map(|column| column.as_primitive::<Int64Type>()).collect();
+    let versions = columns[0];
+    let scored_rows = columns[1];
+    let bad_rows_by_guard = &columns[2..];
 
-    let mut sums_by_version: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
+    let mut sums_by_version: BTreeMap<u32, VersionSums> = BTreeMap::new();
     for (row, is_retraction) in retractions.iter().enumerate() {
-        let version = u32::try_from(value_or_zero(columns[0], row)).unwrap_or(0);
-        let sums = sums_by_version.entry(version).or_insert_with(|| vec![0; columns.len() - 1]);
+        let version = u32::try_from(value_or_zero(versions, row)).unwrap_or(0);
+        let sums = sums_by_version
+            .entry(version)
+            .or_insert_with(|| VersionSums { scored_rows: 0, bad_rows_by_guard: vec![0; bad_rows_by_guard.len()] });
 
-        for (column, sum) in columns[1..].iter().zip(sums) {
-            let count = value_or_zero(column, row);
-            *sum = if *is_retraction { sum.saturating_sub(count) } else { sum.saturating_add(count) };
+        add_or_retract(&mut sums.scored_rows, value_or_zero(scored_rows, row), *is_retraction);
+        for (bad_rows, sum) in bad_rows_by_guard.iter().zip(&mut sums.bad_rows_by_guard) {
+            add_or_retract(sum, value_or_zero(bad_rows, row), *is_retraction);
         }
     }
     sums_by_version
+}
+
+#[inline]
+fn add_or_retract(sum: &mut i64, count: i64, is_retraction: bool) {
+    *sum = if is_retraction { sum.saturating_sub(count) } else { sum.saturating_add(count) };
 }
 
 /// Treats NULL as 0: a sum over no rows is NULL, and so is the version of rows that arrived before the first model
@@ -70,15 +84,14 @@ impl StreamOperator for ModelGuardOperator {
         let retractions = take_retraction_flags(&mut batch, self.plan.changelog)?;
         let rollout = self.versions.loaded().served.rollout;
 
-        // If the true labels arrive later than the predictions, a join holds each row back until just before the
-        // watermark that passes it. So the previous watermark approximates when it was scored. Other rows count as
-        // scored now.
+        // Rows carry no time, so estimate when they were scored: normally just now. With `late_labels`, an upstream
+        // join has delayed each prediction until its true outcome was known. That join emits in time order, so its
+        // last watermark is close to the time of these rows.
         let scored_ms =
             if self.plan.late_labels { self.guard_counts.watermark_ms.unwrap_or(i64::MIN) } else { context.now_ms };
 
-        for (version, sums) in sum_by_version(&batch, &retractions) {
-            let scored_rows = sums[0];
-            for (guard, bad_rows) in self.plan.guards.iter().zip(&sums[1..]) {
+        for (version, VersionSums { scored_rows, bad_rows_by_guard }) in sum_by_version(&batch, &retractions) {
+            for (guard, bad_rows) in self.plan.guards.iter().zip(&bad_rows_by_guard) {
                 self.guard_counts.add_counts_at_time(scored_ms, version, guard, rollout, (scored_rows, *bad_rows));
             }
         }

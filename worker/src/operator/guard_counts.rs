@@ -9,7 +9,8 @@
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::model::TALLIES;
 use ef_proto::wire::generated::control::{self, Tally};
-use ef_registry::{guard, periods};
+use ef_registry::guard::{count as add_to_tally, split_off_shadow, sum as merge_tallies};
+use ef_registry::periods::{clear as clear_periods, count as add_to_period};
 use prost::Message;
 use std::collections::BTreeSet;
 
@@ -48,10 +49,11 @@ impl ModelGuardCounts {
             Some(index) => self.tallies.remove(index),
             None => Tally { model: self.model.clone(), version, guard: guard.into(), ..Tally::default() },
         };
-        guard::count(&mut tally, rollout, rows, bad_rows);
+        add_to_tally(&mut tally, rollout, rows, bad_rows);
         self.tallies.push(tally);
 
-        if index.is_none() {
+        let is_new_tally = index.is_none();
+        if is_new_tally {
             self.evict_oldest_version_if_full();
         }
     }
@@ -76,19 +78,20 @@ impl ModelGuardCounts {
         self.add_counts(version, guard, rollout, (rows, bad_rows));
 
         // The periods of a rollout that has ended would only make checkpoints and a site's reports larger.
-        self.tallies.iter_mut().filter(|tally| tally.rollout != rollout).for_each(periods::clear);
+        self.tallies.iter_mut().filter(|tally| tally.rollout != rollout).for_each(clear_periods);
 
+        // `add_counts` has moved the updated tally to the end.
         if rollout != NO_ROLLOUT
             && let Some(counted) = self.tallies.last_mut()
         {
-            periods::count(counted, time_ms, rows, bad_rows);
+            add_to_period(counted, time_ms, rows, bad_rows);
         }
     }
 
     pub fn encode_snapshot(&self) -> Vec<u8> {
         // The counts that compare a shadow version (whose outputs are not used) with the one in production have a field
         // of their own, which older releases ignore.
-        let (tallies, shadow_tallies) = guard::split_off_shadow(&self.tallies);
+        let (tallies, shadow_tallies) = split_off_shadow(&self.tallies);
         let stored = control::Tallies { tallies, shadow_tallies, watermark_ms: self.watermark_ms };
         [TALLIES, &stored.encode_to_vec()].concat()
     }
@@ -106,7 +109,7 @@ impl ModelGuardCounts {
             }
         }
         // Keep only this model's counts: the job may have used another model before its SQL was changed.
-        self.tallies = guard::sum(restored.iter().filter(|tally| tally.model == self.model));
+        self.tallies = merge_tallies(restored.iter().filter(|tally| tally.model == self.model));
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ use arrow_schema::SchemaRef;
 use ef_columns::select::interleave;
 use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
-use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows, LEFT, RIGHT};
+use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows, LEFT, RIGHT, opposite_side};
 use std::collections::VecDeque;
 
 /// A batch of one input while it is being joined.
@@ -41,6 +41,12 @@ struct IntervalJoinInput<'a> {
     /// The indexes of the rows that take part in the join, and the slots of their keys.
     joinable_rows: &'a [u32],
     slots: &'a [u32],
+}
+
+/// A row to emit because its interval has passed, and the list that it was in.
+struct ExpiredRow {
+    side: usize,
+    buffered: BufferedJoinRow,
 }
 
 /// Joins rows of two inputs whose event times differ by no more than given bounds.
@@ -221,14 +227,15 @@ impl IntervalJoinOperator {
         if side == HELD_MATCHES || self.is_semi_or_anti() {
             return Ok(columns);
         }
-        let other_fields = self.input_schemas[1 - side].fields().iter();
+        let other_fields = self.input_schemas[opposite_side(side)].fields().iter();
         let nulls: Vec<ArrayRef> =
             other_fields.map(|field| new_null_array(field.data_type(), columns[0].len())).collect();
-        Ok(if side == LEFT { [columns, nulls] } else { [nulls, columns] }.concat())
+        let left_and_right = if side == LEFT { [columns, nulls] } else { [nulls, columns] };
+        Ok(left_and_right.concat())
     }
 
-    /// Removes these keys' rows that expire by `until_ms`. Returns those to emit, each with its side.
-    fn evict_rows_of_keys(&mut self, due_slots: Vec<u32>, until_ms: i64) -> Vec<(usize, BufferedJoinRow)> {
+    /// Removes these keys' rows that expire by `until_ms`. Returns those to emit.
+    fn evict_rows_of_keys(&mut self, due_slots: Vec<u32>, until_ms: i64) -> Vec<ExpiredRow> {
         // For the left rows, the right rows and the held matches.
         let is_emitted_on_expiry = [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true];
 
@@ -238,7 +245,7 @@ impl IntervalJoinOperator {
                 for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
                     rows.evict_expired_rows(side, until_ms, |row| {
                         if is_emitted && !row.has_matched {
-                            expired.push((side, row));
+                            expired.push(ExpiredRow { side, buffered: row });
                         }
                     });
                 }
@@ -249,14 +256,13 @@ impl IntervalJoinOperator {
         expired
     }
 
-    /// Emits rows whose interval has passed, in the given order. Each comes with its index in
-    /// [`IntervalJoinRows::sides`].
-    fn emit_expired_rows(&self, rows: &[(usize, BufferedJoinRow)], context: &mut OperatorContext<'_>) -> Result<()> {
+    /// Emits rows whose interval has passed, in the given order.
+    fn emit_expired_rows(&self, rows: &[ExpiredRow], context: &mut OperatorContext<'_>) -> Result<()> {
         // Each side is decoded into a part of its own. `sources` has the part and the index in it of each output row.
         let mut parts = Vec::new();
         let mut sources = vec![(0, 0); rows.len()];
         for side in 0..=HELD_MATCHES {
-            let mut side_rows = rows.iter().enumerate().filter(|(_, (row_side, _))| *row_side == side).peekable();
+            let mut side_rows = rows.iter().enumerate().filter(|(_, expired)| expired.side == side).peekable();
             if side_rows.peek().is_none() {
                 continue;
             }
@@ -264,7 +270,7 @@ impl IntervalJoinOperator {
             for (index_in_part, (output_row, _)) in side_rows.clone().enumerate() {
                 sources[output_row] = (parts.len(), index_in_part);
             }
-            parts.push(self.decode_output_columns(side, side_rows.map(|(_, (_, buffered))| &*buffered.row))?);
+            parts.push(self.decode_output_columns(side, side_rows.map(|(_, expired)| &*expired.buffered.row))?);
         }
 
         if parts.len() == 1 {
@@ -335,7 +341,10 @@ impl StreamOperator for IntervalJoinOperator {
             let mut expired = self.evict_rows_of_keys(due_slots, until_ms);
 
             // With a horizon, all rows are emitted in time order. Otherwise one side follows the other.
-            expired.sort_by_key(|(side, row)| (if self.horizon_side.is_some() { 0 } else { *side }, row.until_ms));
+            expired.sort_by_key(|row| {
+                let side_order = if self.horizon_side.is_some() { 0 } else { row.side };
+                (side_order, row.buffered.until_ms)
+            });
             for chunk in expired.chunks(BATCH_ROWS) {
                 self.emit_expired_rows(chunk, context)?;
             }

@@ -75,24 +75,36 @@ impl KeyMigration {
             },
         };
 
+        let new_slot = self.reorder_grouping_key(grouping_key)?;
+        let operator_bytes = &key[KEY_GROUP_BYTES..key.len() - grouping_key.len()];
+        self.write_key_group(new_slot, out);
+        out.extend_from_slice(operator_bytes);
+        self.new_keys.encode_key(new_slot, out);
+        Ok(())
+    }
+
+    /// Decodes an old grouping key, reorders its columns, and returns its slot in `new_keys`.
+    fn reorder_grouping_key(&mut self, grouping_key: &[u8]) -> Result<u32> {
         // The key tables only decode and encode keys here, so they need not grow.
         if self.old_keys.len() >= BATCH_ROWS {
             self.old_keys.clear()?;
             self.new_keys.clear()?;
         }
 
-        let mut slots = self.old_keys.assign_slots_to_encoded(&[grouping_key])?;
-        let old_columns = self.old_keys.export_key_columns(&slots)?;
+        let old_slots = self.old_keys.assign_slots_to_encoded(&[grouping_key])?;
+        let old_columns = self.old_keys.export_key_columns(&old_slots)?;
         let new_columns: Vec<ArrayRef> =
             self.old_positions.iter().map(|position| old_columns[*position].clone()).collect();
-        slots.clear();
-        self.new_keys.assign_slots(&new_columns, RowSelection::All(1), &mut slots)?;
+        // Reuse the allocation.
+        let mut new_slots = old_slots;
+        new_slots.clear();
+        self.new_keys.assign_slots(&new_columns, RowSelection::All(1), &mut new_slots)?;
+        Ok(new_slots[0])
+    }
 
-        // Encode a whole store key just for its key group. Then append the operator's bytes and the new grouping key.
-        self.new_keys.encode_store_key(slots[0], out);
+    /// Writes the key group to the empty `out`, by encoding a whole store key and keeping only its start.
+    fn write_key_group(&self, new_slot: u32, out: &mut Vec<u8>) {
+        self.new_keys.encode_store_key(new_slot, out);
         out.truncate(KEY_GROUP_BYTES);
-        out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);
-        self.new_keys.encode_key(slots[0], out);
-        Ok(())
     }
 }

@@ -81,7 +81,8 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
-        Ok(decode_due_ms(value)? == NEVER && ttl.is_expired(Self::decode_last_change_ms(value)?))
+        let has_timer = decode_due_ms(value)? != NEVER;
+        Ok(!has_timer && ttl.is_expired(Self::decode_last_change_ms(value)?))
     }
 
     fn may_expire(&self, slot: u32) -> bool {
@@ -107,6 +108,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
         self.refresh_size_and_timer(slot);
     }
 
+    /// Drops all entries from memory after a spill. Their slots become invalid, so their timers are kept by key.
     fn clear(&mut self, keys: &KeySlots) -> Result<()> {
         for (due_ms, slot) in std::mem::take(&mut self.timers) {
             let mut key = Vec::new();
@@ -133,7 +135,8 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
         let entry_slot = &mut self.slots[slot as usize];
         let heap_bytes = entry_slot.entry.heap_bytes();
         let due_ms = entry_slot.entry.next_timer_ms();
-        self.heap_bytes = self.heap_bytes + heap_bytes - std::mem::replace(&mut entry_slot.heap_bytes, heap_bytes);
+        self.heap_bytes = self.heap_bytes + heap_bytes - entry_slot.heap_bytes;
+        entry_slot.heap_bytes = heap_bytes;
 
         let previous_ms = std::mem::replace(&mut entry_slot.due_ms, due_ms);
         if previous_ms == due_ms {

@@ -117,7 +117,8 @@ impl LearnOperator {
                 self.row_trainer.predict_and_learn_row(model, rows, row_index, batch);
             }
 
-            // Drop the per-site outlier statistics of a restored model whose rows no longer name their site.
+            // If rows name the edge site they come from, the model warns of sites whose data differs from the rest.
+            // A restored model may still have such statistics although its rows no longer name a site.
             if batch.sites.is_none() {
                 model.sites = None;
             }
@@ -161,11 +162,17 @@ impl LearnOperator {
     /// Loads the first parameters and the last outlier statistics of these models into the CPU cache, so that their
     /// cache misses overlap.
     fn prefetch_models(&self, slots: &[u32]) {
-        // A cache line holds eight values. They are combined only so that the reads are not optimized out.
+        const VALUES_PER_CACHE_LINE: usize = 8;
+        const PARAMETER_LINES: usize = 8;
+        const STATISTICS_LINES: usize = 3;
+
+        // The values are combined only so that the reads are not optimized out.
         let mut bits = 0;
         for model in slots.iter().map(|slot| self.models.entry(*slot)) {
-            model.parameters.iter().step_by(8).take(8).for_each(|value| bits ^= value.to_bits());
-            model.guard.values.iter().rev().step_by(8).take(3).for_each(|value| bits ^= value.to_bits());
+            let parameters = model.parameters.iter().step_by(VALUES_PER_CACHE_LINE);
+            parameters.take(PARAMETER_LINES).for_each(|value| bits ^= value.to_bits());
+            let outlier_statistics = model.guard.values.iter().rev().step_by(VALUES_PER_CACHE_LINE);
+            outlier_statistics.take(STATISTICS_LINES).for_each(|value| bits ^= value.to_bits());
         }
         std::hint::black_box(bits);
     }
@@ -203,6 +210,7 @@ impl StreamOperator for LearnOperator {
         self.models.advance_ttl_clock(context.now_ms);
         match self.publish_period_ms() {
             Some(every_ms) => self.process_by_period(&batch, every_ms, context),
+            // A model with a training window is first fitted as soon as it has enough rows, even within a batch.
             None => self.process_with_first_fit(batch, context),
         }
     }

@@ -13,7 +13,7 @@ use crate::exchange::GateInput;
 use crate::metrics::LabelledMetrics;
 use crate::model::OfferedGeneration;
 use crate::module::LoadedModules;
-use crate::operator::learn::background::await_fits_on_this_thread;
+use crate::operator::learn::background::await_fits_on_this_thread as make_model_training_synchronous;
 use crate::state::DownloadedState;
 use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskInput, TaskToAgentEvent};
 use ef_proto::checkpoint::{Manifest, SubtaskState};
@@ -42,7 +42,7 @@ pub struct SteppedEnvironment<'a> {
     pub stand_ins: Arc<dyn StandIns>,
     /// Replaces each operator's share of the memory. With 0, operators on disk spill after every batch.
     pub memory_share: Option<usize>,
-    /// Set if the job restarts while it is being stopped. True: with drain.
+    /// Set if the job restarts while it is being stopped. The value is the `drain` flag of that stop request.
     pub stop: Option<bool>,
     /// Where learners publish their versions, on the current tokio runtime.
     pub registry: ModelRegistry,
@@ -90,8 +90,8 @@ impl SteppedDeployment {
         });
 
         // Model training normally runs in the background, which would make the run depend on timing.
-        await_fits_on_this_thread();
-        let transfer = assign_states_to_operators(restore.as_mut(), plan);
+        make_model_training_synchronous();
+        let state_transfer = assign_states_to_operators(restore.as_mut(), plan);
         let request = DeployRequest { stop, ..build_single_worker_request(plan, restore) };
         let (wiring, _) = TaskWiring::new(&context, plan, request.placement.clone())?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
@@ -100,8 +100,9 @@ impl SteppedDeployment {
             restored.entry(subtask).or_default().push(download(state, directory)?);
         }
 
-        let mut builder = TaskBuilder::new(&context, &request, plan, wiring, resources.clone(), restored, transfer)
-            .map_err(|(_, error)| error)?;
+        let mut builder =
+            TaskBuilder::new(&context, &request, plan, wiring, resources.clone(), restored, state_transfer)
+                .map_err(|(_, error)| error)?;
         builder.memory_share = memory_share.unwrap_or(builder.memory_share);
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
         tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(error_from_exit)?;

@@ -38,8 +38,7 @@ impl HostLoop<'_> {
     /// heartbeat is sent before the coordinator's `Welcome`, because the first message on a stream must be the
     /// `WorkerHello`.
     pub(super) fn send_heartbeat(&mut self) {
-        let is_welcomed = self.heartbeat_at.is_some();
-        if !is_welcomed {
+        if !self.is_welcomed() {
             return;
         }
 

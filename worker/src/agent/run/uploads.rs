@@ -50,7 +50,7 @@ impl DeploymentAgent {
             Some(labelled) => labelled.metrics.stall_reasons.state_store_reporter(),
             None => StallReporter::default(),
         };
-        let root = job.checkpoint_store.clone();
+        let checkpoint_store = job.checkpoint_store.clone();
         let reports = self.reports.clone();
         let origin = UploadOrigin {
             operator: subtask.operator,
@@ -59,10 +59,10 @@ impl DeploymentAgent {
             epoch,
         };
 
-        let upload = tokio::spawn(async move {
+        let upload_task = tokio::spawn(async move {
             let sequence = staged.sequence;
-            let upload = upload_boxed(root.clone(), staged, origin, copies);
-            let report = match await_reporting_stalls(upload, || root.last_error(), &stall_reporter).await {
+            let upload = upload_boxed(checkpoint_store.clone(), staged, origin, copies);
+            let report = match await_reporting_stalls(upload, || checkpoint_store.last_error(), &stall_reporter).await {
                 Ok(state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
                     // must know them when the checkpoint completes.
@@ -88,7 +88,7 @@ impl DeploymentAgent {
         });
 
         uploads.retain(|(_, upload)| !upload.is_finished());
-        uploads.push((epoch, upload.abort_handle()));
+        uploads.push((epoch, upload_task.abort_handle()));
         None
     }
 }

@@ -30,8 +30,8 @@ pub(super) struct TrackedDeployment {
     /// Whether the tasks were cancelled, by a command or by a newer run that replaces them. If so, all their events
     /// except `Stopped` are ignored.
     pub is_cancelled: bool,
-    /// Whether the warning that the tasks did not stop in time was logged.
-    pub has_warned_of_late_exit: bool,
+    /// Whether the tasks did not stop in time. A warning has then been logged, and they are no longer waited for.
+    pub is_exit_overdue: bool,
     pub retained: RetainedReports,
     deferred: DeferredCommands,
     /// The highest checkpoint epoch that was triggered or has ended. Its barrier must not be injected again.
@@ -61,7 +61,7 @@ struct DeferredCommands {
     complete: Option<Epoch>,
     /// The checkpoint to start, and the number (generation) of the set of ML model versions to use after it.
     trigger: Option<(Epoch, u32)>,
-    /// A request to stop, with its `drain` flag.
+    /// The `drain` flag of a request to stop. None if there was no such request.
     stop: Option<bool>,
 }
 
@@ -70,7 +70,7 @@ impl TrackedDeployment {
         TrackedDeployment {
             stage: DeploymentStage::Queued(request),
             is_cancelled: false,
-            has_warned_of_late_exit: false,
+            is_exit_overdue: false,
             retained: RetainedReports::default(),
             deferred: DeferredCommands::default(),
             triggered_epoch: Epoch(0),
@@ -86,6 +86,10 @@ impl TrackedDeployment {
         }
     }
 
+    pub fn is_starting_or_running(&self) -> bool {
+        matches!(self.stage, DeploymentStage::Starting | DeploymentStage::Running)
+    }
+
     /// Whether an agent, the controller of the tasks, has been started and has not ended yet.
     pub fn has_agent(&self) -> bool {
         match self.stage {
@@ -98,7 +102,7 @@ impl TrackedDeployment {
     /// then.
     pub fn exit_deadline_ms(&self) -> Option<u64> {
         match self.stage {
-            DeploymentStage::Stopping { until_ms } if !self.has_warned_of_late_exit => Some(until_ms),
+            DeploymentStage::Stopping { until_ms } if !self.is_exit_overdue => Some(until_ms),
             _ => None,
         }
     }

@@ -75,7 +75,7 @@ impl CoordinatorSession {
             return self.queue_report(QueuedReport::Stopped(id.clone()));
         };
 
-        let was_running = matches!(tracked.stage, DeploymentStage::Starting | DeploymentStage::Running);
+        let was_running = tracked.is_starting_or_running();
         tracked.cancel(now_ms);
         if was_running {
             actions.push(Action::Command { deployment: id.clone(), command });
@@ -155,7 +155,7 @@ impl CoordinatorSession {
         let ids: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
         for id in ids {
             let tracked = &self.deployments[&id];
-            let was_running = matches!(tracked.stage, DeploymentStage::Starting | DeploymentStage::Running);
+            let was_running = tracked.is_starting_or_running();
             let error = format!("worker {} is shutting down", self.identity.worker);
             self.fail_deployment(&id, Error::new(ErrorCode::Unavailable, error), now_ms);
             if was_running {
@@ -172,7 +172,7 @@ impl CoordinatorSession {
         for (id, tracked) in &mut self.deployments {
             if tracked.exit_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
                 // This also clears the deadline.
-                tracked.has_warned_of_late_exit = true;
+                tracked.is_exit_overdue = true;
                 let message =
                     format!("tasks of {id} have not stopped {TASK_EXIT_TIMEOUT_MS} ms after they were cancelled");
                 actions.push(Action::Warn { job: Some(id.job.clone()), message });

@@ -91,8 +91,9 @@ impl CoordinatorSession {
             // A task's request for an early checkpoint is not resent after a reconnect: the regular checkpoint schedule
             // still applies.
             QueuedReport::CheckpointWanted(id) => {
-                // Drop the request if the deployment is gone.
-                self.find_retained_reports(&id)?;
+                if !self.deployments.contains_key(&id) {
+                    return None;
+                }
                 (id, rpc::DeploymentReport::CheckpointWanted)
             }
         };

@@ -7,7 +7,7 @@ use super::AccumulatorRows;
 use super::bitmaps::build_bitmap_from_values;
 use super::kinds::{AccumulatorKind, require_argument};
 use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState};
-use super::retractable::ExactMoments;
+use super::retractable::{ExactMoments, VARIANCE_SUMS};
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::value_types::{AccumulatorValue, read_bytes};
 use crate::error::{Error, ErrorContext, Result};
@@ -43,6 +43,8 @@ pub struct MultisetState<V> {
     running_moments: Option<Box<RunningMoments>>,
 }
 
+const ENTRY_OVERHEAD_BYTES: usize = 16;
+
 /// Up to this many distinct values, a floating-point result is computed from all of them.
 const RECOMPUTED_MAX: i64 = 256;
 
@@ -51,7 +53,7 @@ const RECOMPUTED_MAX: i64 = 256;
 #[derive(Clone)]
 struct RunningMoments {
     ty: DataType,
-    sums: ExactMoments<2>,
+    sums: ExactMoments<VARIANCE_SUMS>,
 }
 
 impl<V: AccumulatorValue> AccumulatorState for MultisetState<V> {
@@ -92,7 +94,7 @@ impl<V: AccumulatorValue> AccumulatorState for MultisetState<V> {
 impl<V: AccumulatorValue> MultisetState<V> {
     #[inline(never)]
     fn add(&mut self, value: V, count_change: i64) {
-        let entry_bytes = value.heap_bytes() + std::mem::size_of::<V>() + 16;
+        let entry_bytes = value.heap_bytes() + size_of::<V>() + ENTRY_OVERHEAD_BYTES;
         let integer = value.to_i128();
         let double = self.running_moments.as_ref().map(|running| value.to_f64(&running.ty));
         let previous_count = self.counts.add(value, count_change, V::cmp);
@@ -118,6 +120,10 @@ impl<V: AccumulatorValue> MultisetState<V> {
 
     fn iter_values_with_counts(&self) -> impl Iterator<Item = (&V, i64)> {
         self.counts.iter().filter(|(_, count)| *count > 0)
+    }
+
+    fn min_value(&self) -> Option<&V> {
+        self.counts.find_value_at_rank(0).map(|(value, _)| value)
     }
 
     fn iter_distinct_values(&self) -> impl Iterator<Item = &V> {
@@ -157,7 +163,7 @@ impl<V: AccumulatorValue> MultisetState<V> {
     }
 
     /// The sums of the distinct values and of their squares. None if the multiset is small enough to scan.
-    fn exact_sums_if_large(&self, ty: &DataType) -> Option<ExactMoments<2>> {
+    fn exact_sums_if_large(&self, ty: &DataType) -> Option<ExactMoments<VARIANCE_SUMS>> {
         if self.distinct_count <= RECOMPUTED_MAX {
             return None;
         }
@@ -216,7 +222,9 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
         // Only results that are computed in floating point need the running sums.
         let is_float = matches!(self.call.arg_ty, DataType::Float32 | DataType::Float64);
         let is_variance = matches!(self.call.function, F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp);
-        if is_variance || is_float && matches!(self.call.function, F::Sum | F::Avg) {
+        let is_float_sum = is_float && matches!(self.call.function, F::Sum | F::Avg);
+        if is_variance || is_float_sum {
+            // Consecutive rows of the same group need only one check.
             for run in rows.groups.chunk_by(|a, b| a == b) {
                 cells[run[0] as usize].start_running_sums_if_large(&self.call.arg_ty);
             }
@@ -228,12 +236,9 @@ impl<V: AccumulatorValue> AccumulatorKind for MultisetAccumulator<V> {
         let AggregateCall { function, ty, arg_ty, .. } = &self.call;
         let is_exact = !matches!(arg_ty, DataType::Float32 | DataType::Float64);
         match function {
-            F::Min => V::build_column(
-                ty,
-                cells.map(|multiset| multiset.counts.find_value_at_rank(0).map(|(value, _)| value.clone())).collect(),
-            ),
+            F::Min => V::build_column(ty, cells.map(|multiset| multiset.min_value().cloned()).collect()),
             F::Max => V::build_column(ty, cells.map(|multiset| multiset.counts.max_value().cloned()).collect()),
-            F::Sum | F::Avg if is_exact && matches!(arg_ty, DataType::Decimal { .. }) => {
+            F::Sum | F::Avg if matches!(arg_ty, DataType::Decimal { .. }) => {
                 let sums: Vec<SumState<i128>> = cells.map(sum_distinct_integers).collect::<Result<_>>()?;
                 SumAvgAccumulator::<i128>::new(self.call.clone()).build_results(&mut sums.iter())
             }
@@ -339,9 +344,10 @@ impl<V: AccumulatorValue> MultisetAccumulator<V> {
 
 fn sum_distinct_integers<V: AccumulatorValue>(multiset: &MultisetState<V>) -> Result<SumState<i128>> {
     // The running sum is exact unless the values are so large that it may have overflowed.
-    let extremes =
-        multiset.counts.find_value_at_rank(0).map(|(least, _)| least).into_iter().chain(multiset.counts.max_value());
-    if extremes.map(|value| value.to_i128().checked_mul(multiset.distinct_count.into())).all(|bound| bound.is_some()) {
+    let mut extremes = multiset.min_value().into_iter().chain(multiset.counts.max_value());
+    let is_running_sum_exact =
+        extremes.all(|value| value.to_i128().checked_mul(multiset.distinct_count.into()).is_some());
+    if is_running_sum_exact {
         return Ok(SumState { sum: multiset.distinct_sum, count: multiset.distinct_count });
     }
     let mut sum = SumState::default();

@@ -27,12 +27,14 @@ pub struct BitmapBuildAccumulator;
 
 /// One group's bitmap. None if the group has no value yet.
 #[derive(Clone, Default)]
-pub struct BitmapState<const OPERATION: u8>(Option<RoaringBitmap>);
+pub struct BitmapState<const OPERATION: u8> {
+    bits: Option<RoaringBitmap>,
+}
 
 impl<const OPERATION: u8> BitmapState<OPERATION> {
     fn combine_with(&mut self, other: RoaringBitmap) {
-        let Some(bits) = &mut self.0 else {
-            self.0 = Some(other);
+        let Some(bits) = &mut self.bits else {
+            self.bits = Some(other);
             return;
         };
         match OPERATION {
@@ -45,31 +47,31 @@ impl<const OPERATION: u8> BitmapState<OPERATION> {
 
 impl<const OPERATION: u8> AccumulatorState for BitmapState<OPERATION> {
     fn merge(&mut self, other: &Self) -> Result<()> {
-        if let Some(bits) = &other.0 {
+        if let Some(bits) = &other.bits {
             self.combine_with(bits.clone());
         }
         Ok(())
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        encode_option::<InlineBytes>(&self.0.clone().map(|bits| bitmap::write(bits).as_slice().into()), out);
+        encode_option::<InlineBytes>(&self.bits.clone().map(|bits| bitmap::write(bits).as_slice().into()), out);
     }
 
     fn decode(input: &mut &[u8]) -> Result<Self> {
         let bytes: Option<InlineBytes> = decode_option(input)?;
         let bits = bytes.map(|bytes| bitmap::read(&bytes)).transpose();
-        Ok(BitmapState(bits.map_err(Error::corrupt)?))
+        Ok(BitmapState { bits: bits.map_err(Error::corrupt)? })
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, RoaringBitmap::serialized_size)
+        self.bits.as_ref().map_or(0, RoaringBitmap::serialized_size)
     }
 }
 
 fn build_bitmap_column<const OPERATION: u8>(
     cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>,
 ) -> Result<ArrayRef> {
-    let bytes = cells.map(|cell| cell.0.clone().map(bitmap::write));
+    let bytes = cells.map(|cell| cell.bits.clone().map(bitmap::write));
     Ok(Arc::new(bytes.collect::<BinaryArray>()))
 }
 
@@ -79,7 +81,7 @@ fn decode_bitmap_column<const OPERATION: u8>(states: &[ArrayRef]) -> Result<Vec<
     InlineBytes::for_each_value(&states[0], |row, bytes| {
         if states[0].is_valid(row) && outcome.is_ok() {
             match bitmap::read(bytes) {
-                Ok(bits) => cells[row] = BitmapState(Some(bits)),
+                Ok(bits) => cells[row] = BitmapState { bits: Some(bits) },
                 Err(error) => outcome = Err(Error::corrupt(error)),
             }
         }
@@ -146,7 +148,7 @@ impl AccumulatorKind for BitmapBuildAccumulator {
 
         i64::for_each_value(require_argument(arg)?, |row, number| {
             if rows.is_selected(row) {
-                let BitmapState(bits) = &mut cells[rows.groups[row] as usize];
+                let BitmapState { bits } = &mut cells[rows.groups[row] as usize];
                 bits.get_or_insert_default().insert(number as u32);
             }
         })?;
@@ -184,17 +186,17 @@ pub fn build_bitmap_from_values<'a, V: AccumulatorValue>(
         };
 
         let other = bitmap::read(bytes).map_err(Error::invalid)?;
+        // An even number of equal bitmaps cancels out under XOR.
+        let cancels_out = function == F::BitmapXor && !distinct && count % 2 == 0;
         let Some(bits) = &mut bits else {
-            // An even number of equal bitmaps cancels out under XOR.
-            let contributes = function != F::BitmapXor || distinct || count % 2 != 0;
-            bits = Some(if contributes { other } else { RoaringBitmap::new() });
+            bits = Some(if cancels_out { RoaringBitmap::new() } else { other });
             continue;
         };
 
         match function {
             F::BitmapAnd => *bits &= other,
-            F::BitmapXor if distinct || count % 2 != 0 => *bits ^= other,
-            F::BitmapXor => {}
+            F::BitmapXor if cancels_out => {}
+            F::BitmapXor => *bits ^= other,
             _ => *bits |= other,
         }
     }

@@ -21,34 +21,36 @@ pub struct NumberCountsAccumulator;
 
 /// One group's state for ML_COUNTS: how often each number has occurred.
 #[derive(Clone, Default)]
-pub struct NumberCountsState(MlCounts);
+pub struct NumberCountsState {
+    counts: MlCounts,
+}
 
 impl NumberCountsState {
     fn add(&mut self, number: i64, occurrences: i64) {
-        let count = self.0.entry(number).or_default();
+        let count = self.counts.entry(number).or_default();
         *count += occurrences;
         if *count == 0 {
-            self.0.remove(&number);
+            self.counts.remove(&number);
         }
     }
 }
 
 impl AccumulatorState for NumberCountsState {
     fn merge(&mut self, other: &NumberCountsState) -> Result<()> {
-        other.0.iter().for_each(|(number, occurrences)| self.add(*number, *occurrences));
+        other.counts.iter().for_each(|(number, occurrences)| self.add(*number, *occurrences));
         Ok(())
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        InlineBytes::from(encode_counts(&self.0).as_slice()).encode(out);
+        InlineBytes::from(encode_counts(&self.counts).as_slice()).encode(out);
     }
 
     fn decode(input: &mut &[u8]) -> Result<NumberCountsState> {
-        decode_counts(&InlineBytes::decode(input)?).map(NumberCountsState).map_err(Error::corrupt)
+        decode_counts(&InlineBytes::decode(input)?).map(|counts| NumberCountsState { counts }).map_err(Error::corrupt)
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.len() * ENTRY_BYTES
+        self.counts.len() * ENTRY_BYTES
     }
 }
 
@@ -74,7 +76,9 @@ impl AccumulatorKind for NumberCountsAccumulator {
     }
 
     fn build_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<ArrayRef> {
-        Ok(Arc::new(cells.map(|cell| (!cell.0.is_empty()).then(|| encode_counts(&cell.0))).collect::<BinaryArray>()))
+        Ok(Arc::new(
+            cells.map(|cell| (!cell.counts.is_empty()).then(|| encode_counts(&cell.counts))).collect::<BinaryArray>(),
+        ))
     }
 
     fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
@@ -87,7 +91,11 @@ impl AccumulatorKind for NumberCountsAccumulator {
             .ok_or_else(|| Error::corrupt("the partial result of ML_COUNTS is not a BYTES column"))?;
         states
             .iter()
-            .map(|bytes| decode_counts(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt))
+            .map(|bytes| {
+                decode_counts(bytes.unwrap_or_default())
+                    .map(|counts| NumberCountsState { counts })
+                    .map_err(Error::corrupt)
+            })
             .collect()
     }
 }

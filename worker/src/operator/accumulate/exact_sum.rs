@@ -73,6 +73,7 @@ impl Expansion {
     }
 }
 
+const NAN_INDEX: usize = 0;
 const NON_FINITE: [f64; 3] = [f64::NAN, f64::INFINITY, f64::NEG_INFINITY];
 
 /// The terms of a sum that are huge, infinite or NaN.
@@ -102,8 +103,8 @@ impl ExactSum {
         if value.is_finite() {
             rare.huge.add(value / HUGE * f64::from(sign));
         } else {
-            // NaN equals nothing, so it falls back to its index, 0.
-            let index = NON_FINITE.iter().position(|non_finite| *non_finite == value).unwrap_or(0);
+            // NaN equals nothing, so the search does not find it.
+            let index = NON_FINITE.iter().position(|non_finite| *non_finite == value).unwrap_or(NAN_INDEX);
             rare.counts[index] += i64::from(sign);
         }
     }
@@ -125,6 +126,7 @@ impl ExactSum {
 
     pub fn to_f64(&self) -> f64 {
         let Some(rare) = &self.rare else { return self.ordinary.to_f64() };
+        // Any NaN or infinity decides the result. Adding them up turns infinities of both signs into NaN.
         let non_finite =
             NON_FINITE.into_iter().zip(rare.counts).filter(|(_, count)| *count > 0).map(|(value, _)| value);
         non_finite

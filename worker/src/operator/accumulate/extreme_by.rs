@@ -14,6 +14,13 @@ use ef_proto::schema::{DataType, Schema};
 use std::any::Any;
 use std::sync::Arc;
 
+/// The fields of the argument ROW.
+const VALUE_FIELD: usize = 0;
+const ORDER_FIELD: usize = 1;
+
+/// An encoded row has the two fields in reverse: the order first, and then the value.
+const ENCODED_VALUE_COLUMN: usize = 1;
+
 /// The accumulator for MAX_BY or MIN_BY, whose argument is a ROW of the value and the order.
 pub struct ExtremeByAccumulator {
     format: RowFormat,
@@ -29,8 +36,8 @@ impl ExtremeByAccumulator {
 
         // For MAX_BY, values sort in descending order, so that the smallest one wins a tie there too.
         let is_max = call.function == F::MaxBy;
-        let by_order = SortColumn { column: 1, descending: false, nulls_first: false };
-        let by_value = SortColumn { column: 0, descending: is_max, nulls_first: is_max };
+        let by_order = SortColumn { column: ORDER_FIELD, descending: false, nulls_first: false };
+        let by_value = SortColumn { column: VALUE_FIELD, descending: is_max, nulls_first: is_max };
         let format =
             RowFormat::ordered(&[by_order, by_value], &Schema::new(fields.clone())).invalid(describe_invalid_type)?;
 
@@ -51,8 +58,8 @@ impl Accumulator for ExtremeByAccumulator {
 
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
         let pairs = require_argument(arg)?.as_struct();
-        let value = pairs.column(0);
-        let order = pairs.column(1);
+        let value = pairs.column(VALUE_FIELD);
+        let order = pairs.column(ORDER_FIELD);
         let encoded =
             self.format.encode(&[order.clone(), value.clone()], "cannot encode the arguments of MAX_BY or MIN_BY")?;
         let encoded: ArrayRef = Arc::new(BinaryArray::from_iter_values(encoded.iter()));
@@ -82,8 +89,7 @@ impl Accumulator for ExtremeByAccumulator {
     fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {
         let extremes = self.inner.build_results(groups)?;
         let rows = extremes.as_binary::<i32>().iter().map(|row| row.unwrap_or(&self.encoded_null));
-        // The decoded columns are the order and the value. Only the value is returned.
-        Ok(self.format.decode(rows, "cannot read the result of MAX_BY or MIN_BY")?.remove(1))
+        Ok(self.format.decode(rows, "cannot read the result of MAX_BY or MIN_BY")?.remove(ENCODED_VALUE_COLUMN))
     }
 
     fn encode(&self, group: u32, out: &mut Vec<u8>) {

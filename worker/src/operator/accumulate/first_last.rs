@@ -17,6 +17,12 @@ use std::collections::VecDeque;
 /// A value to retract is searched among this many of the oldest. Lower in tests.
 const SCANNED_MAX: usize = if cfg!(test) { 3 } else { 64 };
 
+/// The bits of the byte that starts an encoded state.
+const LAST_VALUE_FLAG: u8 = 1;
+const KEEPS_ALL_FLAG: u8 = 2;
+
+const ENTRY_OVERHEAD_BYTES: usize = 40;
+
 /// The accumulator for FIRST_VALUE and LAST_VALUE.
 pub struct FirstLastAccumulator<V> {
     pub call: AggregateCall,
@@ -30,7 +36,7 @@ pub struct FirstLastState<V> {
     /// The values with their sequence numbers, in arrival order. Retracted values may remain, but not at either end.
     values: VecDeque<(u64, V)>,
     /// Set while retracted values are removed lazily.
-    counts: Option<Box<ValueCounts<V>>>,
+    lazy_removal: Option<Box<ValueCounts<V>>>,
     heap_bytes: usize,
     is_last_value: bool,
     /// Whether all values are stored, because any of them may be retracted.
@@ -48,7 +54,7 @@ struct ValueCounts<V> {
 
 /// The estimated memory of one stored value.
 fn estimate_entry_bytes<V: AccumulatorValue>(value: &V) -> usize {
-    value.heap_bytes() + 40
+    value.heap_bytes() + ENTRY_OVERHEAD_BYTES
 }
 
 impl<V: AccumulatorValue> ValueCounts<V> {
@@ -66,7 +72,7 @@ impl<V: AccumulatorValue> ValueCounts<V> {
 impl<V: AccumulatorValue> FirstLastState<V> {
     fn push(&mut self, sequence: u64, value: V) {
         self.heap_bytes += estimate_entry_bytes(&value);
-        if let Some(counts) = &mut self.counts {
+        if let Some(counts) = &mut self.lazy_removal {
             counts.live.add(value.as_view(), 1);
         }
         self.values.push_back((sequence, value));
@@ -79,7 +85,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
     }
 
     fn retract(&mut self, value: V::View<'_>) {
-        if self.counts.is_none() {
+        if self.lazy_removal.is_none() {
             match self.values.iter().take(SCANNED_MAX).position(|(_, stored)| stored.equals(value)) {
                 Some(index) => return self.remove(index),
                 // All values were searched, so there is nothing to retract.
@@ -89,7 +95,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
         }
 
         // Searching further would be slow, so only count the retraction and remove the value later.
-        let mut counts = self.counts.take().unwrap_or_else(|| self.count_values());
+        let mut counts = self.lazy_removal.take().unwrap_or_else(|| self.count_values());
         if counts.live.count_occurrences(value) > 0 {
             counts.live.add(value, -1);
             counts.retracted.add(value, 1);
@@ -98,7 +104,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
         self.trim_retracted_ends(&mut counts);
 
         let is_sparse = counts.retractions > self.values.len() / 2;
-        self.counts = Some(counts);
+        self.lazy_removal = Some(counts);
         if is_sparse {
             self.remove_retracted_values();
         }
@@ -130,7 +136,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
 
     /// Removes all retracted values.
     fn remove_retracted_values(&mut self) {
-        let Some(mut counts) = self.counts.take() else { return };
+        let Some(mut counts) = self.lazy_removal.take() else { return };
         self.heap_bytes = 0;
         for (sequence, value) in std::mem::take(&mut self.values) {
             if !counts.consume_pending_retraction(&value) {
@@ -141,7 +147,7 @@ impl<V: AccumulatorValue> FirstLastState<V> {
 
     fn without_retracted_values(&self) -> std::borrow::Cow<'_, Self> {
         let mut state = std::borrow::Cow::Borrowed(self);
-        if self.counts.is_some() {
+        if self.lazy_removal.is_some() {
             state.to_mut().remove_retracted_values();
         }
         state
@@ -172,7 +178,9 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let state = self.without_retracted_values();
-        out.push(u8::from(self.is_last_value) | u8::from(self.keeps_all_values) << 1);
+        let last_value_flag = if self.is_last_value { LAST_VALUE_FLAG } else { 0 };
+        let keeps_all_flag = if self.keeps_all_values { KEEPS_ALL_FLAG } else { 0 };
+        out.push(last_value_flag | keeps_all_flag);
         out.extend_from_slice(&(state.values.len() as u32).to_le_bytes());
         for (sequence, value) in &state.values {
             out.extend_from_slice(&sequence.to_le_bytes());
@@ -183,8 +191,8 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
     fn decode(input: &mut &[u8]) -> Result<Self> {
         let [flags] = read_bytes(input)?;
         let mut state = FirstLastState {
-            is_last_value: flags & 1 != 0,
-            keeps_all_values: flags & 2 != 0,
+            is_last_value: flags & LAST_VALUE_FLAG != 0,
+            keeps_all_values: flags & KEEPS_ALL_FLAG != 0,
             ..FirstLastState::default()
         };
         for _ in 0..u32::from_le_bytes(read_bytes(input)?) {
@@ -195,7 +203,7 @@ impl<V: AccumulatorValue> AccumulatorState for FirstLastState<V> {
 
     fn heap_bytes(&self) -> usize {
         self.heap_bytes
-            + self.counts.as_ref().map_or(0, |counts| counts.live.heap_bytes() + counts.retracted.heap_bytes())
+            + self.lazy_removal.as_ref().map_or(0, |counts| counts.live.heap_bytes() + counts.retracted.heap_bytes())
     }
 
     fn max_sequence_number(&self) -> u64 {
@@ -223,8 +231,10 @@ impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
             } else if cell.values.is_empty() || self.retracting {
                 cell.push(rows.sequence_number(row), V::from_view(value));
             } else if is_last_value {
-                cell.values[0] = (rows.sequence_number(row), V::from_view(value));
-                cell.heap_bytes = estimate_entry_bytes(&cell.values[0].1);
+                // Without retractions, the new value replaces the only stored one.
+                let value = V::from_view(value);
+                cell.heap_bytes = estimate_entry_bytes(&value);
+                cell.values[0] = (rows.sequence_number(row), value);
             }
             heap_growth += cell.heap_bytes() as isize;
         })?;

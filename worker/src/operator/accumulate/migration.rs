@@ -2,11 +2,13 @@
 //! is copied unchanged.
 //!
 //! A group's stored state is the concatenation of its aggregates' states, without lengths. So each old state is
-//! decoded, into an accumulator with the single group 0, to find where it ends.
+//! decoded, into an accumulator with a single group, to find where it ends.
 
 use super::{Accumulator, create_accumulator};
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::plan::AggregateCall;
+
+const ONLY_GROUP: u32 = 0;
 
 /// Rewrites accumulator state from one list of aggregates to another, when a job's SQL is changed.
 pub struct AccumulatorMigration {
@@ -44,7 +46,8 @@ impl AccumulatorMigration {
     ) -> Result<AccumulatorMigration> {
         let mut sources = Vec::new();
         for (call, origin) in new_calls.iter().zip(origins) {
-            match origin.checked_sub(1) {
+            let old_index = origin.checked_sub(1);
+            match old_index {
                 Some(index) if index < old_calls.len() => sources.push(MigratedStateSource::Inherited(index)),
                 Some(_) => {
                     return Err(Error::new(
@@ -54,7 +57,7 @@ impl AccumulatorMigration {
                 }
                 None => {
                     let mut empty_state = Vec::new();
-                    create_single_group_accumulator(call, retracting)?.encode(0, &mut empty_state);
+                    create_single_group_accumulator(call, retracting)?.encode(ONLY_GROUP, &mut empty_state);
                     sources.push(MigratedStateSource::Fresh(empty_state));
                 }
             }
@@ -70,8 +73,8 @@ impl AccumulatorMigration {
         let old_state = *input;
         self.old_state_ends.clear();
         for accumulator in &mut self.old_accumulators {
-            accumulator.reset(0);
-            accumulator.merge_encoded_state(0, input)?;
+            accumulator.reset(ONLY_GROUP);
+            accumulator.merge_encoded_state(ONLY_GROUP, input)?;
             self.old_state_ends.push(old_state.len() - input.len());
         }
 

@@ -62,41 +62,43 @@ pub struct BytesMinMaxAccumulator<const MAX: bool> {
 
 /// One group's state for MIN or MAX of strings and bytes.
 #[derive(Clone, Default)]
-pub struct BytesMinMaxState<const MAX: bool>(Option<InlineBytes>);
+pub struct BytesMinMaxState<const MAX: bool> {
+    extreme: Option<InlineBytes>,
+}
 
 impl<const MAX: bool> BytesMinMaxState<MAX> {
     /// Updates the minimum or maximum and returns the change in heap bytes.
     fn add(&mut self, value: &[u8]) -> isize {
         let is_new_extreme =
-            self.0.as_deref().is_none_or(|extreme| if MAX { value > extreme } else { value < extreme });
+            self.extreme.as_deref().is_none_or(|extreme| if MAX { value > extreme } else { value < extreme });
         if !is_new_extreme {
             return 0;
         }
 
         let bytes_before = self.heap_bytes() as isize;
-        self.0 = Some(value.into());
+        self.extreme = Some(value.into());
         self.heap_bytes() as isize - bytes_before
     }
 }
 
 impl<const MAX: bool> AccumulatorState for BytesMinMaxState<MAX> {
     fn merge(&mut self, other: &Self) -> Result<()> {
-        if let Some(value) = &other.0 {
+        if let Some(value) = &other.extreme {
             self.add(value);
         }
         Ok(())
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        encode_option(&self.0, out);
+        encode_option(&self.extreme, out);
     }
 
     fn decode(input: &mut &[u8]) -> Result<Self> {
-        decode_option(input).map(BytesMinMaxState)
+        decode_option(input).map(|extreme| BytesMinMaxState { extreme })
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, AccumulatorValue::heap_bytes)
+        self.extreme.as_ref().map_or(0, AccumulatorValue::heap_bytes)
     }
 }
 
@@ -119,7 +121,7 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
     }
 
     fn build_results(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<ArrayRef> {
-        AccumulatorValue::build_column(&self.call.ty, cells.map(|cell| cell.0.clone()).collect())
+        AccumulatorValue::build_column(&self.call.ty, cells.map(|cell| cell.extreme.clone()).collect())
     }
 
     fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
@@ -130,7 +132,7 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
         InlineBytes::for_each_value(&states[0], |row, value| {
             if states[0].is_valid(row) {
-                cells[row] = BytesMinMaxState(Some(value.into()));
+                cells[row] = BytesMinMaxState { extreme: Some(value.into()) };
             }
         })?;
         Ok(cells)

@@ -8,7 +8,7 @@
 //! two-phase aggregation sends to the second. Encoded state is bytes, for checkpoints and spilling.
 
 use crate::error::{Error, ErrorCode, Result};
-use crate::expr::known_as;
+use crate::expr::known_as as rows_equal_to;
 use crate::keys::RowSelection;
 use crate::operator::percentiles::PercentileFractions;
 use arrow_array::cast::AsArray;
@@ -93,7 +93,7 @@ impl Aggregate {
             Some(arg) => arg.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone()),
             None => None,
         };
-        let filter = self.call.filter.map(|filter| known_as(columns[filter].as_boolean(), true));
+        let filter = self.call.filter.map(|filter| rows_equal_to(columns[filter].as_boolean(), true));
 
         match (not_null, filter) {
             (Some(not_null), Some(filter)) => Some(&not_null & &filter),
@@ -101,7 +101,8 @@ impl Aggregate {
         }
     }
 
-    /// With `fractions`, a COLLECT of numbers yields only the values that PERCENTILE needs for them.
+    /// PERCENTILE is computed from the result of a COLLECT. Given its `fractions`, such as 0.5 for the median, that
+    /// COLLECT yields only the values around them.
     fn build_results(&self, groups: &[u32], fractions: Option<&[f64]>) -> Result<ArrayRef> {
         if let Some(fractions) = fractions
             && self.call.function == F::Collect

@@ -42,7 +42,7 @@ pub struct SumState<S> {
 
 /// Implements the sum of one numeric type, given the expressions that add and subtract two of its values.
 macro_rules! sum_cell {
-    ($ty:ty, |$a:ident, $b:ident| $add:expr, $sub:expr) => {
+    ($ty:ty, |$a:ident, $b:ident| add: $add:expr, subtract: $sub:expr) => {
         impl FixedWidthCell<$ty> for SumState<$ty> {
             #[inline(always)]
             fn add(&mut self, $b: $ty) -> Result<()> {
@@ -86,12 +86,12 @@ macro_rules! sum_cell {
     };
 }
 
-sum_cell!(i64, |a, b| a.wrapping_add(b), a.wrapping_sub(b));
-sum_cell!(f64, |a, b| a + b, a - b);
+sum_cell!(i64, |a, b| add: a.wrapping_add(b), subtract: a.wrapping_sub(b));
+sum_cell!(f64, |a, b| add: a + b, subtract: a - b);
 sum_cell!(
     i128,
-    |a, b| a.checked_add(b).ok_or_else(decimal_overflow_error)?,
-    a.checked_sub(b).ok_or_else(decimal_overflow_error)?
+    |a, b| add: a.checked_add(b).ok_or_else(decimal_overflow_error)?,
+    subtract: a.checked_sub(b).ok_or_else(decimal_overflow_error)?
 );
 
 #[cold]

@@ -50,6 +50,9 @@ impl<const N: usize> Default for ExactMoments<N> {
 }
 
 impl<const N: usize> ExactMoments<N> {
+    /// How many of the sums precede the row count in the encoded state.
+    const SUMS_BEFORE_COUNT: usize = if N == SINGLE_SUM { 1 } else { 0 };
+
     pub fn add_or_retract(&mut self, x: f64, sign: i8) {
         self.count += i64::from(sign);
         self.sums[0].add_or_retract(x, sign);
@@ -60,7 +63,8 @@ impl<const N: usize> ExactMoments<N> {
 
     fn add_or_retract_pair(&mut self, x: f64, y: f64, sign: i8) {
         self.count += i64::from(sign);
-        for (sum, (a, b)) in self.sums.iter_mut().zip([(x, 1.0), (y, 1.0), (x, x), (y, y), (x, y)]) {
+        let factors_by_sum: [(f64, f64); CORRELATION_SUMS] = [(x, 1.0), (y, 1.0), (x, x), (y, y), (x, y)];
+        for (sum, (a, b)) in self.sums.iter_mut().zip(factors_by_sum) {
             sum.add_or_retract_product(a, b, sign);
         }
     }
@@ -72,8 +76,9 @@ impl<const N: usize> ExactMoments<N> {
     pub fn to_variance(&self) -> VarianceState {
         let rows = self.count.max(1) as f64;
         let sum = self.sums[0].to_double_double();
+        let sum_of_squares = self.sums[N - 1].to_double_double();
         // The squared deviations from the mean add up to Σx² - (Σx)² / n.
-        let deviations = self.sums[N - 1].to_double_double().minus(sum.square().divided_by(rows));
+        let deviations = sum_of_squares.minus(sum.square().divided_by(rows));
         VarianceState { count: self.count, mean: sum.high / rows, squared_deviations: deviations.high }
     }
 
@@ -92,7 +97,7 @@ impl<const N: usize> AccumulatorState for ExactMoments<N> {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let (sums_before_count, sums_after_count) = self.sums.split_at(usize::from(N == SINGLE_SUM));
+        let (sums_before_count, sums_after_count) = self.sums.split_at(Self::SUMS_BEFORE_COUNT);
         sums_before_count.iter().for_each(|sum| sum.encode(out));
         out.extend(self.count.to_le_bytes());
         sums_after_count.iter().for_each(|sum| sum.encode(out));
@@ -100,13 +105,15 @@ impl<const N: usize> AccumulatorState for ExactMoments<N> {
 
     fn decode(input: &mut &[u8]) -> Result<Self> {
         let mut moments = Self::default();
-        let (sums_before_count, sums_after_count) = moments.sums.split_at_mut(usize::from(N == SINGLE_SUM));
+        let (sums_before_count, sums_after_count) = moments.sums.split_at_mut(Self::SUMS_BEFORE_COUNT);
         for sum in sums_before_count {
-            *sum = ExactSum::decode(input, 1)?;
+            let doubles_in_old_format = 1;
+            *sum = ExactSum::decode(input, doubles_in_old_format)?;
         }
         moments.count = i64::from_le_bytes(read_bytes(input)?);
         for sum in sums_after_count {
-            *sum = ExactSum::decode(input, 2)?;
+            let doubles_in_old_format = 2;
+            *sum = ExactSum::decode(input, doubles_in_old_format)?;
         }
         Ok(moments)
     }

@@ -78,11 +78,12 @@ pub struct SlidingAccumulators {
 
 impl SlidingAccumulators {
     pub fn new(aggregates: &[AggregateCall]) -> Result<SlidingAccumulators> {
+        let retracting = false;
         Ok(SlidingAccumulators {
             methods: aggregates.iter().map(choose_slide_method).collect(),
-            total: GroupAccumulators::new(aggregates, false)?,
-            newer: GroupAccumulators::new(aggregates, false)?,
-            suffixes: GroupAccumulators::new(aggregates, false)?,
+            total: GroupAccumulators::new(aggregates, retracting)?,
+            newer: GroupAccumulators::new(aggregates, retracting)?,
+            suffixes: GroupAccumulators::new(aggregates, retracting)?,
             longest_suffix: Vec::new(),
             next_suffix: Vec::new(),
         })
@@ -112,7 +113,8 @@ impl SlidingAccumulators {
         let first_suffix = self.next_suffix.len() as u32;
         let new_suffixes: Vec<u32> = (first_suffix..first_suffix + keys.len() as u32).collect();
         for (key, suffix) in keys.iter().zip(&new_suffixes) {
-            self.next_suffix.push(std::mem::replace(&mut self.longest_suffix[*key as usize], *suffix));
+            let shorter_suffix = std::mem::replace(&mut self.longest_suffix[*key as usize], *suffix);
+            self.next_suffix.push(shorter_suffix);
         }
 
         for (call, method) in self.methods.iter().enumerate() {
@@ -135,6 +137,7 @@ impl SlidingAccumulators {
         let has_older_slices = self.has_older_slices();
         for (call, method) in self.methods.iter().enumerate() {
             let target = match method {
+                // Left to `recompute_non_sliding_aggregates`.
                 SlideMethod::MergeAgain if has_older_slices => continue,
                 SlideMethod::Suffixes if has_older_slices => self.newer.accumulator_mut(call),
                 _ => self.total.accumulator_mut(call),
@@ -200,6 +203,7 @@ impl SlidingAccumulators {
             total.resize(key_count);
             newer.resize(key_count);
 
+            // A key's window is its longest suffix of the older slices, plus the total of the newer ones.
             total.merge(MergedCells::from_selected_groups(&older_keys, &suffixes), self.suffixes.accumulator(call))?;
             total.merge(MergedCells::from_selected_groups(keys, keys), newer)?;
         }
@@ -213,7 +217,8 @@ impl SlidingAccumulators {
 
     pub fn memory_bytes(&self) -> usize {
         let accumulators = [&self.total, &self.newer, &self.suffixes].map(GroupAccumulators::memory_bytes);
-        accumulators.iter().sum::<usize>() + 4 * (self.longest_suffix.capacity() + self.next_suffix.capacity())
+        accumulators.iter().sum::<usize>()
+            + size_of::<u32>() * (self.longest_suffix.capacity() + self.next_suffix.capacity())
     }
 }
 

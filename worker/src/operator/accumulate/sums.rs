@@ -179,12 +179,13 @@ pub struct VarianceAccumulator {
 /// Computes the variance or standard deviation. NULL without rows, and for the sample forms also with one row.
 fn compute_variance_or_stddev(function: F, cell: &VarianceState) -> Option<f64> {
     let is_sample = matches!(function, F::StddevSamp | F::VarSamp);
-    if cell.count <= i64::from(is_sample) {
+    let degrees_of_freedom = if is_sample { cell.count.saturating_sub(1) } else { cell.count };
+    if degrees_of_freedom <= 0 {
         return None;
     }
     // Retraction can leave a slightly negative value. Do not use `max`: NaN must stay NaN.
     let squared_deviations = if cell.squared_deviations < 0.0 { 0.0 } else { cell.squared_deviations };
-    let variance = squared_deviations / (cell.count - i64::from(is_sample)) as f64;
+    let variance = squared_deviations / degrees_of_freedom as f64;
     Some(if matches!(function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
 }
 

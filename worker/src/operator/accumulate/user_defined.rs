@@ -32,6 +32,9 @@ pub struct UserDefinedAccumulator {
     touched_indexes: Vec<u32>,
 }
 
+const ADDITION_SIGN: i8 = 1;
+const RETRACTION_SIGN: i8 = -1;
+
 const UNTOUCHED: u32 = u32::MAX;
 /// Marks a group in `touched_indexes` that has a state queued for merging. A merge needs no index.
 const QUEUED: u32 = 0;
@@ -131,7 +134,8 @@ fn append_selected_arguments(
     Ok(())
 }
 
-fn select_rows_by_sign(rows: &AccumulatorRows<'_>, is_positive: bool) -> BooleanArray {
+fn select_rows_by_sign(rows: &AccumulatorRows<'_>, sign: i8) -> BooleanArray {
+    let is_positive = sign > 0;
     (0..rows.groups.len()).map(|row| Some(rows.is_selected(row) && (rows.sign(row) > 0) == is_positive)).collect()
 }
 
@@ -145,10 +149,10 @@ impl Accumulator for UserDefinedAccumulator {
 
     /// Applies all additions before the retractions, so that no row is retracted before it was added.
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()> {
-        let additions = select_rows_by_sign(rows, true);
+        let additions = select_rows_by_sign(rows, ADDITION_SIGN);
         self.apply_selected_rows(ADD, arg, rows, &additions)?;
         if rows.signs.is_some() {
-            let retractions = select_rows_by_sign(rows, false);
+            let retractions = select_rows_by_sign(rows, RETRACTION_SIGN);
             self.apply_selected_rows(REMOVE, arg, rows, &retractions)?;
         }
         Ok(())
@@ -205,6 +209,7 @@ impl Accumulator for UserDefinedAccumulator {
             (None, state) => self.set_state(group, state),
             (Some(_), Some(state)) => self.merge_queued_states(&mut vec![group], &mut vec![Some(&state)])?,
         }
+        // The module's states hold no row sequence numbers.
         Ok(0)
     }
 

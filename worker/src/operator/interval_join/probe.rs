@@ -6,7 +6,7 @@
 //! Some joins hold each match back until the row of one input (`horizon_side`) expires, to emit all rows in time order.
 //! A slot is the small integer that identifies a key while its state is in memory.
 
-use super::rows::{BufferedJoinRow, HELD_MATCHES, LEFT, RIGHT};
+use super::rows::{BufferedJoinRow, HELD_MATCHES, LEFT, RIGHT, opposite_side};
 use super::{IntervalJoinInput, IntervalJoinOperator};
 use crate::error::Result;
 use crate::expr::EvalContext;
@@ -38,7 +38,7 @@ impl IntervalJoinOperator {
         input: &IntervalJoinInput<'_>,
         context: &mut OperatorContext<'_>,
     ) -> Result<Vec<bool>> {
-        let other_side = 1 - input.side;
+        let other_side = opposite_side(input.side);
         let width_ms = self.retention_ms[LEFT].saturating_add(self.retention_ms[RIGHT]);
         // If this input lags in event time, its matches are among the other's oldest rows, so search from that end.
         let is_behind = self.newest_ms[input.side] < self.newest_ms[other_side];
@@ -61,6 +61,7 @@ impl IntervalJoinOperator {
             }
 
             let mut remaining = find_rows_in_interval(&key_rows.sides[other_side], time_ms, latest_ms, is_behind);
+            // Collect the row's candidates, and join them whenever they fill a batch.
             while !remaining.is_empty() {
                 let free_capacity = BATCH_ROWS - candidates.len();
                 let chunk = remaining.start..remaining.end.min(remaining.start + free_capacity);
@@ -93,7 +94,7 @@ impl IntervalJoinOperator {
         let mut selected = self.find_passing_pairs(&columns, candidates.len(), context.now_ms)?;
 
         // Record every match, but keep only those that yield an output row.
-        selected.retain(|index| self.record_match(1 - input.side, candidates[*index as usize], has_matched));
+        selected.retain(|index| self.record_match(opposite_side(input.side), candidates[*index as usize], has_matched));
         if selected.is_empty() {
             return Ok(());
         }
@@ -120,7 +121,7 @@ impl IntervalJoinOperator {
         let batch_columns =
             gather_rows(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
 
-        let other_side = 1 - input.side;
+        let other_side = opposite_side(input.side);
         let buffered_rows =
             pairs.iter().map(|pair| &*self.state.entry(pair.slot).sides[other_side][pair.buffered_row as usize].row);
         let buffered_columns = self.decode_rows(other_side, buffered_rows)?;
@@ -186,8 +187,9 @@ impl IntervalJoinOperator {
             // The horizon is the expiry time of the pair's row from `horizon_side`.
             let until_ms = match input.times_ms[batch_row as usize] {
                 Some(time_ms) if self.horizon_side == Some(side) => time_ms.saturating_add(self.retention_ms[side]),
-                _ => self.state.entry(slot).sides[1 - side][buffered_row as usize].until_ms,
+                _ => self.state.entry(slot).sides[opposite_side(side)][buffered_row as usize].until_ms,
             };
+            // Only rows without `has_matched` are emitted when they expire, as this one must be.
             let held = BufferedJoinRow { until_ms, has_matched: false, row: output_row.as_ref().into() };
             if let Some(held) = self.state.update_entry(slot, |rows| rows.insert_near_end(HELD_MATCHES, held)) {
                 out_of_order.push((slot, held));

@@ -16,12 +16,22 @@ pub const RIGHT: usize = 1;
 /// The index of the joined rows that are held back, so that they are emitted in time order with the unmatched rows.
 pub const HELD_MATCHES: usize = 2;
 
+/// Rows up to this size need no allocation of their own.
+const INLINE_ROW_BYTES: usize = 46;
+
+/// Maps [`LEFT`] to [`RIGHT`], and the reverse.
+#[inline]
+pub const fn opposite_side(side: usize) -> usize {
+    1 - side
+}
+
 /// A row that an interval join retains.
 pub struct BufferedJoinRow {
     /// The latest event time of a row on the other side that can match this row.
     pub until_ms: i64,
+    /// A row that has matched is not emitted when it expires. So this is always false in [`HELD_MATCHES`].
     pub has_matched: bool,
-    pub row: InlineBytes<46>,
+    pub row: InlineBytes<INLINE_ROW_BYTES>,
 }
 
 impl BufferedJoinRow {

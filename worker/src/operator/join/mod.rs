@@ -4,8 +4,9 @@
 //! Inputs are numbered 0 (left) and 1 (right). A slot is the small integer that identifies a key while its state is in
 //! memory. In the state store, a key's rows are split into entries called segments.
 //!
-//! Once one input has ended, only a restored job could still match the other's new rows. So storing them is first
-//! deferred until a checkpoint needs them, and after a minute it is skipped.
+//! Once one input has ended, no row of this run will probe the other input's state. A job that resumes from a savepoint
+//! might, so for a minute new batches are kept whole ("deferred"), and stored only if a checkpoint comes. After that
+//! minute, new rows are not stored at all.
 //!
 //! All rows of a batch probe the other input together, because they change only the match counts of its rows, not the
 //! rows themselves.
@@ -36,6 +37,14 @@ use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_stored_value_expire
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
+
+#[inline]
+const fn opposite_input(input: usize) -> usize {
+    1 - input
+}
+
 /// The unbounded equi-join, which matches each row with all earlier rows of the other input.
 pub struct RegularJoinOperator {
     kind: JoinKind,
@@ -56,9 +65,8 @@ pub struct RegularJoinOperator {
     ended_ms: [Option<i64>; 2],
     /// Whether each input has ended, or may have before a restore.
     may_have_ended: [bool; 2],
-    /// Batches that arrived after the other input had ended, each with its rows' numbers of matches. Only a checkpoint
-    /// needs these rows, so they are stored by key only if one comes.
-    deferred: Vec<(JoinInputBatch, Vec<u32>)>,
+    /// The batches that are not stored by key yet; see [`Self::can_defer_storing`].
+    deferred: Vec<ProbedBatch>,
     deferred_bytes: usize,
     /// The state TTL of each input.
     ttls_ms: [Option<u64>; 2],
@@ -91,8 +99,18 @@ struct JoinInputBatch {
 /// stored row of the other input. They are ordered by batch row.
 type JoinCandidates = Vec<(u32, JoinRowPosition)>;
 
-/// A segment to read from the store: the key's slot, the input, and the segment's number.
-type SegmentRequest = (u32, usize, u32);
+/// A batch whose output has been emitted, with the number of matches of each row.
+struct ProbedBatch {
+    batch: JoinInputBatch,
+    match_counts: Vec<u32>,
+}
+
+/// A segment to read from the store.
+struct SegmentRequest {
+    slot: u32,
+    side: usize,
+    segment: u32,
+}
 
 impl RegularJoinOperator {
     pub fn new(
@@ -103,11 +121,8 @@ impl RegularJoinOperator {
         max_parallelism: u16,
     ) -> Result<RegularJoinOperator> {
         let retracting = [plan.left_retracting, plan.right_retracting];
-        let [left, right] = [(left, retracting[0]), (right, retracting[1])].map(|(schema, retracting)| {
-            // Leave out a changelog's last column, the row kind.
-            let columns = schema.len() - usize::from(retracting);
-            Schema::new(schema.fields[..columns].to_vec())
-        });
+        let left = strip_row_kind_column(left, plan.left_retracting);
+        let right = strip_row_kind_column(right, plan.right_retracting);
         let fields = left.fields.iter().chain(&right.fields);
         let pair_schema = Schema::new(fields.map(|field| Field { nullable: true, ..field.clone() }).collect());
         let (left_keys, right_keys): (Vec<usize>, Vec<usize>) = plan.keys.iter().copied().unzip();
@@ -116,7 +131,10 @@ impl RegularJoinOperator {
             kind: plan.kind,
             keys: KeySlots::new(super::key_types(&left_keys, &left)?, &[], max_parallelism)?,
             key_columns: [left_keys, right_keys],
-            sides: [JoinSideState::new(0, &left, retracting[0])?, JoinSideState::new(1, &right, retracting[1])?],
+            sides: [
+                JoinSideState::new(LEFT as u8, &left, retracting[LEFT])?,
+                JoinSideState::new(RIGHT as u8, &right, retracting[RIGHT])?,
+            ],
             is_changelog_input: retracting,
             matches_nulls: plan.matches_nulls,
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
@@ -182,8 +200,11 @@ impl RegularJoinOperator {
         }
 
         // Segment 0 records the number of segments, so it is read first. A second round reads the rest.
-        let mut requests: Vec<SegmentRequest> =
-            self.keys.newly_added_slots().flat_map(|slot| [0, 1].map(|side| (slot, side, 0))).collect();
+        let mut requests: Vec<SegmentRequest> = self
+            .keys
+            .newly_added_slots()
+            .flat_map(|slot| [LEFT, RIGHT].map(|side| SegmentRequest { slot, side, segment: 0 }))
+            .collect();
         while !requests.is_empty() {
             requests = self.load_segments(&requests, store)?;
         }
@@ -197,7 +218,7 @@ impl RegularJoinOperator {
         store: &mut dyn KeyedStateStore,
     ) -> Result<Vec<SegmentRequest>> {
         let mut sorted = SortedStoreKeys::default();
-        for (request, (slot, side, segment)) in requests.iter().enumerate() {
+        for (request, SegmentRequest { slot, side, segment }) in requests.iter().enumerate() {
             sorted.push(request as u32, |out| {
                 self.keys.encode_store_key(*slot, out);
                 self.sides[*side].append_store_key_suffix(*segment, out);
@@ -208,11 +229,11 @@ impl RegularJoinOperator {
         let (keys, request_indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
         let mut next_requests = Vec::new();
         store.get_many(&keys, &mut |index, value| {
-            let (slot, side, segment) = requests[request_indexes[index] as usize];
+            let SegmentRequest { slot, side, segment } = requests[request_indexes[index] as usize];
             let Some(value) = value else { return Ok(()) };
             let segment_count = self.sides[side].load_segment(slot, value)?;
             if segment == 0 {
-                next_requests.extend((1..segment_count).map(|segment| (slot, side, segment)));
+                next_requests.extend((1..segment_count).map(|segment| SegmentRequest { slot, side, segment }));
             }
             Ok(())
         })?;
@@ -222,7 +243,7 @@ impl RegularJoinOperator {
     /// Joins a batch with the stored rows of the other input and emits the result. Returns each row's number of
     /// matches.
     fn probe_other_side(&mut self, batch: &JoinInputBatch, context: &mut OperatorContext<'_>) -> Result<Vec<u32>> {
-        let other_input = 1 - batch.input;
+        let other_input = opposite_input(batch.input);
         let cutoff_s = self.ttl_cutoffs_s()[other_input];
         let row_count = batch.rows.num_rows() as u32;
         let mut match_counts = vec![0; batch.rows.num_rows()];
@@ -262,7 +283,7 @@ impl RegularJoinOperator {
             return;
         }
 
-        for (stored, index) in self.sides[1 - batch.input].rows_for_key(slot).iter().zip(0u32..) {
+        for (stored, index) in self.sides[opposite_input(batch.input)].rows_for_key(slot).iter().zip(0u32..) {
             if stored.arrival_s >= cutoff_s {
                 candidates.push((row, (slot, index)));
             }
@@ -271,13 +292,13 @@ impl RegularJoinOperator {
 
     /// Whether the rows of this input can no longer be matched, even after a restart.
     fn can_skip_storing(&self, input: usize) -> bool {
-        self.ended_ms[1 - input].is_some_and(|ended_ms| self.now_ms - ended_ms >= STORE_AFTER_END_MS)
+        self.ended_ms[opposite_input(input)].is_some_and(|ended_ms| self.now_ms - ended_ms >= STORE_AFTER_END_MS)
     }
 
     /// Whether a batch of this input can wait in `deferred`: nothing will read, retract or expire its rows.
     fn can_defer_storing(&self, input: usize) -> bool {
         let has_ttl = self.ttls_ms.iter().any(Option::is_some);
-        self.ended_ms[1 - input].is_some()
+        self.ended_ms[opposite_input(input)].is_some()
             && !self.can_skip_storing(input)
             && !self.is_changelog_input[input]
             && !has_ttl
@@ -287,7 +308,7 @@ impl RegularJoinOperator {
     fn store_deferred_batches(&mut self) -> Result<()> {
         let mut emptied_slots = Vec::new();
         self.deferred_bytes = 0;
-        for (batch, match_counts) in std::mem::take(&mut self.deferred) {
+        for ProbedBatch { batch, match_counts } in std::mem::take(&mut self.deferred) {
             self.apply_batch_to_state(&batch, &match_counts, &mut emptied_slots)?;
         }
         self.remove_empty_keys(emptied_slots);
@@ -319,7 +340,7 @@ impl RegularJoinOperator {
             if batch.is_retraction[row] {
                 let was_stored = side.remove_row(*slot, bytes.as_ref());
                 // If the other input has ended, storing the row may have been skipped on purpose.
-                let is_missing = !was_stored && !self.may_have_ended[1 - batch.input];
+                let is_missing = !was_stored && !self.may_have_ended[opposite_input(batch.input)];
                 self.unmatched_retractions += u64::from(is_missing);
             }
 
@@ -393,7 +414,7 @@ impl StreamOperator for RegularJoinOperator {
 
         self.now_ms = self.now_ms.max(context.now_ms);
         // This batch probes the other input's rows, so none of those may stay deferred.
-        if self.deferred.last().is_some_and(|(last, _)| last.input != input) {
+        if self.deferred.last().is_some_and(|last| last.batch.input != input) {
             self.store_deferred_batches()?;
         }
 
@@ -404,7 +425,7 @@ impl StreamOperator for RegularJoinOperator {
         // Every batch is queued in `deferred`, but most are stored at once below. Until then it counts with the
         // estimated size of its stored rows, so that a spill stays within the budget.
         self.deferred_bytes += estimate_stored_bytes(&batch);
-        self.deferred.push((input_batch, match_counts));
+        self.deferred.push(ProbedBatch { batch: input_batch, match_counts });
 
         if self.can_defer_storing(input) && batch.num_rows() >= DEFERRED_ROWS_MIN {
             return Ok(());
@@ -492,6 +513,11 @@ impl StreamOperator for RegularJoinOperator {
 
 fn millis_to_seconds(ms: i64) -> u32 {
     u32::try_from(ms / 1000).unwrap_or_default()
+}
+
+fn strip_row_kind_column(schema: &Schema, is_changelog: bool) -> Schema {
+    let data_columns = schema.len() - usize::from(is_changelog);
+    Schema::new(schema.fields[..data_columns].to_vec())
 }
 
 fn estimate_stored_bytes(batch: &RecordBatch) -> usize {

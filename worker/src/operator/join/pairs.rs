@@ -1,11 +1,10 @@
 //! Matches the rows of a regular join and produces its output: joined pairs and null-padded rows.
 //!
-//! A pair is a row of the incoming batch and a stored row of the other input. Inputs are numbered 0 (left) and 1
-//! (right), so `1 - input` is the other one. In outer, semi and anti joins, a stored row counts its matches, because
-//! its own result changes when it gets its first match or loses its last.
+//! A pair is a row of the incoming batch and a stored row of the other input. In outer, semi and anti joins, a stored
+//! row counts its matches, because its own result changes when it gets its first match or loses its last.
 
 use super::side::JoinRowPosition;
-use super::{JoinCandidates, JoinInputBatch, RegularJoinOperator};
+use super::{JoinCandidates, JoinInputBatch, LEFT, RIGHT, RegularJoinOperator, opposite_input};
 use crate::error::{ErrorContext, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
@@ -19,9 +18,9 @@ use std::sync::Arc;
 /// An output row of the join, to be inserted or retracted.
 pub struct JoinOutputChange {
     kind: RowKind,
-    /// The index of the row in the input batch.
+    /// The index of the row in the input batch. None if the output has only the stored row.
     batch_row: Option<u32>,
-    /// The position of the matching row in the other input's state.
+    /// The position of the matching row in the other input's state. None if the output has only the batch row.
     stored_row: Option<JoinRowPosition>,
 }
 
@@ -29,8 +28,8 @@ impl RegularJoinOperator {
     /// Whether unmatched rows of this input are emitted.
     fn emits_unmatched_rows(&self, input: usize) -> bool {
         match self.kind {
-            JoinKind::Left => input == 0,
-            JoinKind::Right => input == 1,
+            JoinKind::Left => input == LEFT,
+            JoinKind::Right => input == RIGHT,
             JoinKind::Full => true,
             JoinKind::Inner | JoinKind::Semi | JoinKind::Anti => false,
         }
@@ -53,9 +52,9 @@ impl RegularJoinOperator {
             let batch_rows = UInt32Array::from_iter_values(chunk.iter().map(|(row, _)| *row));
             let batch_columns = gather_rows(batch.rows.columns(), &batch_rows, "cannot select the rows of a join")?;
             let stored_columns =
-                self.sides[1 - batch.input].decode_rows(chunk.iter().map(|(_, position)| *position))?;
+                self.sides[opposite_input(batch.input)].decode_rows(chunk.iter().map(|(_, position)| *position))?;
             let left_and_right =
-                if batch.input == 0 { [batch_columns, stored_columns] } else { [stored_columns, batch_columns] };
+                if batch.input == LEFT { [batch_columns, stored_columns] } else { [stored_columns, batch_columns] };
             let pairs = RecordBatch::try_new(self.pair_schema.clone(), left_and_right.concat())
                 .internal(|| "cannot build the row pairs of a join".into())?;
 
@@ -82,7 +81,7 @@ impl RegularJoinOperator {
         let kind = if is_retraction { RowKind::Delete } else { RowKind::Insert };
 
         // Semi and anti joins emit a left row by itself, and at most once.
-        if self.is_semi_or_anti() && input == 0 {
+        if self.is_semi_or_anti() && input == LEFT {
             let is_emitted = if self.kind == JoinKind::Anti { matches.is_empty() } else { !matches.is_empty() };
             if is_emitted {
                 changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
@@ -94,11 +93,11 @@ impl RegularJoinOperator {
             changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
         }
 
-        let counts_matches = self.is_semi_or_anti() || self.emits_unmatched_rows(1 - input);
+        let counts_matches = self.is_semi_or_anti() || self.emits_unmatched_rows(opposite_input(input));
         for &(_, position) in matches {
             let pair = JoinOutputChange { kind, batch_row: Some(row), stored_row: Some(position) };
             if counts_matches {
-                let is_only_match = self.update_match_count(1 - input, position, is_retraction);
+                let is_only_match = self.update_match_count(opposite_input(input), position, is_retraction);
                 self.append_counted_match(pair, is_only_match, changes);
             } else {
                 changes.push(pair);
@@ -142,9 +141,9 @@ impl RegularJoinOperator {
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         for chunk in changes.chunks(BATCH_ROWS) {
-            let mut columns = self.build_side_columns(0, batch, chunk)?;
+            let mut columns = self.build_side_columns(LEFT, batch, chunk)?;
             if !self.is_semi_or_anti() {
-                columns.extend(self.build_side_columns(1, batch, chunk)?);
+                columns.extend(self.build_side_columns(RIGHT, batch, chunk)?);
             }
             if self.emits_changelog {
                 columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8))));

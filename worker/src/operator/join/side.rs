@@ -85,8 +85,12 @@ impl JoinSideState {
     pub fn clear(&mut self) {
         self.rows_by_slot = Vec::new();
         self.bytes = 0;
-        self.positions_by_content = self.positions_by_content.as_ref().map(|_| HashTable::new());
-        self.dirty_segments = self.dirty_segments.as_ref().map(|_| HashSet::default());
+        if let Some(positions) = &mut self.positions_by_content {
+            *positions = HashTable::new();
+        }
+        if let Some(dirty_segments) = &mut self.dirty_segments {
+            *dirty_segments = HashSet::default();
+        }
     }
 
     pub fn resize(&mut self, slot_count: usize) {
@@ -173,6 +177,7 @@ impl JoinSideState {
         self.mark_segment_dirty(slot, row_index);
     }
 
+    /// Marks the segment that holds this row for the next write.
     fn mark_segment_dirty(&mut self, slot: u32, row_index: u32) {
         let Some(dirty_segments) = &mut self.dirty_segments else { return };
         dirty_segments.insert((slot, row_index / SEGMENT_ROWS as u32));
