@@ -89,11 +89,16 @@ struct PendingLookupBatch {
     key_index_of_row: Vec<u32>,
     /// The response for each distinct key; None while it is in flight.
     results: Vec<Option<LookupResultRows>>,
-    /// The key index and the encoding of each requested key, in the request's order. Without a cache, the encoding is
-    /// empty.
-    requested_keys: Vec<(u32, Box<[u8]>)>,
+    /// The keys that this batch has requested, in the request's order.
+    requested_keys: Vec<RequestedKey>,
     /// The number of keys without a response, including those requested by an earlier batch.
     missing_results: usize,
+}
+
+struct RequestedKey {
+    key_index: u32,
+    /// The encoded key, under which the result will be cached. Left empty if there is no cache.
+    cache_key: Box<[u8]>,
 }
 
 impl PendingLookupBatch {
@@ -266,7 +271,7 @@ impl LookupJoinOperator {
             cache_key = key.into();
             self.waiters_by_key.insert(cache_key.clone(), Vec::new());
         }
-        pending.requested_keys.push((key_index, cache_key));
+        pending.requested_keys.push(RequestedKey { key_index, cache_key });
         true
     }
 
@@ -300,9 +305,9 @@ impl LookupJoinOperator {
 
         self.keys_in_flight -= counts.len();
         let mut encoded_rows = self.output_builder.encode_response_rows(&rows)?.into_iter();
-        for ((key_index, key), count) in std::mem::take(&mut pending.requested_keys).into_iter().zip(counts) {
+        for (requested, count) in std::mem::take(&mut pending.requested_keys).into_iter().zip(counts) {
             let result: LookupResultRows = encoded_rows.by_ref().take(count as usize).collect();
-            self.deliver_result(id, key_index, &key, &result, now_ms);
+            self.deliver_result(id, requested.key_index, &requested.cache_key, &result, now_ms);
         }
         Ok(true)
     }
@@ -370,6 +375,11 @@ impl LookupJoinOperator {
         }
         Ok(())
     }
+
+    fn wait_for_all_batches(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        let pending_max = 0;
+        self.wait_for_pending_batches(pending_max, context)
+    }
 }
 
 impl StreamOperator for LookupJoinOperator {
@@ -385,7 +395,7 @@ impl StreamOperator for LookupJoinOperator {
     }
 
     fn on_watermark(&mut self, _watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.wait_for_pending_batches(0, context)
+        self.wait_for_all_batches(context)
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -413,11 +423,11 @@ impl StreamOperator for LookupJoinOperator {
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.wait_for_pending_batches(0, context)
+        self.wait_for_all_batches(context)
     }
 
     fn on_end(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.wait_for_pending_batches(0, context)
+        self.wait_for_all_batches(context)
     }
 
     fn memory_bytes(&self) -> usize {

@@ -61,7 +61,8 @@ impl KeyedStateStore for SortedMapStore {
     fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
         let entries = if self.kind == StateStoreKind::Memory { &self.restored } else { &self.entries };
         for (key, value) in entries.range(from.to_vec()..to.to_vec()) {
-            if !visit(key, value)? {
+            let should_continue = visit(key, value)?;
+            if !should_continue {
                 break;
             }
         }

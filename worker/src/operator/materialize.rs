@@ -54,9 +54,10 @@ impl LiveRows {
             // The row may be older than this operator. If the key has no other row, the sink must delete it.
             return self.rows.is_empty();
         };
+        let was_newest = index + 1 == self.rows.len();
         self.bytes -= self.rows.remove(index).len() + ROW_OVERHEAD_BYTES;
         // The sink has only the newest row, so removing an older one changes nothing there.
-        index == self.rows.len()
+        was_newest
     }
 }
 
@@ -102,6 +103,7 @@ pub struct MaterializeOperator {
 }
 
 impl MaterializeOperator {
+    /// The planner describes this operator as a Top-N, because that also keeps rows by key.
     pub fn new(plan: &plan::TopN, schema: &Schema, max_parallelism: u16) -> Result<MaterializeOperator> {
         // The last column is the row kind, which is not stored.
         let (compared, volatile): (Vec<usize>, Vec<usize>) =

@@ -39,6 +39,11 @@ fn is_tombstone(row: &[u8]) -> bool {
     row.is_empty()
 }
 
+#[inline]
+fn tombstone() -> Box<[u8]> {
+    Box::default()
+}
+
 impl KeyedStateEntry for LastRow {
     const OWNER: &'static str = "a changelog table";
 
@@ -76,11 +81,13 @@ pub struct NormalizeOperator {
 }
 
 impl NormalizeOperator {
+    /// The planner describes this operator as a Top-N, because that also keeps rows by key.
     pub fn new(plan: &plan::TopN, schema: &Schema, max_parallelism: u16) -> Result<NormalizeOperator> {
+        let row_kind_column = schema.len() - 1;
         Ok(NormalizeOperator {
             plan: plan.clone(),
             schema: schema.to_arrow(),
-            format: RowFormat::of(&schema.fields[..schema.len() - 1]).invalid(|| CANNOT_NORMALIZE.into())?,
+            format: RowFormat::of(&schema.fields[..row_kind_column]).invalid(|| CANNOT_NORMALIZE.into())?,
             state: KeyedEntryState::new(key_types(&plan.keys, schema)?, max_parallelism, plan.ttl_ms)?,
             downstream: DownstreamState::default(),
             unmatched_retractions: 0,
@@ -104,7 +111,8 @@ impl NormalizeOperator {
         self.state.update_entry(slot, |last| last.row = Some(row.clone()));
 
         // A repeated row is dropped, unless it must refresh the TTL of downstream state.
-        let drops_repeats = self.input_may_repeat() && !self.downstream.expires;
+        let downstream_has_ttl = self.downstream.expires;
+        let drops_repeats = self.input_may_repeat() && !downstream_has_ttl;
         match previous {
             Some(previous) if drops_repeats && previous == row => {}
             Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
@@ -137,7 +145,7 @@ impl NormalizeOperator {
     fn mark_key_deleted(&mut self, slot: u32) {
         let needs_tombstone = self.plan.ttl_ms.is_some() && !self.input_may_repeat();
         if needs_tombstone {
-            self.state.update_entry(slot, |last| last.row = Some(Box::default()));
+            self.state.update_entry(slot, |last| last.row = Some(tombstone()));
         }
         self.state.mark_maybe_empty(slot);
     }
@@ -145,6 +153,11 @@ impl NormalizeOperator {
     /// Whether the source may deliver an event more than once.
     fn input_may_repeat(&self) -> bool {
         self.plan.replaces
+    }
+
+    /// A volatile column may differ between a row and its retraction. Here, only a temporal join's time column does.
+    fn feeds_temporal_join(&self) -> bool {
+        !self.plan.volatile.is_empty()
     }
 
     /// Whether to forward the retraction of a row that this operator lacks. The row may still exist downstream: in a
@@ -158,14 +171,13 @@ impl NormalizeOperator {
 impl StreamOperator for NormalizeOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let op_column = batch.remove_column(batch.num_columns() - 1);
-        let kinds = op_column.as_primitive::<Int8Type>().values();
+        let row_kind_column = batch.remove_column(batch.num_columns() - 1);
+        let kinds = row_kind_column.as_primitive::<Int8Type>().values();
         let keys = select_columns(&batch, &self.plan.keys);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), CANNOT_NORMALIZE)?;
 
-        // The planner sets `volatile` only before a temporal join, to its time column.
-        let feeds_temporal_join = !self.plan.volatile.is_empty();
+        let feeds_temporal_join = self.feeds_temporal_join();
 
         let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
         for (index, slot) in slots.iter().copied().enumerate() {

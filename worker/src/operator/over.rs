@@ -4,6 +4,12 @@
 //!
 //! Without any OVER calls, the operator only sorts rows by time. `plan.sorts` is set if it does so for an ORDER BY.
 //! A "slot" is a key's index in memory. See `stored` for a key's state, and `retention` for when a key is removed.
+//!
+//! Which rows are dropped as late depends on the plan:
+//! - in processing time, none;
+//! - for an ORDER BY, those older than the newest emitted row;
+//! - if all frames are bounded, those at or before the watermark that are older than an emitted row of their key;
+//! - otherwise, all at or before the watermark.
 
 mod by_value;
 mod fire;
@@ -58,9 +64,8 @@ pub struct OverWindowOperator {
     newest_emitted_ms: i64,
     /// The largest LAG offset: how many preceding rows must be retained.
     max_lag_offset: usize,
-    /// Whether all OVER frames are bounded, by rows or by time. If so, a row is late once newer rows of its key have
-    /// been emitted; otherwise once the watermark has passed it. This matches Flink, except that rows with equal times
-    /// are never late.
+    /// Whether all OVER frames are bounded, by rows or by time. If so, lateness is decided per key, as in Flink, except
+    /// that rows with equal times are never late.
     has_only_bounded_frames: bool,
     untimely: UntimelyRowCounts,
 }
@@ -261,16 +266,17 @@ impl StreamOperator for OverWindowOperator {
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        let mut earliest_timely_ms = i64::MAX;
+        let is_fresh_start = blobs.is_empty();
+        let mut earliest_timely_ms = if is_fresh_start { i64::MIN } else { i64::MAX };
         for blob in blobs {
             let time_ms = decode_checkpoint_time(blob).ok_or_else(|| self.state.unknown_format_error())?;
             earliest_timely_ms = earliest_timely_ms.min(time_ms);
         }
 
-        self.newest_emitted_ms = if blobs.is_empty() { i64::MIN } else { earliest_timely_ms };
-        // The watermark is the last time that is late.
-        self.advance_watermark(self.newest_emitted_ms.saturating_sub(1));
-        self.state.restore(store, blobs.is_empty())
+        // Set both limits for late rows: an ORDER BY uses the first, and any other operator the watermark.
+        self.newest_emitted_ms = earliest_timely_ms;
+        self.advance_watermark(earliest_timely_ms.saturating_sub(1));
+        self.state.restore(store, is_fresh_start)
     }
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.

@@ -129,7 +129,8 @@ impl MatchRecognizeOperator {
             if let Some(key) = self.state.keys().strip_store_key_prefix(key)? {
                 held.record_held_time(key, decode_entry::<PatternKeyState>(value)?.earliest_held_match_ms());
             }
-            Ok(true)
+            let should_continue = true;
+            Ok(should_continue)
         })
     }
 

@@ -31,8 +31,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 const ITEM_PREFIX: [u8; 3] = [0, 0, b'i'];
 
-/// Items share the store with customers. This prefix makes an item look like a `KeyedEntryState` value with a timer, so
-/// that the scan for expired customers skips it.
+/// Items share the store with customers, whose values begin with the times of their last change and of their timer.
+/// The scan for expired customers skips values with a timer, so each item begins with such a header (both times 0).
 const NEVER_EXPIRES: [u8; 16] = [0; 16];
 
 /// A longer item, after encoding, is not counted.
@@ -176,7 +176,8 @@ impl StreamOperator for RecommendOperator {
         self.customers.advance_ttl_clock(context.now_ms);
 
         let row_count = batch.num_rows();
-        let part_rows = (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1);
+        let proposals_per_row = self.plan.settings.count.max(1) as usize;
+        let part_rows = (BATCH_ITEMS_MAX / proposals_per_row).max(1);
         for offset in (0..row_count).step_by(part_rows) {
             self.record_clicks_and_recommend(&batch.slice(offset, part_rows.min(row_count - offset)), context)?;
         }
@@ -200,15 +201,18 @@ impl StreamOperator for RecommendOperator {
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        let clicks = match blobs.first().map(|blob| blob.split_first()) {
-            None => 0,
-            Some(Some((&FORMAT, mut rest))) => take_u32(&mut rest)?,
-            Some(_) => return Err(self.customers.unknown_format_error()),
-        };
+        let mut clicks_since_halving = 0;
+        if let Some(blob) = blobs.first() {
+            let Some((&FORMAT, mut rest)) = blob.split_first() else {
+                return Err(self.customers.unknown_format_error());
+            };
+            clicks_since_halving = take_u32(&mut rest)?;
+        }
 
         let items = read_stored_items(store)?;
-        self.graph = ItemGraph::new(self.plan.settings, items, clicks);
-        self.customers.restore(store, blobs.is_empty())
+        self.graph = ItemGraph::new(self.plan.settings, items, clicks_since_halving);
+        let is_fresh_start = blobs.is_empty();
+        self.customers.restore(store, is_fresh_start)
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -240,7 +244,8 @@ fn read_stored_items(store: &mut dyn KeyedStateStore) -> Result<Vec<ItemCounts>>
     let end_key = [&ITEM_PREFIX[..], &[0xff; 5]].concat();
     store.scan(&ITEM_PREFIX, &end_key, &mut |_, value| {
         items.push(decode_item(value)?);
-        Ok(true)
+        let should_continue = true;
+        Ok(should_continue)
     })?;
 
     if items.iter().flat_map(|item| &item.neighbours).any(|(other, _)| *other as usize >= items.len()) {

@@ -38,6 +38,7 @@ pub struct ResampleOperator {
     output: SchemaRef,
     state: KeyedEntryState<ResampleKeyState>,
     progress: EventTimeProgress,
+    /// Detects gaps of years in event time, which are skipped instead of being filled with rows.
     jumps: TimeJumps,
     untimely: UntimelyRowCounts,
 }
@@ -164,7 +165,7 @@ impl StreamOperator for ResampleOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(batch.num_rows()), context.store)?;
         let rows = self.format.encode(batch.columns(), "rows")?;
-        let first_open_point_ms = self.points.next_local_slice_end_after(self.progress.emitted_until_ms);
+        let first_unemitted_point_ms = self.points.next_local_slice_end_after(self.progress.emitted_until_ms);
 
         for ((time_ms, slot), row) in times.into_iter().zip(slots).zip(rows.iter()) {
             let Some(time_ms) = time_ms else {
@@ -175,14 +176,15 @@ impl StreamOperator for ResampleOperator {
             self.progress.newest_ms = self.progress.newest_ms.max(time_ms);
             // Subtracting 1 makes a row exactly at a sample point belong to that point.
             let point_ms = self.points.next_local_slice_end_after(time_ms.saturating_sub(1));
-            if point_ms < first_open_point_ms {
+            if point_ms < first_unemitted_point_ms {
                 self.untimely.count_late(1, time_ms, self.progress.watermark);
             }
 
             self.state.update_entry(slot, |key| {
                 let input = ResampleInputRow { time_ms, point_ms, row: row.as_ref().into() };
-                key.add_row(input, point_ms.max(first_open_point_ms), !self.plan.linear.is_empty());
-                key.drop_rows_superseded_at(first_open_point_ms);
+                let interpolates = !self.plan.linear.is_empty();
+                key.add_row(input, point_ms.max(first_unemitted_point_ms), interpolates);
+                key.drop_rows_superseded_at(first_unemitted_point_ms);
             });
         }
 
@@ -253,7 +255,8 @@ impl StreamOperator for ResampleOperator {
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.progress.restore(blobs).ok_or_else(|| self.state.unknown_format_error())?;
-        self.state.restore(store, blobs.is_empty())
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)
     }
 
     fn untimely_row_counts(&self) -> UntimelyRowCounts {

@@ -23,6 +23,45 @@ enum RowLayout {
     Normalizer,
 }
 
+const U32_BYTES: u32 = 4;
+const I64_BYTES: u32 = 8;
+
+struct MigratedRow<'a> {
+    attached: &'a [u8],
+    columns: &'a [u8],
+}
+
+impl RowLayout {
+    fn header_bytes(self) -> u32 {
+        match self {
+            RowLayout::Join => U32_BYTES,
+            RowLayout::TopN => I64_BYTES,
+            RowLayout::Normalizer => 2 * I64_BYTES,
+        }
+    }
+
+    #[inline]
+    fn read_row<'a>(self, value: &mut &'a [u8]) -> Result<MigratedRow<'a>> {
+        let attached_bytes = match self {
+            RowLayout::Join => 2 * U32_BYTES,
+            RowLayout::TopN => take_u32(value)?,
+            RowLayout::Normalizer => 0,
+        };
+        let column_bytes = take_u32(value)?;
+        Ok(MigratedRow { attached: take_prefix(value, attached_bytes)?, columns: take_prefix(value, column_bytes)? })
+    }
+
+    #[inline]
+    fn write_row(self, row: MigratedRow<'_>, out: &mut Vec<u8>) {
+        if self == RowLayout::TopN {
+            out.extend_from_slice(&(row.attached.len() as u32).to_le_bytes());
+        }
+        out.extend_from_slice(&(row.columns.len() as u32).to_le_bytes());
+        out.extend_from_slice(row.attached);
+        out.extend_from_slice(row.columns);
+    }
+}
+
 /// Projects stored rows.
 pub struct RowMigration {
     layout: RowLayout,
@@ -60,43 +99,26 @@ impl RowMigration {
         let input = if self.layout == RowLayout::Join { side::parse_input_number(key)? } else { 0 };
         let InputProjection { old_format, kept_columns, new_format } = &self.inputs[input];
 
-        let header_bytes = match self.layout {
-            RowLayout::Join => 4,
-            RowLayout::TopN => 8,
-            RowLayout::Normalizer => 16,
-        };
-        out.extend_from_slice(take_prefix(&mut value, header_bytes)?);
+        out.extend_from_slice(take_prefix(&mut value, self.layout.header_bytes())?);
 
         // A normalizer marks a deleted key with a row of length 0, which has no columns to migrate.
-        let is_deleted_key = self.layout == RowLayout::Normalizer && value == [0; 4];
+        let is_deleted_key = self.layout == RowLayout::Normalizer && value == 0u32.to_le_bytes();
         if is_deleted_key {
             out.extend_from_slice(value);
             return Ok(());
         }
 
-        // Between each row's length and its bytes are a join's two counters, or the sort key of a Top-N.
         let mut rows = Vec::new();
         while !value.is_empty() {
-            let attached_bytes = match self.layout {
-                RowLayout::Join => 8,
-                RowLayout::TopN => take_u32(&mut value)?,
-                RowLayout::Normalizer => 0,
-            };
-            let row_bytes = take_u32(&mut value)?;
-            rows.push((take_prefix(&mut value, attached_bytes)?, take_prefix(&mut value, row_bytes)?));
+            rows.push(self.layout.read_row(&mut value)?);
         }
 
-        let columns = old_format.decode(rows.iter().map(|(_, row)| *row), FAILED)?;
+        let columns = old_format.decode(rows.iter().map(|row| row.columns), FAILED)?;
         let new_columns: Vec<_> = kept_columns.iter().map(|column| columns[*column].clone()).collect();
         let projected = new_format.encode(&new_columns, FAILED)?;
 
-        for ((attached, _), row) in rows.iter().zip(&projected) {
-            if self.layout == RowLayout::TopN {
-                out.extend_from_slice(&(attached.len() as u32).to_le_bytes());
-            }
-            out.extend_from_slice(&(row.data().len() as u32).to_le_bytes());
-            out.extend_from_slice(attached);
-            out.extend_from_slice(row.data());
+        for (old_row, new_row) in rows.iter().zip(&projected) {
+            self.layout.write_row(MigratedRow { attached: old_row.attached, columns: new_row.data() }, out);
         }
         Ok(())
     }

@@ -30,6 +30,12 @@ use std::time::Instant;
 /// The first error of each model version is logged, for at most this many versions.
 const LOGGED_MAX: usize = 64;
 
+/// A model's first output is its prediction, on which alerts are counted and versions are compared.
+const MAIN_OUTPUT: usize = 0;
+
+/// A numeric prediction above this value stands for the positive class, which counts as an alert.
+const POSITIVE_THRESHOLD: f64 = 0.5;
+
 /// The `ML_PREDICT` operator for a model in the registry, whose version can change while the job runs.
 pub struct RegistryPredictOperator {
     plan: plan::Score,
@@ -119,18 +125,22 @@ impl RegistryPredictOperator {
         let non_finite_rows = match first_float {
             Some(index) => count_matching_values(&columns[index], |value| !value.is_finite())?,
             // A BOOLEAN is NULL where its score is NaN.
-            None => columns[0].null_count() - skipped - failed,
+            None => columns[MAIN_OUTPUT].null_count() - skipped - failed,
         };
-        let alert_rows = match &fields[0].ty {
-            DataType::Boolean => columns[0].as_boolean().true_count(),
-            ty if ty.is_numeric() => count_matching_values(&columns[0], |value| value > 0.5)?,
+        let alert_rows = match &fields[MAIN_OUTPUT].ty {
+            DataType::Boolean => columns[MAIN_OUTPUT].as_boolean().true_count(),
+            ty if ty.is_numeric() => count_matching_values(&columns[MAIN_OUTPUT], |value| value > POSITIVE_THRESHOLD)?,
             _ => 0,
         };
         let slow_rows = if is_slow { rows } else { 0 };
 
         let rollout = self.versions.loaded().served.rollout;
-        for (guard, bad_rows) in plan::Score::GUARDS.into_iter().zip([failed + non_finite_rows, slow_rows, alert_rows])
-        {
+        let bad_rows_by_guard = [
+            (plan::Score::ERRORS, failed + non_finite_rows),
+            (plan::Score::LATENCY, slow_rows),
+            (plan::Score::ALERTS, alert_rows),
+        ];
+        for (guard, bad_rows) in bad_rows_by_guard {
             self.guard_counts.add_counts(version, guard, rollout, (rows as i64, bad_rows as i64));
         }
         Ok(())
@@ -139,6 +149,7 @@ impl RegistryPredictOperator {
     /// Scores each row with the model version that its key is routed to.
     fn score_batch(&mut self, batch: &RecordBatch) -> Result<BatchOutputs> {
         let loaded = self.versions.loaded().clone();
+        // `served` describes the versions and the rollout, and `loaded` has the runner of each version.
         let served = &loaded.served;
         let args = select_columns(batch, &self.plan.args);
 
@@ -168,7 +179,7 @@ impl RegistryPredictOperator {
 
         if let Some((shadow, shadow_runner)) = candidate {
             let shadow_outputs = self.score_with_version(shadow.number, shadow_runner, &args)?;
-            let counts = count_disagreements(&outputs.columns[0], &shadow_outputs.columns[0])?;
+            let counts = count_disagreements(&outputs.columns[MAIN_OUTPUT], &shadow_outputs.columns[MAIN_OUTPUT])?;
             self.guard_counts.add_counts(shadow.number, plan::Score::DISAGREES, served.rollout, counts);
         }
         Ok(BatchOutputs { columns: outputs.columns, uses_candidate: Vec::new() })
@@ -224,12 +235,11 @@ fn count_disagreements(champion: &ArrayRef, shadow: &ArrayRef) -> Result<(i64, i
     Ok((compared_rows, differing_rows))
 }
 
-/// Maps each prediction to a number that identifies its class. Nested values have no classes. As in the guard `alerts`,
-/// a float stands for the second class if it is above 0.5.
+/// Maps each prediction to a number that identifies its class. Nested values have no classes.
 fn to_class_ids(predictions: &ArrayRef) -> Result<Vec<u64>> {
     let mut classes = Vec::new();
     if predictions.data_type().is_floating() {
-        classes.extend(numbers(predictions)?.into_iter().map(|value| u64::from(value > 0.5)));
+        classes.extend(numbers(predictions)?.into_iter().map(|value| u64::from(value > POSITIVE_THRESHOLD)));
     } else if !predictions.data_type().is_nested() {
         hash_rows(std::slice::from_ref(predictions), &mut classes)?;
     }
@@ -262,7 +272,7 @@ impl StreamOperator for RegistryPredictOperator {
             _ => (served.champion.as_ref(), "champion"),
         });
 
-        // Each appended column is either metadata, or the model's next output.
+        // `plan.metadata` has an entry for each appended column: its METADATA key, or "" for the model's next output.
         let mut model_columns = outputs.columns.into_iter();
         let mut columns = batch.columns().to_vec();
         for key in &self.plan.metadata {

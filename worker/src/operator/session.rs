@@ -3,7 +3,8 @@
 //! is late exactly if the session that it would belong to (including open ones) has ended by the watermark.
 //!
 //! A session has one timer, set to its current end. If the session has grown when the timer fires, the timer is
-//! set again, so rows cause no timer updates.
+//! set again, so rows cause no timer updates. Timers are rounded up to a fraction of the gap, the timer granularity, so
+//! that sessions share them.
 //!
 //! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. `cold`
 //! describes the state layout.
@@ -22,7 +23,7 @@ use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{EndedSession, NO_SESSION, PendingSessionRows, SessionWindowValues, parse_stored_sessions};
+use open::{EndedSession, NO_SESSION, PendingSessionRows, SessionTimes, SessionWindowValues, parse_stored_sessions};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -101,6 +102,7 @@ impl SessionWindowOperator {
         };
         self.state.values.next_sequence += batch.num_rows() as u64;
 
+        // In processing time there is no time column, and every row gets the current time.
         let (time_column, units_per_ms) = match self.plan.time {
             TimeDomain::Processing => (None, 1),
             TimeDomain::Event { column } => (Some(batch.column(column)), timestamp_units_per_ms(batch.column(column))?),
@@ -164,6 +166,7 @@ impl SessionWindowOperator {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        // During the lookup, `SessionWindowValues::should_skip_loading` applies this limit to each stored value.
         self.state.values.load_only_if_due_by = Some(timer_limit);
         self.state.find_or_load_encoded_keys(&keys, store)?;
         self.state.values.load_only_if_due_by = None;
@@ -199,7 +202,8 @@ impl SessionWindowOperator {
         columns.extend(values.accumulators.build_results(&indexes)?);
         columns.push(self.build_window_bound_column(sessions.iter().map(|session| session.start)));
         columns.push(self.build_window_bound_column(sessions.iter().map(|session| session.end)));
-        columns.push(self.build_timestamp_column(sessions.iter().map(|session| session.end - 1)));
+        let window_times = sessions.iter().map(|session| session.end - 1);
+        columns.push(self.build_timestamp_column(window_times));
         context.emit(&self.schema, columns, "session aggregate's output")
     }
 
@@ -236,7 +240,7 @@ impl SessionWindowOperator {
             while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
                 for (key, value) in entries {
                     let sessions = &mut self.state.values;
-                    for (_, last_row_ms) in parse_stored_sessions(&value)?.times {
+                    for SessionTimes { last_row_ms, .. } in parse_stored_sessions(&value)?.times {
                         sessions.spilled_timers.set_timer(&key, sessions.compute_timer_time(last_row_ms), store)?;
                     }
                 }
@@ -345,7 +349,8 @@ impl StreamOperator for SessionWindowOperator {
         }
         self.watermark = if blobs.is_empty() { i64::MIN } else { min_watermark };
 
-        self.state.restore(store, blobs.is_empty())?;
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)?;
         if self.state.keys().may_have_keys_only_on_disk() {
             self.rebuild_stored_timers(store)?;
         }

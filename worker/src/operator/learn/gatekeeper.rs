@@ -56,6 +56,7 @@ fn find_rejection_reason(
         Err(error) => return Some(format!("it cannot score the validation rows: {error}")),
     };
 
+    // Without scores of a champion, the candidate only has to beat a constant prediction.
     let champion_scores = match champion {
         None => Vec::new(),
         Some(champion) => score_champion(plan, &candidate.version, &champion, rows).unwrap_or_else(|error| {
@@ -94,14 +95,24 @@ fn score_champion(
     }
     let mut scores = score_rows(plan, &champion.file, rows)?;
 
-    // Only the rows after the champion's training are new to it. Each validation row stands for `stride` training rows.
-    let newer_rows = training_row_count(candidate) - training_row_count(&champion.version);
-    if is_from_same_job && rows.memorized_since_ms.is_some_and(|since_ms| champion.version.at_ms as i64 >= since_ms) {
-        let learned_rows = rows.rows().len().saturating_sub((newer_rows / rows.stride) as usize);
-        let scores_per_row = rows.constant.len();
-        scores.drain(..learned_rows * scores_per_row);
+    // The versions that this job has created since `memorized_since_ms` were trained on some of the validation rows.
+    let champion_created_ms = champion.version.at_ms as i64;
+    let may_have_memorized_rows =
+        is_from_same_job && rows.memorized_since_ms.is_some_and(|since_ms| champion_created_ms >= since_ms);
+    if may_have_memorized_rows {
+        let constant_prediction = &rows.constant;
+        let scores_per_row = constant_prediction.len();
+        let memorized_rows = count_rows_older_than_champion(rows, candidate, &champion.version);
+        scores.drain(..memorized_rows * scores_per_row);
     }
     Ok(scores)
+}
+
+/// The validation rows are a sample of the training rows, oldest first: one in every `stride`.
+fn count_rows_older_than_champion(rows: &ValidationRows, candidate: &ModelVersion, champion: &ModelVersion) -> usize {
+    let newer_training_rows = training_row_count(candidate) - training_row_count(champion);
+    let newer_validation_rows = (newer_training_rows / rows.stride) as usize;
+    rows.rows().len().saturating_sub(newer_validation_rows)
 }
 
 fn training_row_count(version: &ModelVersion) -> f64 {

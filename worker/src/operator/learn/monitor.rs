@@ -96,7 +96,7 @@ impl MonitorOperator {
     ) -> Result<Vec<Option<RowVerdict>>> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
 
-        // Without PARTITION BY, all rows share one slot.
+        // Without PARTITION BY, there is only one slot (a key's index in the state), which is repeated for all rows.
         let key_rows = if keys.is_empty() { 1 } else { batch.num_rows() };
         let slots = self.states.find_or_load_slots(&keys, RowSelection::All(key_rows), context.store)?;
         let mut rows = LearnerBatch::new(&self.plan, batch)?;
@@ -179,7 +179,8 @@ impl StreamOperator for MonitorOperator {
 
 fn read_settings(plan: &plan::Learn) -> Result<MonitorSettings> {
     let learner = &plan.learner;
-    let Some((anomalies, memory_rows @ 1..)) = learner.anomalies.zip(learner.memory_rows) else {
+    let memory_rows = learner.memory_rows.filter(|rows| *rows > 0);
+    let (Some(anomalies), Some(memory_rows)) = (learner.anomalies, memory_rows) else {
         return Err(Error::invalid("the plan lacks the settings of its anomaly detector"));
     };
 

@@ -4,7 +4,8 @@
 //! A pretrained network, the backbone, turns each patch of an image into a vector. A version's memory holds vectors of
 //! good parts, and an image's score is the distance of its farthest patch from that memory.
 //!
-//! At a site whose images must stay, the operator only samples, and emits the vectors that it chooses for [`merge`].
+//! In federated learning, images must not leave their edge site. There (`plan.at_sites()`), the operator only samples,
+//! and emits the vectors that it chooses. [`merge`] creates the versions from those of all sites.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMemoryState`, and the blob of the
 //! [`ModelVersionPublisher`].
@@ -15,7 +16,6 @@ use super::publisher::ModelVersionPublisher;
 use crate::connector::BridgeRegistry;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::RowSelection;
 use crate::learn::publish_trigger::PublishTrigger;
 use crate::metrics::OperatorMetrics;
 use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, build_output_columns};
@@ -35,6 +35,9 @@ use std::sync::Arc;
 
 /// The most values that a site sends at once: 16 MiB.
 const SENT_VALUES_MAX: usize = 1 << 22;
+
+/// A version records the distribution (profile) of each numeric input, but this model's only input is an image.
+const NO_PROFILED_INPUTS: &[&str] = &[];
 
 /// The feature vectors of image patches that a site sends in place of its images.
 #[derive(Clone, PartialEq, Message)]
@@ -114,13 +117,19 @@ fn load_backbone(plan: &plan::Learn) -> Result<PatchBackbone> {
     PatchBackbone::new(&plan.model, file).invalid(|| format!("backbone `{path}`"))
 }
 
+/// The number of values in the vector of one patch.
+#[inline]
+fn vector_length(backbone: &PatchBackbone) -> usize {
+    backbone.length
+}
+
 /// Chooses a site's vectors, and returns them as one row of [`plan::Federation::summary`].
 fn summarize_sample(state: &mut PatchMemoryState, backbone: &PatchBackbone, digest: &str, site: &str) -> Vec<ArrayRef> {
-    let count = backbone.settings.memory_vectors.min(SENT_VALUES_MAX.div_ceil(backbone.length));
-    let memory = state.with_sample(|sample| sample.memory(backbone.length, count));
+    let count = backbone.settings.memory_vectors.min(SENT_VALUES_MAX.div_ceil(vector_length(backbone)));
+    let memory = state.with_sample(|sample| sample.memory(vector_length(backbone), count));
 
     // Sort for privacy: a small sample is in the order of the patches, from which an image could be reconstructed.
-    let mut vectors: Vec<&[f32]> = memory.chunks_exact(backbone.length).collect();
+    let mut vectors: Vec<&[f32]> = memory.chunks_exact(vector_length(backbone)).collect();
     vectors.sort_by(|a, b| a.iter().map(|value| value.to_bits()).cmp(b.iter().map(|value| value.to_bits())));
     vectors.dedup();
 
@@ -166,7 +175,7 @@ impl PatchMemoryOperator {
             return Ok(());
         }
 
-        let slot = state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = state.find_or_load_unkeyed_slot(context.store)?;
         let trigger = &state.entry(slot).trigger;
         let reason = match trigger.find_due_reason(publish, context.now_ms) {
             Some(reason) => reason.to_owned(),
@@ -179,15 +188,18 @@ impl PatchMemoryOperator {
 
         if let Some(federation) = plan.at_sites() {
             let columns = state.update_entry(slot, |state| {
-                state.trigger.record_new_version(&[], context.now_ms);
+                state.trigger.record_new_version(NO_PROFILED_INPUTS, context.now_ms);
                 summarize_sample(state, backbone, &plan.model.digest, &federation.site)
             });
             context.emit(schema, columns, "a site's vectors")?;
         } else {
             let (file, statistics) = state.update_entry(slot, |state| {
-                state.memory =
-                    state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
-                (backbone.build_version_file(&state.memory), state.trigger.record_new_version(&[], context.now_ms))
+                state.memory = state
+                    .with_sample(|sample| sample.memory(vector_length(backbone), backbone.settings.memory_vectors));
+                (
+                    backbone.build_version_file(&state.memory),
+                    state.trigger.record_new_version(NO_PROFILED_INPUTS, context.now_ms),
+                )
             });
             publisher.add_version(plan, file.map_err(Error::invalid)?, statistics, &reason, context.now_ms)?;
         }
@@ -204,7 +216,7 @@ impl PatchMemoryOperator {
         let results = backbone.model.map_images(images, |image| {
             let patches = backbone.compute_patch_vectors(image)?;
             let farthest =
-                if memory.is_empty() { None } else { Some(farthest_patch(&patches, memory, backbone.length)) };
+                if memory.is_empty() { None } else { Some(farthest_patch(&patches, memory, vector_length(backbone))) };
             Ok((farthest, patches))
         });
 
@@ -227,9 +239,13 @@ impl PatchMemoryOperator {
                 [score, x, y]
             }));
             state.update_entry(slot, |state| {
-                state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));
+                state.with_sample(|sample| {
+                    sample.add(&patches, vector_length(backbone), backbone.settings.sample_vectors)
+                });
                 if let Some(publish) = &plan.publish {
-                    state.trigger.record_learned_row(publish, &[], None);
+                    let profiled_values = &[];
+                    let loss = None;
+                    state.trigger.record_learned_row(publish, profiled_values, loss);
                 }
             });
         }
@@ -240,8 +256,9 @@ impl PatchMemoryOperator {
 impl StreamOperator for PatchMemoryOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
-        let scores = self.score_and_sample_images(slot, batch.column(self.plan.args[0]));
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
+        let images = batch.column(self.plan.args[0]);
+        let scores = self.score_and_sample_images(slot, images);
         self.state.remove_empty_keys();
 
         if self.plan.at_sites().is_some() {
@@ -271,12 +288,14 @@ impl StreamOperator for PatchMemoryOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write_to_store(store)?;
+        // Unpublished versions enter the checkpoint through `checkpoint_publisher`.
         Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.publisher.restore(blobs)?;
-        self.state.restore(store, blobs.is_empty())
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

@@ -103,12 +103,12 @@ impl LearnOperator {
             return Ok(());
         }
 
-        // In a backlog, a period passes in much less than its length.
-        let is_live = match (self.period_ended_ms, publish.every_ms) {
-            (Some(ended_ms), Some(period_ms)) => context.now_ms.abs_diff(ended_ms) > period_ms / 2,
-            _ => false,
+        // In a backlog, a period of event time passes in much less processing time than its length.
+        let previous_fit_started_ms = self.period_ended_ms.replace(context.now_ms);
+        let may_be_backlog = match (previous_fit_started_ms, publish.every_ms) {
+            (Some(started_ms), Some(period_ms)) => context.now_ms.abs_diff(started_ms) <= period_ms / 2,
+            _ => true,
         };
-        self.period_ended_ms = Some(context.now_ms);
 
         self.models.update_entry(slot, |model| {
             let retraining = model.retraining.get_or_insert_default();
@@ -118,7 +118,7 @@ impl LearnOperator {
 
         // An isolation forest's scores decide which rows it learns, so a replay must switch to the new forest at the
         // same row.
-        let should_wait = !is_live || learner.algorithm == LearningAlgorithm::IsolationForest;
+        let should_wait = may_be_backlog || learner.algorithm == LearningAlgorithm::IsolationForest;
         self.publish_period_fit_when_done(should_wait, context)
     }
 
@@ -137,10 +137,10 @@ impl LearnOperator {
             if !window_trainer.is_fitting() {
                 window_trainer.start_fit(model, rows.clone())?;
             }
-            if let Some(fitted) = window_trainer.take_finished_fit(should_wait)? {
+            if let Some(fit) = window_trainer.take_finished_fit(should_wait)? {
                 let end_ms = retraining.fitting_end_ms;
                 self.models.update_entry(slot, |model| model.retraining.get_or_insert_default().fitting = None);
-                self.publish_version(slot, fitted, &describe_period(end_ms), end_ms, context.now_ms)?;
+                self.publish_version(slot, fit.new_model, &describe_period(end_ms), end_ms, context.now_ms)?;
             }
         }
 

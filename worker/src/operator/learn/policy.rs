@@ -104,7 +104,7 @@ impl StreamOperator for QLearningOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.tables.advance_ttl_clock(context.now_ms);
 
-        // Without PARTITION BY, all rows share one slot.
+        // Without PARTITION BY, there is only one slot (a key's index in the state), which is repeated for all rows.
         let key_rows = if keys.is_empty() { 1 } else { row_count };
         let slots = self.tables.find_or_load_slots(&keys, RowSelection::All(key_rows), context.store)?;
         let mut rows = LearnerBatch::new(&self.plan, &batch)?;

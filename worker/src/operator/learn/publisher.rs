@@ -6,10 +6,12 @@
 //! Each version gets a verdict on whether it is good enough for production. One that fails is registered but held back,
 //! which is shown as a warning.
 //!
-//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These
-//! versions are then published at once. That is safe, because a replay creates the same ones.
+//! With `'publish.every'`, there is one version for each period of event time, such as each hour. While the job reads a
+//! backlog, it can create more of them between two barriers than a checkpoint should hold. They are then published at
+//! once. That is safe, because a replay creates the same ones.
 
 use super::registry_writer::{RegistryWriter, StagedModelVersion};
+use super::versions::NO_PERIOD;
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::learn::publish_trigger::VersionStatistics;
@@ -39,6 +41,9 @@ const PERIOD_BYTES_MAX: usize = 4 << 20;
 
 /// The epoch of a staged version that waits for no checkpoint.
 const ALREADY_COMMITTED: u64 = 0;
+
+/// The first byte of the checkpointed state.
+const FORMAT_VERSION: u8 = 1;
 
 /// The checkpointed list of trained model versions that have not been published yet, stored after a format version
 /// byte.
@@ -76,7 +81,7 @@ pub struct ModelVersionPublisher {
 
 impl ModelVersionPublisher {
     /// The non-keyed checkpoint state of an `ML_LEARN` with no unpublished model versions: only the format version.
-    pub const EMPTY_STATE: [u8; 1] = [1];
+    pub const EMPTY_STATE: [u8; 1] = [FORMAT_VERSION];
 
     /// Creates the publisher; must be called within the worker's tokio runtime. An unreachable model registry is
     /// reported through `stall_reporter` as the reason why the subtask is stalled.
@@ -189,7 +194,7 @@ impl ModelVersionPublisher {
     /// Updates the warning about a held-back version in the background: once after a start, because one may have been
     /// held back before, and then while the warning lasts, because a user may promote the version.
     fn refresh_held_version(&mut self) {
-        // That task updates the warning itself.
+        // The task that stores a version updates the warning itself.
         if self.store_task.is_some() {
             return;
         }
@@ -225,7 +230,7 @@ impl ModelVersionPublisher {
     /// Restores the staged model versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
-            let Some(message) = blob.strip_prefix(&ModelVersionPublisher::EMPTY_STATE) else {
+            let Some(message) = blob.strip_prefix(&[FORMAT_VERSION]) else {
                 return Err(Error::corrupt("the stored model versions of an ML_LEARN have an unknown format"));
             };
             let state = PublisherState::decode(message)
@@ -247,8 +252,9 @@ impl ModelVersionPublisher {
 
         let mut staged = oldest.clone();
 
-        // Only the version of a period of event time has a window end. It carries the number that it expects to get.
-        if staged.version.window_end_ms != 0 {
+        // The version of a period carries the number that it expects to get.
+        let belongs_to_period = staged.version.window_end_ms != NO_PERIOD;
+        if belongs_to_period {
             staged.version.number = self.last_number + 1;
         }
 
@@ -290,7 +296,7 @@ impl CheckpointPublisher for ModelVersionPublisher {
             staged.version.checkpoint = format!("{}/{epoch}", self.operator_path);
             self.waiting.staged.push(staged);
         }
-        [&ModelVersionPublisher::EMPTY_STATE[..], &self.waiting.encode_to_vec()].concat()
+        [&[FORMAT_VERSION][..], &self.waiting.encode_to_vec()].concat()
     }
 
     fn commit(&mut self, epoch: Epoch) {

@@ -100,7 +100,7 @@ impl RegistryWriter {
     }
 
     async fn try_store(&self, staged: &StagedModelVersion) -> Result<u32> {
-        let ModelVersion { model, number, by, .. } = &staged.version;
+        let ModelVersion { model, number, by: author, .. } = &staged.version;
         let verdict = self.decide_verdict(staged).await?;
 
         #[expect(clippy::disallowed_methods, reason = "if the version starts a rollout, the rollout is timed from now")]
@@ -123,7 +123,7 @@ impl RegistryWriter {
             Err(error) => return Err(error),
             Ok(_) => {
                 self.registry
-                    .append(model, by, now_ms, |next| next.apply_verdict(*number, &self.publish, &verdict))
+                    .append(model, author, now_ms, |change| change.apply_verdict(*number, &self.publish, &verdict))
                     .await?;
             }
         }
@@ -147,17 +147,22 @@ impl RegistryWriter {
 
     /// Reads whether the newest decided version is held back. An unreachable registry leaves the last answer.
     pub async fn refresh_held_version(&self) {
-        let Ok(change) = self.registry.latest(&self.plan.model.path).await else { return };
-        let state = change.state.unwrap_or_default();
+        let Ok(latest_change) = self.registry.latest(&self.plan.model.path).await else { return };
+        let state = latest_change.state.unwrap_or_default();
+        let newest_decided_version = state.learned;
+        let rejection_reason = &state.held_back;
+        let is_held_back = !rejection_reason.is_empty();
 
         // Warn only if the version would have been put into production had it passed.
         let would_be_used = self.publish.action != PublishAction::Register || champion(&state).is_none();
-        let warning = (would_be_used && !state.held_back.is_empty())
-            .then(|| describe_held_version(state.learned, &state.held_back));
+        let warning =
+            (would_be_used && is_held_back).then(|| describe_held_version(newest_decided_version, rejection_reason));
 
         let previous = std::mem::replace(&mut *lock(&self.held_version), warning.clone());
-        if let Some(warning) = warning.filter(|warning| previous.as_ref() != Some(warning)) {
-            log_warning(&self.plan, &warning);
+        if warning != previous
+            && let Some(warning) = &warning
+        {
+            log_warning(&self.plan, warning);
         }
     }
 }

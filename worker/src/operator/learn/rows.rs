@@ -20,6 +20,12 @@ use std::sync::Arc;
 /// The most numbers that are processed at once, counting each input once for each class.
 const PART_VALUES_MAX: usize = 1 << 20;
 
+/// Stands for an unknown category, or an array of the wrong length. No learner uses a row that contains it.
+const UNUSABLE_VALUE: f64 = f64::INFINITY;
+
+/// The graph of an anomaly detector outputs whether a row is unusual, and then its score.
+const ANOMALY_SCORE_OUTPUT: usize = 1;
+
 /// The label of a row that a model learns from.
 #[derive(Clone, Copy)]
 pub enum TrainingLabel {
@@ -129,8 +135,7 @@ fn numbers_or_nan(column: &ArrayRef) -> Result<Vec<f64>> {
     Ok(values)
 }
 
-/// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which
-/// no learner uses.
+/// Writes the numbers of one input into each of `rows`. These slices begin at the input's position in a row.
 fn encode_input_column<'a>(
     column: &ArrayRef,
     encoding: &InputEncoding,
@@ -141,14 +146,14 @@ fn encode_input_column<'a>(
         for (row, string) in rows.zip(strings) {
             match string.and_then(|string| positions.get(string)) {
                 Some(position) => row[*position] = 1.0,
-                None => row[0] = f64::INFINITY,
+                None => row[0] = UNUSABLE_VALUE,
             }
         }
     } else if let Some(lists) = column.as_list_opt::<i32>() {
         for (row, list) in rows.zip(lists.iter()) {
             match list.filter(|list| list.len() == encoding.columns()) {
                 Some(list) => row[..list.len()].copy_from_slice(&numbers_or_nan(&list)?),
-                None => row[0] = f64::INFINITY,
+                None => row[0] = UNUSABLE_VALUE,
             }
         }
     } else if let Some(doubles) = column.as_primitive_opt::<Float64Type>().filter(|doubles| doubles.null_count() == 0) {
@@ -230,20 +235,22 @@ impl LearnerBatch {
         Some(LearnerRow { inputs, label: self.labels[row], scores, is_scored: &mut self.is_scored[row] })
     }
 
-    /// Predicts all rows with a learned graph. The scores are the last output, or the second of a detector.
+    /// Predicts all rows with a learned graph.
     pub fn predict_with(&mut self, graph: &ModelRunner, learner: &LearnerConfig) -> Result<()> {
         let values = TensorValues::Float32(self.values.iter().map(|value| *value as f32).collect());
         let outputs = graph.run(Tensor::new(vec![self.is_usable.len(), self.inputs_per_row], values))?;
 
+        // A regression outputs only its value. A classifier outputs the label, and then the classes' probabilities.
         if learner.algorithm.needs_label()
             && let Some(scores) = outputs.last().and_then(|output| output.values.float64())
         {
             self.scores = scores.into_owned();
         }
         if learner.anomalies.is_some()
-            && let Some(scores) = outputs.get(1).and_then(|output| output.values.float64())
+            && let Some(scores) = outputs.get(ANOMALY_SCORE_OUTPUT).and_then(|output| output.values.float64())
         {
-            for (stored, score) in self.scores.iter_mut().step_by(self.scores_per_row).zip(scores.iter()) {
+            let first_score_of_each_row = self.scores.iter_mut().step_by(self.scores_per_row);
+            for (stored, score) in first_score_of_each_row.zip(scores.iter()) {
                 *stored = *score;
             }
         }
@@ -260,7 +267,7 @@ impl LearnerBatch {
         let fields = &plan.model.outputs.fields;
         let validity = Some(NullBuffer::from(self.is_scored)).filter(|validity| validity.null_count() > 0);
 
-        // A graph that was fitted before the job's SQL asked for the distance has too few outputs.
+        // A k-means graph has too few outputs if `distance` was added to the job's SQL after the graph was fitted.
         if let Some(outputs) = self.graph_outputs
             && outputs.len() >= learner.graph_outputs().len()
         {

@@ -1,4 +1,4 @@
-//! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their
+//! The central half of a federated `ML_LEARN`. It keeps the newest sums of each site, and publishes their
 //! merged model. So there are no rounds: an offline site counts with what it sent last, until it is deleted. The
 //! [`SiteGate`] decides which sites are merged, and which versions are promoted.
 //!
@@ -15,7 +15,6 @@ use super::warnings::OutlyingSites;
 use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::RowSelection;
 use crate::learn::federated::{MergedModel, SiteSums, merge_site_sums};
 use crate::learn::publish_trigger::VersionStatistics;
 use crate::learn::site_gate::SiteGate;
@@ -54,17 +53,17 @@ struct MergeState {
     sites: BTreeMap<String, Vec<u8>>,
     /// Whether the sums have changed since the last merge.
     #[prost(bool, tag = "2")]
-    has_news: bool,
+    has_unmerged_changes: bool,
     /// The parameters and the time of the last version.
     #[prost(double, repeated, tag = "3")]
     parameters: Vec<f64>,
     #[prost(int64, tag = "4")]
-    made_ms: i64,
+    last_version_ms: i64,
     #[prost(message, required, tag = "5")]
     gate: SiteGate,
     /// Whether the last version was left to the sites to validate.
     #[prost(bool, tag = "6")]
-    is_pending: bool,
+    is_last_version_pending: bool,
 }
 
 impl KeyedStateEntry for MergeState {
@@ -97,8 +96,9 @@ impl KeyedStateEntry for MergeState {
 pub struct SiteMergeOperator {
     plan: plan::Learn,
     state: KeyedEntryState<MergeState>,
-    /// Both are None in a preview, which publishes nothing.
+    /// This and `bridges` are None in a query preview, which publishes nothing.
     publisher: Option<ModelVersionPublisher>,
+    /// The connections to the sites, which know whether a site has been deleted.
     bridges: Option<BridgeRegistry>,
     /// The number of sums that were refused.
     rejected_reports: u64,
@@ -137,7 +137,8 @@ impl SiteMergeOperator {
         site: &str,
         bytes: &[u8],
     ) -> std::result::Result<SiteSums, &'static str> {
-        if state.heap_bytes() + bytes.len() - state.sites.get(site).map_or(0, Vec::len) > SUMS_BYTES_MAX {
+        let replaced_bytes = state.sites.get(site).map_or(0, Vec::len);
+        if state.heap_bytes() + bytes.len() - replaced_bytes > SUMS_BYTES_MAX {
             return Err("the sums of all sites would take more than 64 MiB");
         }
 
@@ -149,7 +150,7 @@ impl SiteMergeOperator {
     /// Publishes the sites' verdict on an earlier version, and a new version, each if it is due.
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
         self.remove_deleted_sites(slot);
         self.refresh_outlying_sites(slot);
 
@@ -163,7 +164,7 @@ impl SiteMergeOperator {
                 publisher.add_verdict(&self.plan, number, verdict);
             }
 
-            let due_ms = self.state.entry(slot).made_ms.saturating_add_unsigned(publish.interval_ms);
+            let due_ms = self.state.entry(slot).last_version_ms.saturating_add_unsigned(publish.interval_ms);
             if has_input_ended || context.now_ms >= due_ms {
                 self.publish_merged_model(slot, publish.min_rows, has_input_ended, context.now_ms)?;
             }
@@ -180,7 +181,7 @@ impl SiteMergeOperator {
             self.state.update_entry(slot, |state| {
                 state.sites.retain(|site, _| !bridges.is_deleted(site));
                 state.gate.remove_sites(|site| bridges.is_deleted(site));
-                state.has_news = true;
+                state.has_unmerged_changes = true;
             });
         }
     }
@@ -190,7 +191,7 @@ impl SiteMergeOperator {
         if self.plan.learner.learns_outliers && !self.state.entry(slot).gate.outlying.is_empty() {
             self.state.update_entry(slot, |state| {
                 state.gate.outlying.clear();
-                state.has_news = true;
+                state.has_unmerged_changes = true;
             });
         }
         self.outlying_sites.update_warning(&self.plan, &self.state.entry(slot).gate.outlying);
@@ -202,12 +203,12 @@ impl SiteMergeOperator {
         let state = self.state.entry(slot);
         let verdict =
             if learner.has_gate() { state.gate.decide_new_version(has_input_ended) } else { GateVerdict::Passed };
-        let is_pending = verdict == GateVerdict::Pending;
+        let sites_will_validate = verdict == GateVerdict::Pending;
 
         // The last version waits for the sites, but the gate now decides without them. So the model is published again
         // with that verdict, even if it is unchanged.
-        let needs_verdict = state.is_pending && !is_pending;
-        if !state.has_news && !needs_verdict {
+        let needs_verdict = state.is_last_version_pending && !sites_will_validate;
+        if !state.has_unmerged_changes && !needs_verdict {
             return Ok(());
         }
 
@@ -228,15 +229,19 @@ impl SiteMergeOperator {
         let merged =
             merged.filter(|merged| needs_verdict || !are_parameters_close(&merged.parameters, &state.parameters));
         self.state.update_entry(slot, |state| {
-            state.has_news = false;
-            state.is_pending = is_pending && (state.is_pending || merged.is_some());
+            state.has_unmerged_changes = false;
+            if !sites_will_validate {
+                state.is_last_version_pending = false;
+            } else if merged.is_some() {
+                state.is_last_version_pending = true;
+            }
         });
         let Some(MergedModel { file, parameters }) = merged else { return Ok(()) };
 
         let statistics = self.build_version_statistics(&sites, rows, &parameters, verdict);
         self.state.update_entry(slot, |state| {
             state.parameters = parameters;
-            state.made_ms = now_ms;
+            state.last_version_ms = now_ms;
         });
 
         let Some(publisher) = &mut self.publisher else { return Ok(()) };
@@ -288,7 +293,7 @@ fn are_parameters_close(new: &[f64], old: &[f64]) -> bool {
 impl StreamOperator for SiteMergeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
 
         let sites = batch.column(SITE_COLUMN).as_string::<i32>();
         let encoded_sums = batch.column(PAYLOAD_COLUMN).as_binary::<i32>();
@@ -324,6 +329,7 @@ impl StreamOperator for SiteMergeOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write_to_store(store)?;
+        // Unpublished versions enter the checkpoint through `checkpoint_publisher`.
         Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
@@ -331,7 +337,8 @@ impl StreamOperator for SiteMergeOperator {
         if let Some(publisher) = &mut self.publisher {
             publisher.restore(blobs)?;
         }
-        self.state.restore(store, blobs.is_empty())
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -362,6 +369,6 @@ fn record_site_sums(state: &mut MergeState, site: &str, sums: &mut SiteSums, now
 
     // The sums of an outlying site are not merged, so changing them makes no version due.
     let has_changed = state.sites.get(site) != Some(&bytes) && !outlying_before.contains_key(site);
-    state.has_news |= has_changed || state.gate.outlying != outlying_before;
+    state.has_unmerged_changes |= has_changed || state.gate.outlying != outlying_before;
     state.sites.insert(site.into(), bytes);
 }

@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// A version is validated on the rows since the site's last sums, if there are this many.
 const NEW_ROWS_MIN: usize = 100;
 
+/// The version number of a model that is not in the registry.
+const UNREGISTERED_VERSION: u32 = 0;
+
 /// What a site knows when a report is due.
 pub struct SiteReport {
     pub plan: Learn,
@@ -28,6 +31,7 @@ pub struct SiteReport {
     /// The number of all rows that have entered the window, and of those since the last sums.
     pub learned_rows: u64,
     pub new_rows: u64,
+    /// The merged versions from the parent. `validated` describes the one to validate, and `candidate` runs it.
     pub versions: Arc<LoadedVersions>,
     /// The site's input has ended.
     pub has_ended: bool,
@@ -58,7 +62,7 @@ impl SiteReport {
         };
 
         // The reported count includes the held-out rows.
-        sums.rows = (self.rows.len() / (inputs + 1)) as u64;
+        sums.rows = (self.rows.len() / self.row_length()) as u64;
 
         let validation = if self.has_ended {
             self.validate_own_model(&sums, held_out_rows)
@@ -69,9 +73,14 @@ impl SiteReport {
         Ok(Some(sums))
     }
 
+    /// The number of values in a row: its inputs and its label.
+    fn row_length(&self) -> usize {
+        self.plan.columns() + 1
+    }
+
     /// Trees can memorize their rows, so some are held out to validate them.
     fn split_rows(&self) -> HoldOutSplit {
-        let rows = self.rows.chunks_exact(self.plan.columns() + 1);
+        let rows = self.rows.chunks_exact(self.row_length());
         let earlier_rows = self.learned_rows - rows.len() as u64;
 
         let mut split = HoldOutSplit::default();
@@ -97,8 +106,9 @@ impl SiteReport {
             return None;
         }
 
-        let row_length = self.plan.columns() + 1;
+        let row_length = self.row_length();
         let new_rows = (self.new_rows as usize).min(self.rows.len() / row_length);
+        // Validate on rows that the version has not learned: preferably the newest, or else the held-out ones.
         let unlearned_rows = if new_rows >= NEW_ROWS_MIN {
             Some(&self.rows[self.rows.len() - new_rows * row_length..])
         } else {
@@ -123,8 +133,7 @@ impl SiteReport {
             boost::predict(&ModelRunner::from_learned_file(&model.file, inputs)?, values, inputs)
         })?;
 
-        // This model is not registered, so it has no version number.
-        Some(SiteValidation { version: 0, evidence, has_ended: true })
+        Some(SiteValidation { version: UNREGISTERED_VERSION, evidence, has_ended: true })
     }
 
     /// Compares the scores of `score_rows` with the champion's, and with the `constant` prediction.
@@ -140,7 +149,7 @@ impl SiteReport {
         let values = unlearned_rows.unwrap_or(&self.rows);
 
         let mut rows = ValidationRows::new(learner, inputs, constant);
-        let row_count = values.len() / (inputs + 1);
+        let row_count = values.len() / self.row_length();
         let stride = row_count.div_ceil(count_rows_max(learner, inputs)).max(1);
         rows.hold_out(values, stride);
 
@@ -148,6 +157,7 @@ impl SiteReport {
         let champion_scores = champion.and_then(|champion| champion.score_learner_rows(&self.plan, rows.rows()).ok());
         let mut evidence = GateEvidence::collect(&rows, &score_rows(&rows).ok()?, &champion_scores.unwrap_or_default());
 
+        // On its own training rows, a model looks better the more parameters it has. The gate corrects for that.
         if unlearned_rows.is_none() {
             let is_bayes = learner.algorithm == LearningAlgorithm::NaiveBayes;
             let parameters_per_input = if is_bayes { 2 * (learner.classes.len() - 1) } else { 1 };

@@ -4,7 +4,7 @@
 //!
 //! In federated learning, rows stay at the site. Sums are statistics of its recent rows (the training window), from
 //! which the parent merges a model. The base version is the merged version that the sums validate or build on. The
-//! champion is the version in production.
+//! champion is the version in production, and the promotion gate is the check that a version must pass to replace it.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due
 //! afterwards.
@@ -15,7 +15,6 @@ use super::site_report::SiteReport;
 use super::warnings::OutlierCounts;
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::RowSelection;
 use crate::learn::federated::SiteSums;
 use crate::learn::guard::{GuardSettings, LabelledRow, OutlierGuard, Screening};
 use crate::learn::window::TrainingWindow;
@@ -40,13 +39,13 @@ struct SiteWindowState {
     window: TrainingWindow,
     /// The number of all rows that have entered the window.
     #[prost(uint64, tag = "2")]
-    learned: u64,
-    /// The value of `learned` when the last sums were started.
+    learned_rows: u64,
+    /// The value of `learned_rows` when the last sums were started.
     #[prost(uint64, tag = "3")]
-    sent_learned: u64,
+    learned_rows_at_last_sums: u64,
     /// The base version of the last sums.
     #[prost(uint32, tag = "4")]
-    sent_base: u32,
+    sent_base_version: u32,
     /// When the last sums were emitted.
     #[prost(int64, tag = "5")]
     sent_ms: i64,
@@ -60,22 +59,23 @@ impl SiteWindowState {
             self.guard = OutlierGuard::default();
             return Screening::Learn;
         };
-        self.guard.screen_row(settings, row, self.learned > 0)
+        let has_learned = self.learned_rows > 0;
+        self.guard.screen_row(settings, row, has_learned)
     }
 
     fn add_row(&mut self, row: LabelledRow, screening: Screening, window_rows: u64) {
         match screening {
             Screening::Learn => {
                 self.window.push(row.inputs, row.label, window_rows);
-                self.learned += 1;
+                self.learned_rows += 1;
             }
             Screening::Skip(_) => {}
             Screening::Relearn(screened) => {
                 // The guard has found outliers among the rows learned so far, so start again from the rows that it
                 // accepts.
                 self.window = TrainingWindow::default();
-                self.learned = screened.iter().count() as u64;
-                self.sent_learned = 0;
+                self.learned_rows = screened.iter().count() as u64;
+                self.learned_rows_at_last_sums = 0;
                 for row in screened.iter() {
                     self.window.push(row.inputs, row.label, window_rows);
                 }
@@ -96,7 +96,7 @@ impl KeyedStateEntry for SiteWindowState {
     }
 
     fn is_empty(&self) -> bool {
-        self.learned == 0
+        self.learned_rows == 0
     }
 
     fn heap_bytes(&self) -> usize {
@@ -139,6 +139,7 @@ pub struct SiteSumsOperator {
     summing: BackgroundFit<ComputedSums>,
     unlearned_rows: u64,
     outliers: OutlierCounts,
+    /// Set by the final watermark, so that sums sent at later barriers also report the end of the input.
     has_ended: bool,
 }
 
@@ -168,14 +169,15 @@ impl SiteSumsOperator {
         let Some(publish) = &self.plan.publish else { return Ok(()) };
         self.has_ended |= has_input_ended;
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
 
         self.start_summing_if_due(slot, publish.interval_ms, has_input_ended, context.now_ms)?;
 
-        if let Some(ComputedSums { sums, learned_rows, base_version }) = self.summing.take_result(has_input_ended)? {
+        let should_wait = has_input_ended;
+        if let Some(ComputedSums { sums, learned_rows, base_version }) = self.summing.take_result(should_wait)? {
             self.state.update_entry(slot, |state| {
-                state.sent_learned = learned_rows;
-                state.sent_base = base_version;
+                state.learned_rows_at_last_sums = learned_rows;
+                state.sent_base_version = base_version;
                 state.sent_ms = context.now_ms;
             });
             match sums {
@@ -197,7 +199,7 @@ impl SiteSumsOperator {
 
     fn start_summing_if_due(&mut self, slot: u32, interval_ms: u64, has_input_ended: bool, now_ms: i64) -> Result<()> {
         let state = self.state.entry(slot);
-        let learned_rows = state.learned;
+        let learned_rows = state.learned_rows;
         if state.window.row_count(self.plan.columns()) < self.federation.min_rows {
             if has_input_ended && learned_rows > 0 {
                 tracing::warn!(
@@ -209,11 +211,15 @@ impl SiteSumsOperator {
         }
 
         let loaded = self.versions.loaded();
-        let base_version = match (&loaded.validated, &loaded.served.champion) {
-            (Some(validated), _) => validated.number,
-            // Without a promotion gate, only the Newton step of a logistic regression depends on a version.
-            (None, Some(champion)) if self.plan.learner.algorithm == LearningAlgorithm::Logistic => champion.number,
-            (None, _) => NO_BASE_VERSION,
+        let base_version = if let Some(version_to_validate) = &loaded.validated {
+            version_to_validate.number
+        } else if let Some(champion) = &loaded.served.champion
+            && self.plan.learner.algorithm == LearningAlgorithm::Logistic
+        {
+            // A logistic regression is fitted iteratively: its sums describe one step from the champion's parameters.
+            champion.number
+        } else {
+            NO_BASE_VERSION
         };
 
         if !self.are_sums_due(slot, base_version, interval_ms, has_input_ended, now_ms) {
@@ -224,7 +230,7 @@ impl SiteSumsOperator {
             plan: self.plan.clone(),
             rows: state.window.rows_oldest_first(),
             learned_rows,
-            new_rows: learned_rows.saturating_sub(state.sent_learned),
+            new_rows: learned_rows.saturating_sub(state.learned_rows_at_last_sums),
             versions: loaded.clone(),
             has_ended: self.has_ended,
         };
@@ -233,8 +239,8 @@ impl SiteSumsOperator {
 
     fn are_sums_due(&self, slot: u32, base_version: u32, interval_ms: u64, has_input_ended: bool, now_ms: i64) -> bool {
         let state = self.state.entry(slot);
-        let has_new_base = base_version != state.sent_base;
-        let has_changes = state.learned != state.sent_learned || has_new_base;
+        let has_new_base = base_version != state.sent_base_version;
+        let has_changes = state.learned_rows != state.learned_rows_at_last_sums || has_new_base;
         if has_input_ended {
             // The parent's promotion gate must learn that this site will validate no further version.
             return has_changes || self.plan.learner.has_gate();
@@ -269,7 +275,7 @@ impl StreamOperator for SiteSumsOperator {
         let rows_max = fixed_baseline.map_or(u64::MAX, |baseline| baseline.warm_up_rows.max(federation.min_rows));
         state.advance_ttl_clock(context.now_ms);
 
-        let slot = state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = state.find_or_load_unkeyed_slot(context.store)?;
         for batch in split_batch(plan, &batch) {
             let mut rows = LearnerBatch::new(plan, &batch)?;
             *unlearned_rows += rows.count_unusable_rows();
@@ -277,7 +283,7 @@ impl StreamOperator for SiteSumsOperator {
                 for row_index in 0..batch.num_rows() {
                     let Some(LearnerRow { inputs, label, .. }) = rows.get_usable_row(row_index) else { continue };
                     match label {
-                        TrainingLabel::Known(label) if state.learned < rows_max => {
+                        TrainingLabel::Known(label) if state.learned_rows < rows_max => {
                             let row = LabelledRow { inputs, label, time_ms: 0 };
                             let screening = state.screen_for_outliers(settings.as_ref(), row);
                             outliers.record_screening(&screening);

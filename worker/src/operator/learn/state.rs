@@ -22,12 +22,14 @@ pub struct LearnedModelState {
     pub parameters: Vec<f64>,
     /// The state that decides when the model publishes its next version.
     #[prost(message, optional, boxed, tag = "2")]
+    #[deprecated(note = "RENAME watch publish_trigger")]
     pub watch: Option<Box<PublishTrigger>>,
     /// The training window, if it is limited by a number of rows.
     #[prost(message, optional, boxed, tag = "3")]
     pub window: Option<Box<TrainingWindow>>,
     /// The ONNX file of the last fit to either kind of window. Empty before the first fit.
     #[prost(bytes = "vec", tag = "4")]
+    #[deprecated(note = "RENAME fitted fitted_file")]
     pub fitted: Vec<u8>,
     #[prost(message, optional, boxed, tag = "5")]
     pub retraining: Option<Box<RetrainingState>>,
@@ -36,9 +38,11 @@ pub struct LearnedModelState {
     pub guard: OutlierGuard,
     /// Replaces `guard` if the learner knows the site of each row.
     #[prost(message, optional, boxed, tag = "7")]
+    #[deprecated(note = "RENAME sites site_guards")]
     pub sites: Option<Box<SiteGuards>>,
     /// The rows on which the next version of an online model is validated.
     #[prost(message, optional, boxed, tag = "8")]
+    #[deprecated(note = "RENAME recent recent_predictions")]
     pub recent: Option<Box<RecentPredictions>>,
     /// The number of consecutive rows that a detector has found unusual.
     #[prost(uint32, tag = "9")]
@@ -56,11 +60,13 @@ pub struct RetrainingState {
     pub period_end_ms: Option<i64>,
     /// The rows and the end of the period that is being fitted, so that a restart repeats the same fit.
     #[prost(message, optional, tag = "3")]
+    #[deprecated(note = "RENAME fitting rows_being_fitted")]
     pub fitting: Option<TrainingRows>,
     #[prost(int64, tag = "4")]
     pub fitting_end_ms: i64,
     /// The algorithm that `'algorithm' = 'auto'` chose last.
     #[prost(string, tag = "5")]
+    #[deprecated(note = "RENAME leader chosen_algorithm")]
     pub leader: String,
     /// Tracks whether an isolation forest is seeing a machine fault, whose rows it must not learn as normal.
     #[prost(message, required, tag = "6")]

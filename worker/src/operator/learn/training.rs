@@ -22,6 +22,11 @@ const BASELINE_REMEDY: &str = "Check the machine. If it is healthy, its baseline
 const FOREST_REMEDY: &str =
     "Check the machines. If they are healthy, set 'outliers' = 'learn' until the model has their new state.";
 
+/// The position of the parameter in which an online model counts the rows that it has learned.
+const ROW_COUNT_PARAMETER: usize = 0;
+/// The position of the anomaly score among a detector's outputs for a row.
+const ANOMALY_SCORE: usize = 0;
+
 /// The key and the site of each row of a batch, and the processing time.
 pub struct BatchContext<'a> {
     pub keys: &'a [ArrayRef],
@@ -76,7 +81,8 @@ impl RowTrainer {
         let mut unusual_rows = model.unusual_rows;
         if let Some(LearnerRow { inputs, scores, is_scored, .. }) = rows.get_usable_row(row_index) {
             *is_scored = self.online.predict(&model.parameters, inputs, scores);
-            let is_unusual = self.plan.learner.anomalies.is_some_and(|detector| scores[0] > detector.threshold);
+            let is_unusual =
+                self.plan.learner.anomalies.is_some_and(|detector| scores[ANOMALY_SCORE] > detector.threshold);
             self.alarms.record_row(&mut unusual_rows, is_unusual, batch.keys, row_index, batch.now_ms);
         }
         unusual_rows
@@ -110,6 +116,7 @@ impl RowTrainer {
         };
         let row = LabelledRow { inputs, label, time_ms };
 
+        // A row is screened for outliers once: here if its site is known, and otherwise just before it is learned.
         if let Some(sites) = batch.sites
             && !self.passes_site_outlier_guard(model, sites.value(row_index), row)
         {
@@ -134,7 +141,7 @@ impl RowTrainer {
         let Some(detector) = &self.plan.learner.anomalies else { return false };
         self.warm_up_rows += u64::from(scores.is_none());
 
-        let score = scores.map_or(0.0, |scores| scores[0]);
+        let score = scores.map_or(0.0, |scores| scores[ANOMALY_SCORE]);
         let is_fault = self.plan.learner.algorithm == LearningAlgorithm::IsolationForest
             && self.guard_settings.is_some()
             && model.retraining.get_or_insert_default().fault.record_score(score, detector.threshold);
@@ -182,9 +189,8 @@ impl RowTrainer {
             return self.learn_row(model, row, scores);
         };
 
-        // The first parameter of an online model counts its rows. A model with a window has a publish trigger (`watch`)
-        // from its first row on.
-        let has_learned = model.parameters[0] > 0.0 || (self.has_window && model.watch.is_some());
+        // A model with a window has a publish trigger from its first row on.
+        let has_learned = model.parameters[ROW_COUNT_PARAMETER] > 0.0 || (self.has_window && model.watch.is_some());
         let screening = model.guard.screen_row(settings, row, has_learned);
         self.outliers.record_screening(&screening);
 
@@ -215,7 +221,13 @@ impl RowTrainer {
             model.window.get_or_insert_default().push(row.inputs, row.label, learner.window_rows);
         }
 
-        // The rest prepares the next version: its validation rows, and the statistics that make it due.
+        self.record_row_for_next_version(model, row, scores);
+    }
+
+    /// Adds a learned row to the next version's validation rows, and to the statistics that make that version due.
+    #[inline]
+    fn record_row_for_next_version(&mut self, model: &mut LearnedModelState, row: LabelledRow, scores: Option<&[f64]>) {
+        let learner = &self.plan.learner;
         let Some(publish) = &self.plan.publish else { return };
         if let Some(scores) = scores
             && learner.has_gate()

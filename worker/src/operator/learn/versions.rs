@@ -9,7 +9,6 @@
 use super::rows::{column_names, list_scalar_inputs};
 use super::{LearnOperator, OperatorContext};
 use crate::error::Result;
-use crate::keys::RowSelection;
 use crate::learn::divergence_error;
 use crate::learn::fit::FittedModel;
 use crate::learn::publish_trigger::{PublishTrigger, VersionStatistics};
@@ -20,7 +19,7 @@ use ef_proto::plan::PublishPolicy;
 const PART_ROWS_MIN: u64 = 64;
 
 /// The window end of a version that belongs to no period of event time.
-const NO_PERIOD: i64 = 0;
+pub(super) const NO_PERIOD: i64 = 0;
 
 /// The moment at which a learner may create a model version.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +36,7 @@ impl LearnOperator {
     /// The slot of the only model of a learner without PARTITION BY.
     pub(super) fn find_unkeyed_model_slot(&mut self, context: &mut OperatorContext<'_>) -> Result<u32> {
         self.models.advance_ttl_clock(context.now_ms);
-        Ok(self.models.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0])
+        self.models.find_or_load_unkeyed_slot(context.store)
     }
 
     /// The number of rows still to learn before the first fit. None if the learner waits for none.
@@ -131,11 +130,12 @@ impl LearnOperator {
         let can_start = should_wait || !trainer.is_fitting();
         if is_due && can_start {
             let model = self.models.entry(slot);
-            trainer.start_fit(model, model.training_rows(&self.plan.learner, None))?;
+            let window_end_ms = None;
+            trainer.start_fit(model, model.training_rows(&self.plan.learner, window_end_ms))?;
         }
 
-        let Some(fitted) = trainer.take_finished_fit(should_wait)? else { return Ok(()) };
-        self.publish_version(slot, fitted, reason, NO_PERIOD, now_ms)
+        let Some(fit) = trainer.take_finished_fit(should_wait)? else { return Ok(()) };
+        self.publish_version(slot, fit.new_model, reason, NO_PERIOD, now_ms)
     }
 
     fn warn_if_unpublishable(&self, trigger: &PublishTrigger, is_warm: bool) {

@@ -12,6 +12,12 @@ use crate::model::ModelRunner;
 use ef_proto::plan::{self, LearnerConfig, LearningAlgorithm};
 use std::sync::Arc;
 
+/// The result of one training run.
+pub struct FinishedFit {
+    /// None if the old model is kept.
+    pub new_model: Option<FittedModel>,
+}
+
 /// Fits a model to a training window on a background thread, and predicts with the current one.
 pub struct WindowTrainer {
     learner: LearnerConfig,
@@ -60,6 +66,7 @@ impl WindowTrainer {
         let learner = self.learner.clone();
         let column_names = self.column_names.clone();
         let runner = self.get_or_load_runner(&model.fitted)?;
+        // The algorithm that `'algorithm' = 'auto'` chose last time, if any.
         let leader = model.retraining.as_ref().map(|retraining| retraining.leader.clone()).unwrap_or_default();
 
         self.fitting.start(move || {
@@ -68,18 +75,18 @@ impl WindowTrainer {
         })
     }
 
-    /// Returns None unless a fit has finished, and `Some(None)` if that fit keeps the old model.
-    pub fn take_finished_fit(&mut self, should_wait: bool) -> Result<Option<Option<FittedModel>>> {
-        let fitted = self.fitting.take_result(should_wait)?;
-        match fitted {
+    /// Returns None unless a fit has finished.
+    pub fn take_finished_fit(&mut self, should_wait: bool) -> Result<Option<FinishedFit>> {
+        let Some(new_model) = self.fitting.take_result(should_wait)? else { return Ok(None) };
+        if new_model.is_some() {
             // Unload the old model, so that the next prediction loads the new file.
-            Some(Some(_)) => self.runner = None,
-            Some(None) => tracing::info!(
+            self.runner = None;
+        } else {
+            tracing::info!(
                 "keeping the old model: all rows of the training window have the same label, or the new trees are \
                  no better"
-            ),
-            None => {}
+            );
         }
-        Ok(fitted)
+        Ok(Some(FinishedFit { new_model }))
     }
 }

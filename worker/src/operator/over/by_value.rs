@@ -265,10 +265,12 @@ fn compute_running_aggregates(
     let is_range = frame.unit() == FrameUnit::Range;
     for peers in rows.chunk_by(|a, b| is_range && a.sort_key == b.sort_key) {
         let peer_columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(offset, peers.len())).collect();
-        frame.update_accumulators(&vec![ONLY_GROUP; peers.len()], &peer_columns, &[])?;
+        let no_retraction_signs = &[];
+        frame.update_accumulators(&vec![ONLY_GROUP; peers.len()], &peer_columns, no_retraction_signs)?;
         offset += peers.len();
 
-        let results = frame.build_results(&[ONLY_GROUP], None)?;
+        let percentile_fractions = None;
+        let results = frame.build_results(&[ONLY_GROUP], percentile_fractions)?;
         budget.charge_columns(&mut result_bytes, &results)?;
         for (row_results, result) in results_by_call.iter_mut().zip(results) {
             row_results.extend(std::iter::repeat_n(result, peers.len()));

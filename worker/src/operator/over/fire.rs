@@ -28,11 +28,12 @@ impl OverWindowOperator {
         // Process several keys together, but limit their rows to bound memory.
         let mut slots = Vec::new();
         let mut row_count = 0;
+        // Pending rows must be merged with the due rows of all keys at once.
+        let can_split_output = due_pending.is_none();
         for slot in self.state.values.take_due_keys(until_ms) {
             row_count += self.state.values.keys[slot as usize].find_due_rows(until_ms).len();
             slots.push(slot);
-            // Pending rows must be merged with the due rows of all keys at once, so that output cannot be split.
-            if row_count >= BATCH_ROWS && due_pending.is_none() {
+            if row_count >= BATCH_ROWS && can_split_output {
                 self.emit_due_rows_of_keys(&std::mem::take(&mut slots), None, until_ms, context)?;
                 row_count = 0;
             }
@@ -46,7 +47,8 @@ impl OverWindowOperator {
     /// Takes the pending rows up to this time, in time order. They must be merged with all stored rows that are due, so
     /// none are taken if those may not fit into one batch.
     fn take_due_pending_rows(&mut self, until_ms: i64) -> Option<TimedBatch> {
-        if self.state.values.row_bytes > 2 * BATCH_BYTES {
+        let stored_rows_may_exceed_batch = self.state.values.row_bytes > 2 * BATCH_BYTES;
+        if stored_rows_may_exceed_batch {
             return None;
         }
 

@@ -92,7 +92,8 @@ impl FrameState {
             frame.unit = FrameUnit::Rows;
         }
 
-        let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
+        let retracts_rows = frame.preceding.is_some();
+        let accumulators = GroupAccumulators::new(&aggregates, retracts_rows)?;
         let columns = GroupAccumulators::list_input_columns(&aggregates);
         Ok(FrameState { frame, calls, columns, accumulators, frame_starts: Vec::new(), next_sequence: 0 })
     }
@@ -159,6 +160,7 @@ impl FrameState {
         }
     }
 
+    /// Adds (sign 1) or retracts (sign -1) each row in its group. An unbounded frame only adds, and ignores `signs`.
     pub fn update_accumulators(&mut self, groups: &[u32], columns: &[ArrayRef], signs: &[i8]) -> Result<()> {
         let signs = if self.is_bounded() { Some(signs) } else { None };
         let first_sequence = self.next_sequence;
@@ -199,7 +201,7 @@ impl FrameState {
         frame_start
     }
 
-    /// Rebuilds the accumulators from the rows inside the frame. `columns` hold the key's rows with these indexes,
+    /// Rebuilds a bounded frame's accumulators from its rows. `columns` hold the key's rows with these indexes,
     /// which end with the last emitted row.
     pub fn rebuild_accumulators(&mut self, group: u32, columns: &[ArrayRef], rows: Range<usize>) -> Result<()> {
         let Some(frame_start) = self.first_needed_row(group) else { return Ok(()) };
@@ -225,17 +227,17 @@ impl FrameState {
         out[length_offset..length_offset + 4].copy_from_slice(&length.to_le_bytes());
     }
 
-    /// Loads what [`Self::encode_accumulators`] wrote, and returns whether there was anything. Values of earlier
-    /// releases also have accumulators for bounded frames, which are skipped.
-    pub fn load_accumulators(&mut self, group: u32, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<bool> {
-        let Some(mut encoded) = self.read_accumulator_bytes(has_bounded_accumulators, value)? else { return Ok(false) };
+    /// Loads what [`Self::encode_accumulators`] wrote. Values of earlier releases also have accumulators for bounded
+    /// frames, which are skipped.
+    pub fn load_accumulators(&mut self, group: u32, has_bounded_accumulators: bool, value: &mut &[u8]) -> Result<()> {
+        let Some(mut encoded) = self.read_accumulator_bytes(has_bounded_accumulators, value)? else { return Ok(()) };
         if encoded.is_empty() || self.is_bounded() {
-            return Ok(false);
+            return Ok(());
         }
 
         let max_sequence = self.accumulators.merge_encoded_state(group, &mut encoded)?;
         self.next_sequence = self.next_sequence.max(max_sequence + 1);
-        Ok(true)
+        Ok(())
     }
 
     /// Skips the bytes that [`Self::encode_accumulators`] wrote.

@@ -2,6 +2,9 @@
 //!
 //! A key's frame slides across its due rows in steps. In each step, rows enter and exit the frame, and one result is
 //! read. Keys are independent, so the n-th steps of all keys are applied together, as a round.
+//!
+//! For example, key A has due rows at times 1 and 3, and key B one at time 2. The due rows are numbered A1, A3, B2, and
+//! emitted as A1, B2, A3, so `output_order` is `[0, 2, 1]`. The first round computes A1 and B2, and the second A3.
 
 use super::frames::{FrameState, OverFrameStep};
 use super::stored::{OverRowPosition, OverWindowValues};
@@ -196,11 +199,13 @@ struct FrameChanges {
 
 impl FrameChanges {
     fn apply_to_frame(&self, rows: Range<usize>, frame: &mut FrameState) -> Result<()> {
-        // The range is clamped for the unread columns, which are empty.
         let columns: Vec<ArrayRef> = self
             .columns
             .iter()
-            .map(|column| column.slice(rows.start.min(column.len()), rows.len().min(column.len())))
+            .map(|column| {
+                let is_unread = column.is_empty();
+                if is_unread { column.clone() } else { column.slice(rows.start, rows.len()) }
+            })
             .collect();
         frame.update_accumulators(&self.groups[rows.clone()], &columns, &self.signs[rows])
     }

@@ -97,6 +97,7 @@ pub struct OverWindowValues {
     /// The keys scheduled for removal, by the event time of that removal.
     pub removals: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
+    #[deprecated(note = "RENAME reached_ms complete_until_ms")]
     pub reached_ms: i64,
     pub row_bytes: usize,
     /// While a batch is inserted: its rows that are too far out of order to insert one by one, with their keys' slots.
@@ -182,27 +183,24 @@ impl OverWindowValues {
         Ok(StoredRowsSummary { has_unemitted_rows: row_count > emitted_rows, last_row_ms })
     }
 
-    /// Positions each frame at the key's last emitted row, and rebuilds the accumulators that were not loaded.
-    fn restore_frames(&mut self, slot: u32, is_frame_loaded: &[bool]) -> Result<()> {
+    /// Positions each frame at the key's last emitted row, and rebuilds the accumulators of the bounded frames.
+    fn restore_frames(&mut self, slot: u32) -> Result<()> {
         let key = &self.keys[slot as usize];
         let emitted_times: Vec<i64> = key.rows.range(..key.emitted_rows).map(|row| row.time_ms).collect();
 
-        let mut needed_rows = key.emitted_rows..key.emitted_rows;
-        for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
+        let mut first_needed_row = key.emitted_rows;
+        for frame in &mut self.frames {
             let frame_start = frame.restore_frame_start(slot, &emitted_times);
-            if !is_loaded {
-                needed_rows.start = needed_rows.start.min(frame_start);
-            }
+            first_needed_row = first_needed_row.min(frame_start);
         }
+        let needed_rows = first_needed_row..key.emitted_rows;
         if needed_rows.is_empty() {
             return Ok(());
         }
 
         let columns = self.decode_rows(needed_rows.clone().map(|index| OverRowPosition { slot, index }))?;
-        for (frame, is_loaded) in self.frames.iter_mut().zip(is_frame_loaded) {
-            if !is_loaded {
-                frame.rebuild_accumulators(slot, &columns, needed_rows.clone())?;
-            }
+        for frame in &mut self.frames {
+            frame.rebuild_accumulators(slot, &columns, needed_rows.clone())?;
         }
         Ok(())
     }
@@ -232,9 +230,8 @@ impl KeyedValues for OverWindowValues {
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
-        let mut is_frame_loaded = Vec::new();
         for frame in &mut self.frames {
-            is_frame_loaded.push(frame.load_accumulators(slot, has_bounded_accumulators, &mut body)?);
+            frame.load_accumulators(slot, has_bounded_accumulators, &mut body)?;
         }
 
         let mut rows = Vec::new();
@@ -251,7 +248,7 @@ impl KeyedValues for OverWindowValues {
         }
         self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None };
 
-        self.restore_frames(slot, &is_frame_loaded)?;
+        self.restore_frames(slot)?;
         self.schedule_removal_if_drained(slot);
         Ok(())
     }
@@ -329,8 +326,9 @@ struct OverValueHeader<'a> {
 
 impl OverValueHeader<'_> {
     fn parse(value: &[u8]) -> Result<OverValueHeader<'_>> {
-        // Skip the time of the last change.
-        let mut body = value.get(8..).ok_or_else(truncated_state_error)?;
+        const LAST_CHANGE_BYTES: usize = size_of::<i64>();
+
+        let mut body = value.get(LAST_CHANGE_BYTES..).ok_or_else(truncated_state_error)?;
         let count_and_flag = body.try_get_u32_le().map_err(|_| truncated_state_error())?;
         Ok(OverValueHeader {
             emitted_rows: (count_and_flag & !HAS_BOUNDED_ACCUMULATORS) as usize,

@@ -34,7 +34,13 @@ pub enum MatchEndCause {
 /// One key's partial `MATCH_RECOGNIZE` matches, grouped and sorted by their positions in the pattern.
 #[derive(Default)]
 pub struct GroupedPartialMatches {
-    groups: Vec<(Vec<PatternPosition>, RunStartRows)>,
+    groups: Vec<RunGroup>,
+}
+
+/// The partial matches that are at the same positions in the pattern.
+struct RunGroup {
+    positions: Vec<PatternPosition>,
+    starts: RunStartRows,
 }
 
 /// The numbers of the rows at which a group of partial matches started. They are all at the same positions in the
@@ -110,7 +116,7 @@ impl GroupedPartialMatches {
         successors: &mut Vec<PatternPosition>,
         completed: &mut BTreeMap<u64, MatchEnd>,
     ) {
-        self.groups.retain_mut(|(positions, starts)| {
+        self.groups.retain_mut(|RunGroup { positions, starts }| {
             let mut ended_before_row = false;
             successors.clear();
             for position in positions.iter() {
@@ -155,7 +161,7 @@ impl GroupedPartialMatches {
         } else if !successors.is_empty() {
             successors.sort_unstable();
             successors.dedup();
-            self.groups.push((successors, RunStartRows::new(row_number)));
+            self.groups.push(RunGroup { positions: successors, starts: RunStartRows::new(row_number) });
         }
     }
 
@@ -167,12 +173,12 @@ impl GroupedPartialMatches {
             return;
         }
 
-        self.groups.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        self.groups.dedup_by(|(positions, starts), (previous_positions, merged_starts)| {
-            let is_same = positions == previous_positions;
+        self.groups.sort_unstable_by(|a, b| a.positions.cmp(&b.positions));
+        self.groups.dedup_by(|group, previous| {
+            let is_same = group.positions == previous.positions;
             if is_same {
                 // `dedup_by` drops this group, so the placeholder left in it is never read.
-                merged_starts.merge(std::mem::replace(starts, RunStartRows::new(0)));
+                previous.starts.merge(std::mem::replace(&mut group.starts, RunStartRows::new(0)));
             }
             is_same
         });
@@ -180,27 +186,27 @@ impl GroupedPartialMatches {
 
     /// The first row of the oldest partial match.
     pub fn oldest_start_row(&self) -> Option<u64> {
-        self.groups.iter().map(|(_, starts)| starts.first).min()
+        self.groups.iter().map(|group| group.starts.first).min()
     }
 
     /// Whether any partial match will be complete unless the next row extends it.
     pub fn has_waiting_match(&self) -> bool {
-        self.groups.iter().any(|(positions, _)| has_position_in_stage(positions, MatchStage::Waiting))
+        self.groups.iter().any(|group| has_position_in_stage(&group.positions, MatchStage::Waiting))
     }
 
-    /// Removes the partial matches that started before row `until`. If `last_row` is set, those that already satisfy
-    /// the pattern and only waited for more rows become matches that end at that row.
+    /// Removes the partial matches that started before row `until`. If they have timed out, `timeout_end` is set: those
+    /// that already satisfy the pattern and only waited for more rows become matches with that end.
     pub fn remove_started_before(
         &mut self,
         until: u64,
-        last_row: Option<u64>,
+        timeout_end: Option<MatchEnd>,
         completed: &mut BTreeMap<u64, MatchEnd>,
     ) {
-        self.groups.retain_mut(|(positions, starts)| {
-            let completes_matches = last_row.is_some() && has_position_in_stage(positions, MatchStage::Waiting);
+        self.groups.retain_mut(|RunGroup { positions, starts }| {
+            let completes_matches = timeout_end.is_some() && has_position_in_stage(positions, MatchStage::Waiting);
             starts.remove_started_before(until, |start| {
-                if completes_matches && let Some(last_row) = last_row {
-                    completed.insert(start, MatchEnd { last_row, cause: MatchEndCause::Timeout });
+                if completes_matches && let Some(end) = timeout_end {
+                    completed.insert(start, end);
                 }
             })
         });
@@ -209,7 +215,9 @@ impl GroupedPartialMatches {
     pub fn heap_bytes(&self) -> usize {
         self.groups
             .iter()
-            .map(|(positions, starts)| 64 + positions.len() * size_of::<PatternPosition>() + starts.later.len() * 16)
+            .map(|RunGroup { positions, starts }| {
+                64 + positions.len() * size_of::<PatternPosition>() + starts.later.len() * 16
+            })
             .sum()
     }
 }

@@ -97,7 +97,7 @@ impl PartialMatch {
 
     fn push_row(&mut self, variable: u8) {
         // Merged paths are updated only when the variable changes, so that a repetition costs nothing for them.
-        if self.path.parts.last().is_some_and(|(last, _)| *last != variable) {
+        if self.path.last_variable().is_some_and(|last| last != variable) {
             let end = self.path.end_row();
             for path in self.merged_paths.values_mut() {
                 *path = std::mem::take(path).extended_to(end);
@@ -128,7 +128,8 @@ impl PartialMatch {
         if !self.merged_paths.is_empty() {
             self.merged_paths.retain(|start, _| !completed.contains_key(start));
         }
-        !completed.contains_key(&self.path.start) || self.promote_next_newest_path()
+        let is_newest_completed = completed.contains_key(&self.path.start);
+        if is_newest_completed { self.promote_next_newest_path() } else { true }
     }
 
     /// Merges an equivalent partial match into this one.
@@ -169,6 +170,12 @@ fn keep_preferred_path(paths_by_start: &mut BTreeMap<u64, MatchPath>, path: Matc
 
 fn preference_sort_key(path: &MatchPath) -> Vec<(u8, Reverse<u32>)> {
     path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect()
+}
+
+/// `transitions` must be ordered by run.
+#[inline]
+fn has_transition(transitions: &[RunTransition], run_index: usize) -> bool {
+    transitions.binary_search_by_key(&run_index, |transition| transition.run).is_ok()
 }
 
 impl IndividualPartialMatches {
@@ -216,6 +223,7 @@ impl IndividualPartialMatches {
         self.apply_transitions(&transitions, aggregate_states, &newly_completed);
         *evaluator.transition_buffer() = transitions;
         if completed.is_empty() {
+            // Fast path: move the map instead of copying its entries.
             *completed = newly_completed;
         } else {
             completed.extend(newly_completed);
@@ -234,7 +242,7 @@ impl IndividualPartialMatches {
         // A waiting partial match is complete if the row does not extend it.
         let mut ended_before_row = BTreeMap::new();
         for (index, run) in self.runs.iter().enumerate() {
-            if run.is_waiting && transitions.binary_search_by_key(&index, |transition| transition.run).is_err() {
+            if run.is_waiting && !has_transition(transitions, index) {
                 for path in run.all_merged_paths() {
                     keep_preferred_path(&mut ended_before_row, path);
                 }

@@ -77,6 +77,24 @@ fn items_read_per_run(conditions: &[Condition]) -> BTreeSet<usize> {
     items
 }
 
+/// Returns one element for each variable, or None if a `PerRun` condition is too complex for [`ScalarExpr`].
+fn compile_scalar_conditions(
+    conditions: &[Condition],
+    pattern: &Match,
+    input: &Schema,
+) -> Option<Vec<Option<ScalarExpr>>> {
+    let mut by_variable = Vec::new();
+    for (condition, variable) in conditions.iter().zip(&pattern.variables) {
+        if matches!(condition, Condition::PerRun(..)) {
+            let scalar = ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input)?;
+            by_variable.push(Some(scalar));
+        } else {
+            by_variable.push(None);
+        }
+    }
+    Some(by_variable)
+}
+
 /// Whether an item in the condition of `variable` is a column of the row that is being matched.
 fn is_current_row_item(item: &PatternItem, variable: usize) -> bool {
     item.variable.is_none_or(|item_variable| item_variable == variable)
@@ -94,13 +112,6 @@ fn input_column_read_by(item: &PatternItem) -> Option<usize> {
 /// With at least this many partial matches, their rows are decoded into columns once instead of being read one by one.
 /// Lower in tests.
 pub const MANY_MATCHES: usize = if cfg!(test) { 4 } else { 64 };
-
-/// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
-const RECENT_ROWS_MAX: u64 = if cfg!(test) { 8 } else { 1024 };
-
-/// The index of the pattern variable that the current row is tentatively assigned to while a condition is evaluated.
-/// None if there is no current row.
-type NextRowVariable = Option<usize>;
 
 /// The schema of the expressions of a pattern, with a column for each item.
 pub fn item_schema(pattern: &Match, input: &Schema) -> Schema {
@@ -147,22 +158,13 @@ impl PatternExpressions {
             }
         }
 
-        // An outer None, for an unsupported condition, makes `collect` below return None for the whole list.
-        let scalar_conditions =
-            conditions.iter().zip(&pattern.variables).map(|(condition, variable)| match condition {
-                Condition::PerRun(..) => {
-                    ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input).map(Some)
-                }
-                Condition::Always | Condition::CurrentRow(_) => Some(None),
-            });
-
         Ok(PatternExpressions {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
             row_format: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be stored in the state of MATCH_RECOGNIZE".into())?,
             aggregates,
-            scalar_conditions: scalar_conditions.collect(),
+            scalar_conditions: compile_scalar_conditions(&conditions, pattern, input),
             conditions,
             navigated_columns: per_run_items
                 .iter()

@@ -22,6 +22,8 @@ use std::ops::Range;
 
 const CANNOT_READ: &str = "cannot read the rows of a MATCH_RECOGNIZE pattern";
 
+const NO_ROWS: Range<u32> = 0..0;
+
 /// The MEASURES of a `MATCH_RECOGNIZE`, and the matches that wait for them.
 pub struct PendingMatches {
     measures: Vec<CompiledExpr>,
@@ -114,12 +116,19 @@ impl PendingMatches {
         // Converts row numbers to indexes of copies. Valid only if all rows were copied.
         let to_copied_range =
             |rows: Range<u64>| first_copy + (rows.start - first_row) as u32..first_copy + (rows.end - first_row) as u32;
-        for MeasuredItem { item, accumulators, copied_ranges: rows, .. } in &mut self.measured_items {
-            rows.extend(matches.iter().map(|path| match path.find_item_row(item, None) {
-                _ if accumulators.is_some() => to_copied_range(path.variable_row_range(item.variable, None)),
-                Some(row) if copies_all => to_copied_range(row..row + 1),
-                Some(row) => copy_row(row),
-                None => 0..0,
+        for MeasuredItem { item, accumulators, copied_ranges, .. } in &mut self.measured_items {
+            let is_aggregate = accumulators.is_some();
+            copied_ranges.extend(matches.iter().map(|path| {
+                // The match is complete, so no further row is being tested for it.
+                let next_row_variable = None;
+                if is_aggregate {
+                    return to_copied_range(path.variable_row_range(item.variable, next_row_variable));
+                }
+                match path.find_item_row(item, next_row_variable) {
+                    Some(row) if copies_all => to_copied_range(row..row + 1),
+                    Some(row) => copy_row(row),
+                    None => NO_ROWS,
+                }
             }));
         }
     }
@@ -136,19 +145,19 @@ impl PendingMatches {
             self.row_format.decode(starts.zip(&row_ends).map(|(start, end)| &bytes[*start..*end]), CANNOT_READ)?;
         let mut values = self.nulls.clone();
 
-        for MeasuredItem { index, item, accumulators, copied_ranges: rows } in &mut self.measured_items {
-            let rows = std::mem::take(rows);
+        for MeasuredItem { index, item, accumulators, copied_ranges } in &mut self.measured_items {
+            let ranges = std::mem::take(copied_ranges);
             values[*index] = match (&item.kind, accumulators) {
                 (PatternItemKind::First(navigation) | PatternItemKind::Last(navigation), _) => {
                     // Each range has one row, or is empty, which yields NULL.
-                    let row_indexes: UInt32Array = rows.into_iter().map(|mut rows| rows.next()).collect();
+                    let row_indexes: UInt32Array = ranges.into_iter().map(|mut range| range.next()).collect();
                     take(&columns[navigation.column], &row_indexes).internal(|| CANNOT_READ.into())?
                 }
                 (PatternItemKind::Aggregate(call), Some(accumulators)) => {
                     // A user-defined aggregate may depend on the order of its rows.
                     let is_user_defined = call.own.is_some();
-                    aggregate_row_ranges(accumulators, &columns, &rows, &|index| {
-                        may_share_state[index] && !is_user_defined
+                    aggregate_row_ranges(accumulators, &columns, &ranges, &|match_index| {
+                        may_share_state[match_index] && !is_user_defined
                     })?
                 }
                 (PatternItemKind::Aggregate(_), None) => continue,

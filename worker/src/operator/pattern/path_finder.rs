@@ -39,6 +39,14 @@ struct PathSearchFrame {
     untried: Vec<PatternPosition>,
 }
 
+/// The outcome of trying one position in the search.
+enum SearchStep {
+    /// The position is on the stack, and its successors are still to be tried.
+    Pushed,
+    /// It is known how the match continues from this position.
+    Resolved(PatternPosition, PathContinuation),
+}
+
 impl<'a> MatchPathFinder<'a> {
     pub fn new(
         automaton: &'a PatternAutomaton,
@@ -83,55 +91,59 @@ impl<'a> MatchPathFinder<'a> {
     /// Whether the end of the match is reachable from this position. Iterative, because a match may have many rows.
     fn can_reach_end(&mut self, row: u64, position: PatternPosition) -> bool {
         let mut stack = Vec::new();
-        // The result for the position that was tried last. None if that position has just been pushed.
-        let mut resolved = self.resolve_or_push_position(row, position, &mut stack);
+        let mut last_step = self.resolve_or_push_position(row, position, &mut stack);
 
         while let Some(frame) = stack.last_mut() {
             let PathSearchFrame { row, position, .. } = *frame;
-            let continuation = match resolved {
+            let continuation = match last_step {
                 // The frame is new, or its last successor has failed: try the next one.
-                None | Some((_, PathContinuation::DeadEnd)) => {
+                SearchStep::Pushed | SearchStep::Resolved(_, PathContinuation::DeadEnd) => {
                     if let Some(successor) = frame.untried.pop() {
-                        resolved = self.resolve_or_push_position(row + 1, successor, &mut stack);
+                        last_step = self.resolve_or_push_position(row + 1, successor, &mut stack);
                         continue;
                     }
                     PathContinuation::DeadEnd
                 }
                 // The end of the match is reachable from the successor that was just tried.
-                Some((successor, continuation)) if successor.variable == position.variable => continuation,
-                Some((successor, _)) => PathContinuation::NextVariable(row + 1, successor),
+                SearchStep::Resolved(successor, continuation) if successor.variable == position.variable => {
+                    continuation
+                }
+                SearchStep::Resolved(successor, _) => PathContinuation::NextVariable(row + 1, successor),
             };
 
             self.memo.insert((row, position), continuation);
-            resolved = Some((position, continuation));
+            last_step = SearchStep::Resolved(position, continuation);
             stack.pop();
         }
-        matches!(resolved, Some((_, PathContinuation::SameVariable | PathContinuation::NextVariable(..))))
+        matches!(
+            last_step,
+            SearchStep::Resolved(_, PathContinuation::SameVariable | PathContinuation::NextVariable(..))
+        )
     }
 
     /// Returns how the match continues from a pattern position, if that is memoized or immediately known. Otherwise
-    /// pushes the position onto the search stack and returns None.
+    /// pushes the position onto the search stack.
     fn resolve_or_push_position(
         &mut self,
         row: u64,
         position: PatternPosition,
         stack: &mut Vec<PathSearchFrame>,
-    ) -> Option<(PatternPosition, PathContinuation)> {
+    ) -> SearchStep {
         if let Some(continuation) = self.memo.get(&(row, position)) {
-            return Some((position, *continuation));
+            return SearchStep::Resolved(position, *continuation);
         }
 
         if row < self.match_end.last_row {
             let mut untried = self.successor_positions(row + 1, Some(position));
             untried.reverse();
             stack.push(PathSearchFrame { row, position, untried });
-            return None;
+            return SearchStep::Pushed;
         }
 
         let is_end = self.ends_match(row, position);
         let continuation = if is_end { PathContinuation::SameVariable } else { PathContinuation::DeadEnd };
         self.memo.insert((row, position), continuation);
-        Some((position, continuation))
+        SearchStep::Resolved(position, continuation)
     }
 
     /// Whether a path at this position in the match's last row ends for the same reason as the match did.

@@ -29,6 +29,7 @@ pub struct BufferedPatternRow {
 #[derive(Default)]
 pub struct PatternRowBuffer {
     /// The sequence number of the first retained row.
+    #[deprecated(note = "RENAME first first_row_number")]
     pub first: u64,
     rows: VecDeque<BufferedPatternRow>,
     row_bytes: usize,
@@ -126,6 +127,7 @@ pub struct MatchPath {
     /// The sequence number of the match's first row.
     pub start: u64,
     /// Each pattern variable with the number of rows assigned to it, which is at least one.
+    #[deprecated(note = "RENAME parts variable_counts")]
     pub parts: SmallVec<[(u8, u32); 3]>,
 }
 
@@ -137,6 +139,12 @@ impl MatchPath {
     /// The number of the row after the match's last.
     pub fn end_row(&self) -> u64 {
         self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
+    }
+
+    /// The pattern variable of the match's last row. None if the match has no rows yet.
+    #[inline]
+    pub fn last_variable(&self) -> Option<u8> {
+        self.parts.last().map(|(variable, _)| *variable)
     }
 
     /// Assigns more rows to the last pattern variable, so that the match's row range ends at `end`.
@@ -156,8 +164,10 @@ impl MatchPath {
         }
     }
 
-    /// The numbers of the rows assigned to a pattern variable, or of all the match's rows if None. If
-    /// `next_row_variable` is set, one more row counts as assigned to that variable.
+    /// The numbers of the rows assigned to a pattern variable, or of all the match's rows if None.
+    ///
+    /// While a DEFINE condition is tested, the tested row is not in the path yet. `next_row_variable` is then the
+    /// condition's variable, and that row counts as assigned to it.
     pub fn variable_row_range(&self, variable: Option<usize>, next_row_variable: Option<usize>) -> Range<u64> {
         let Some(variable) = variable else {
             return self.start..self.end_row() + u64::from(next_row_variable.is_some());

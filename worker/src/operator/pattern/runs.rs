@@ -5,7 +5,7 @@
 //! until no such run is left, and is then released to the operator. Both WITHIN and AFTER MATCH SKIP remove runs oldest
 //! first.
 
-use super::grouped_runs::{GroupedPartialMatches, MatchEnd};
+use super::grouped_runs::{GroupedPartialMatches, MatchEnd, MatchEndCause};
 use super::individual_runs::{ConditionEvaluator, IndividualPartialMatches};
 use super::items::PatternExpressions;
 use super::path_finder::MatchPathFinder;
@@ -131,10 +131,12 @@ impl PatternKeyState {
     /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the
     /// matches that this completes.
     pub fn expire_partial_matches(&mut self, automaton: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
-        let first_unexpired_row = match automaton.within_ms {
-            _ if now_ms >= END_OF_INPUT_MS => self.rows.next_row_number(),
-            Some(within_ms) => self.rows.first_row_younger_than(within_ms, now_ms),
-            None => self.rows.first,
+        let first_unexpired_row = if now_ms >= END_OF_INPUT_MS {
+            self.rows.next_row_number()
+        } else if let Some(within_ms) = automaton.within_ms {
+            self.rows.first_row_younger_than(within_ms, now_ms)
+        } else {
+            self.rows.first
         };
         // No row has expired, and so no run has.
         if first_unexpired_row == self.rows.first {
@@ -142,11 +144,11 @@ impl PatternKeyState {
         }
 
         // A run that only waited for more rows becomes a match that ends with the newest row.
-        let last_row = self.rows.next_row_number() - 1;
+        let timeout_end = MatchEnd { last_row: self.rows.next_row_number() - 1, cause: MatchEndCause::Timeout };
         let has_timed_out = true;
         match &mut self.storage {
             PartialMatchStorage::Grouped(runs, completed) => {
-                runs.remove_started_before(first_unexpired_row, Some(last_row), completed)
+                runs.remove_started_before(first_unexpired_row, Some(timeout_end), completed)
             }
             PartialMatchStorage::Individual(runs, completed) => {
                 runs.remove_started_before(first_unexpired_row, has_timed_out, completed)
@@ -184,7 +186,8 @@ impl PatternKeyState {
                     // AFTER MATCH SKIP discards all runs and matches that start before `next_start`, including this
                     // one.
                     let next_start = path.next_match_start(automaton)?;
-                    runs.remove_started_before(next_start, None, completed);
+                    let timeout_end = None;
+                    runs.remove_started_before(next_start, timeout_end, completed);
                     remove_started_before(completed, next_start);
                     released.push(path);
                 }

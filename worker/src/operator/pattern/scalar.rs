@@ -31,8 +31,11 @@ pub enum ScalarExpr {
     Encoded(Box<[u8]>),
     Unary(UnaryOp, Box<ScalarExpr>),
     Binary(BinaryOp, Box<[ScalarExpr; 2]>),
-    /// Discards this many high bits and extends the sign, so that an integer overflows as its narrower type would.
-    Narrow(u32, Box<ScalarExpr>),
+    /// Discards the unused high bits and extends the sign, so that an integer overflows as its narrower type would.
+    Narrow {
+        unused_bits: u32,
+        input: Box<ScalarExpr>,
+    },
     ToDouble(Box<ScalarExpr>),
     Abs(Box<ScalarExpr>),
 }
@@ -138,7 +141,7 @@ impl ScalarExpr {
     /// FLOAT, for example, would differ.
     fn narrow_to_type(self, ty: &DataType) -> Option<ScalarExpr> {
         match integer_bits(ty) {
-            Some(bits) => Some(ScalarExpr::Narrow(64 - bits, Box::new(self))),
+            Some(bits) => Some(ScalarExpr::Narrow { unused_bits: i64::BITS - bits, input: Box::new(self) }),
             None if *ty == DataType::Float64 => Some(self),
             None => None,
         }
@@ -180,8 +183,8 @@ impl ScalarExpr {
             ScalarExpr::Binary(op, operands) => {
                 apply_binary_op(*op, operands[0].evaluate(read_row), operands[1].evaluate(read_row))
             }
-            ScalarExpr::Narrow(bits, input) => match input.evaluate(read_row) {
-                Int(number) => Int(number << bits >> bits),
+            ScalarExpr::Narrow { unused_bits, input } => match input.evaluate(read_row) {
+                Int(number) => Int((number << unused_bits) >> unused_bits),
                 _ => Null,
             },
             ScalarExpr::ToDouble(input) => match input.evaluate(read_row) {

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 const HEADER_MARKER: i64 = -1;
 const VERSION: u8 = 2;
+const NO_WITHIN: i64 = -1;
 
 /// Each row also has a bit mask (u64) of the variables that it satisfies, from which the runs are rebuilt.
 const ROWS_ONLY_KIND: u8 = 0;
@@ -44,7 +45,7 @@ impl KeyedStateEntry for PatternKeyState {
         };
         out.extend_from_slice(&HEADER_MARKER.to_le_bytes());
         out.extend_from_slice(&[VERSION, kind, u8::from(self.has_held_match)]);
-        out.extend_from_slice(&self.within_ms.map_or(-1, |ms| ms as i64).to_le_bytes());
+        out.extend_from_slice(&self.within_ms.map_or(NO_WITHIN, |ms| ms as i64).to_le_bytes());
 
         encode_rows(&self.rows, kind, out);
         if let PartialMatchStorage::Individual(runs, completed) | PartialMatchStorage::Version1(runs, completed) =
@@ -222,5 +223,6 @@ fn decode_version_1_run(bytes: &mut &[u8]) -> Result<PartialMatch> {
     for variable in take_slice(bytes)? {
         path.push_row(*variable);
     }
-    Ok(PartialMatch::new(path, decode_aggregate_states(bytes)?, false))
+    let is_waiting = false;
+    Ok(PartialMatch::new(path, decode_aggregate_states(bytes)?, is_waiting))
 }

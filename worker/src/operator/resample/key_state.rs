@@ -43,16 +43,23 @@ impl ResampleKeyState {
         self.remove_redundant_row(point_ms, keeps_first);
     }
 
-    /// After an insertion, a point may have one row too many: its first, or the middle one if the first is retained. A
-    /// first row is still replaced by a later arrival with the same time. The point's last row is never removed.
+    /// A sample point needs only the last of its rows, and with `keeps_first` also the first. After an insertion, it
+    /// may have one row too many.
     #[inline]
     fn remove_redundant_row(&mut self, point_ms: i64, keeps_first: bool) {
         let first = self.rows.partition_point(|row| row.point_ms < point_ms);
-        let is_first_replaced =
-            self.row_belongs_to_point(first + 1, point_ms) && self.rows[first].time_ms == self.rows[first + 1].time_ms;
-        let redundant = if keeps_first && !is_first_replaced { first + 1 } else { first };
-        if self.row_belongs_to_point(redundant + 1, point_ms) {
-            self.remove_row(redundant);
+        let second = first + 1;
+        let third = first + 2;
+        if !self.row_belongs_to_point(second, point_ms) {
+            return;
+        }
+
+        // Of two rows with the same time, the later arrival replaces the earlier.
+        let is_first_replaced = self.rows[first].time_ms == self.rows[second].time_ms;
+        if is_first_replaced || !keeps_first {
+            self.remove_row(first);
+        } else if self.row_belongs_to_point(third, point_ms) {
+            self.remove_row(second);
         }
     }
 

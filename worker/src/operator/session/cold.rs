@@ -113,7 +113,8 @@ impl SpilledSessionTimers {
         let first_new_key = keys.len();
         store.scan(&self.key_buffer, &scan_end, &mut |key, _| {
             keys.push(key.to_vec());
-            Ok(true)
+            let should_continue = true;
+            Ok(should_continue)
         })?;
 
         for key in &mut keys[first_new_key..] {
@@ -131,7 +132,8 @@ impl SpilledSessionTimers {
             let mut keys: Vec<Vec<u8>> = Vec::new();
             store.scan(&[high, low, TIMERS], &[high, low, TIMERS + 1], &mut |key, _| {
                 keys.push(key.to_vec());
-                Ok(true)
+                let should_continue = true;
+                Ok(should_continue)
             })?;
             keys.iter().try_for_each(|key| store.delete(key))?;
         }

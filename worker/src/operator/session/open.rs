@@ -20,6 +20,8 @@ pub const NO_SESSION: u32 = u32::MAX;
 const TIMER_TIMES_PER_GAP: i64 = 32;
 /// The stored size of the times of a session's first and last row.
 const SESSION_TIMES_BYTES: usize = 16;
+/// Rows are only ever added to a session.
+const RETRACTS_ROWS: bool = false;
 
 /// An open session window. Its index in the list of sessions is also its group index in the accumulators.
 #[derive(Clone, Copy)]
@@ -81,7 +83,7 @@ impl SessionWindowValues {
             sessions: Vec::new(),
             free_indexes: Vec::new(),
             aggregates: aggregates.to_vec(),
-            accumulators: GroupAccumulators::new(aggregates, false)?,
+            accumulators: GroupAccumulators::new(aggregates, RETRACTS_ROWS)?,
             timers: BTreeMap::new(),
             timer_granularity: (gap / TIMER_TIMES_PER_GAP).max(1),
             next_sequence: 0,
@@ -354,8 +356,8 @@ impl KeyedValues for SessionWindowValues {
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let mut stored = parse_stored_sessions(value)?;
-        for (start, last) in stored.times {
-            let index = self.open_session(slot, start, last);
+        for times in stored.times {
+            let index = self.open_session(slot, times.first_row_ms, times.last_row_ms);
             let max_sequence = self.accumulators.merge_encoded_state(index, &mut stored.accumulators)?;
             self.next_sequence = self.next_sequence.max(1 + max_sequence);
         }
@@ -364,7 +366,7 @@ impl KeyedValues for SessionWindowValues {
 
     fn should_skip_loading(&self, value: &[u8]) -> Result<bool> {
         let Some(due_by) = self.load_only_if_due_by else { return Ok(false) };
-        Ok(parse_stored_sessions(value)?.times.iter().all(|(_, last)| self.compute_timer_time(*last) > due_by))
+        Ok(parse_stored_sessions(value)?.times.iter().all(|times| self.compute_timer_time(times.last_row_ms) > due_by))
     }
 
     fn are_all_keys_in_memory(&self) -> bool {
@@ -377,7 +379,7 @@ impl KeyedValues for SessionWindowValues {
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
-        self.accumulators = GroupAccumulators::new(&self.aggregates, false)?;
+        self.accumulators = GroupAccumulators::new(&self.aggregates, RETRACTS_ROWS)?;
         self.first_session_by_key = Vec::new();
         self.sessions = Vec::new();
         self.free_indexes = Vec::new();
@@ -386,7 +388,9 @@ impl KeyedValues for SessionWindowValues {
     }
 
     fn memory_bytes(&self) -> usize {
-        let timers = (self.sessions.len() + self.timers.len() * 16) * 4;
+        const TIMER_ENTRY_BYTES: usize = 64;
+
+        let timers = self.sessions.len() * size_of::<u32>() + self.timers.len() * TIMER_ENTRY_BYTES;
         let sessions =
             self.sessions.capacity() * size_of::<OpenSessionWindow>() + self.first_session_by_key.capacity() * 4;
         self.accumulators.memory_bytes() + sessions + timers + self.spilled_timers.memory_bytes()
@@ -404,10 +408,15 @@ pub fn measure_header_and_count_sessions(key: &[u8], value: &[u8]) -> Result<(us
     Ok((value.len() - stored.accumulators.len(), stored.times.len()))
 }
 
+/// The time span of a stored session's rows.
+pub struct SessionTimes {
+    first_row_ms: i64,
+    pub last_row_ms: i64,
+}
+
 /// One key's sessions as read from the state store.
 pub struct StoredSessions<'a> {
-    /// The times of each session's first and last row.
-    pub times: Vec<(i64, i64)>,
+    pub times: Vec<SessionTimes>,
     /// The encoded accumulators of all sessions, in the same order.
     accumulators: &'a [u8],
 }
@@ -421,7 +430,7 @@ pub fn parse_stored_sessions(value: &[u8]) -> Result<StoredSessions<'_>> {
 
     let times = encoded_times
         .chunks_exact(SESSION_TIMES_BYTES)
-        .map(|pair| (decode_time(&pair[..8]), decode_time(&pair[8..])))
+        .map(|pair| SessionTimes { first_row_ms: decode_time(&pair[..8]), last_row_ms: decode_time(&pair[8..]) })
         .collect();
     Ok(StoredSessions { times, accumulators })
 }

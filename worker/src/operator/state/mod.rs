@@ -112,6 +112,13 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(slots)
     }
 
+    /// Returns the slot of the single value of an operator that has no key columns.
+    #[inline]
+    pub fn find_or_load_unkeyed_slot(&mut self, store: &mut dyn KeyedStateStore) -> Result<u32> {
+        let slots = self.find_or_load_slots(&[], RowSelection::All(1), store)?;
+        Ok(slots[0])
+    }
+
     /// Like [`Self::find_or_load_slots`], but writes the slots into a reusable buffer.
     pub fn find_or_load_slots_into(
         &mut self,

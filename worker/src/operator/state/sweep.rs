@@ -8,8 +8,8 @@ use crate::state::KeyedStateStore;
 /// entry of a key that is in memory: if that key was updated since, it is written again.
 #[derive(Default)]
 pub struct StoreSweep {
-    /// The store key at which the scan resumes. Empty between scans.
-    cursor: Vec<u8>,
+    /// The store key at which the scan resumes. None between scans.
+    cursor: Option<Vec<u8>>,
     next_step_ms: i64,
     next_scan_ms: i64,
 }
@@ -32,41 +32,43 @@ impl StoreSweep {
         if now_ms < self.next_step_ms {
             return Ok(());
         }
-        if self.cursor.is_empty() {
+        let starts_new_scan = self.cursor.is_none();
+        if starts_new_scan {
             self.next_scan_ms = now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
         self.cursor = self.sweep_from_cursor(store, is_expired)?;
-        let is_scan_complete = self.cursor.is_empty();
-        if is_scan_complete {
-            self.next_step_ms = self.next_scan_ms;
-        } else {
+        if let Some(last_key) = &mut self.cursor {
             // Resume at the smallest key after the last one.
-            self.cursor.push(0);
+            last_key.push(0);
             self.next_step_ms = now_ms.saturating_add(1000);
+        } else {
+            self.next_step_ms = self.next_scan_ms;
         }
         Ok(())
     }
 
-    /// Deletes the expired ones among the next [`STEP_ENTRIES`] entries. Returns the last key that it read, or an empty
-    /// one at the end of the store.
+    /// Deletes the expired ones among the next [`STEP_ENTRIES`] entries. Returns the last key that it read, or None
+    /// at the end of the store.
     fn sweep_from_cursor(
         &self,
         store: &mut dyn KeyedStateStore,
         is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
-    ) -> Result<Vec<u8>> {
+    ) -> Result<Option<Vec<u8>>> {
         let mut entries_read = 0;
-        let mut last_key = Vec::new();
+        let mut last_key = None;
         let mut expired_keys = Vec::new();
-        store.scan(&self.cursor, &AFTER_ALL_KEYS, &mut |key, value| {
+        let start_key = self.cursor.as_deref().unwrap_or_default();
+        store.scan(start_key, &AFTER_ALL_KEYS, &mut |key, value| {
             if is_expired(key, value)? {
                 expired_keys.push(key.to_vec());
             }
             entries_read += 1;
             if entries_read == STEP_ENTRIES {
-                last_key = key.to_vec();
+                last_key = Some(key.to_vec());
             }
-            Ok(entries_read < STEP_ENTRIES)
+            let should_continue = entries_read < STEP_ENTRIES;
+            Ok(should_continue)
         })?;
 
         for key in &expired_keys {

@@ -12,7 +12,6 @@ use super::{SiteVectors, load_backbone};
 use crate::connector::BridgeRegistry;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::keys::RowSelection;
 use crate::learn::publish_trigger::VersionStatistics;
 use crate::metrics::OperatorMetrics;
 use crate::model::PatchBackbone;
@@ -33,16 +32,19 @@ use std::collections::BTreeMap;
 const SITE_COLUMN: usize = 0;
 const PAYLOAD_COLUMN: usize = 3;
 
+/// A time since which the publish interval has certainly passed.
+const LONG_AGO_MS: i64 = 0;
+
 #[derive(Clone, PartialEq, Message)]
 struct PatchMergeState {
     #[prost(btree_map = "string, message", tag = "1")]
     sites: BTreeMap<String, SiteVectors>,
     /// Whether the vectors have changed since the last version.
     #[prost(bool, tag = "2")]
-    has_news: bool,
+    has_unmerged_changes: bool,
     /// The time of the last version.
     #[prost(int64, tag = "3")]
-    made_ms: i64,
+    last_version_ms: i64,
 }
 
 impl KeyedStateEntry for PatchMergeState {
@@ -75,6 +77,7 @@ pub struct PatchMergeOperator {
     backbone: PatchBackbone,
     state: KeyedEntryState<PatchMergeState>,
     publisher: ModelVersionPublisher,
+    /// The connections to the sites, which know whether a site has been deleted.
     bridges: BridgeRegistry,
     rejected_reports: u64,
 }
@@ -103,14 +106,14 @@ impl PatchMergeOperator {
     /// Creates a version if one is due.
     fn create_version_if_due(&mut self, has_input_ended: bool, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
         self.remove_deleted_sites(slot);
 
         let state = self.state.entry(slot);
         let interval_ms = self.plan.publish.as_ref().map_or(0, |publish| publish.interval_ms);
-        let is_due =
-            self.publisher.has_capacity() && context.now_ms >= state.made_ms.saturating_add_unsigned(interval_ms);
-        if state.has_news && (is_due || has_input_ended) {
+        let is_due = self.publisher.has_capacity()
+            && context.now_ms >= state.last_version_ms.saturating_add_unsigned(interval_ms);
+        if state.has_unmerged_changes && (is_due || has_input_ended) {
             self.publish_merged_memory(slot, context.now_ms)?;
         }
         self.state.remove_empty_keys();
@@ -121,7 +124,7 @@ impl PatchMergeOperator {
         if self.state.entry(slot).sites.keys().any(|site| self.bridges.is_deleted(site)) {
             self.state.update_entry(slot, |state| {
                 state.sites.retain(|site, _| !self.bridges.is_deleted(site));
-                state.has_news = !state.sites.is_empty();
+                state.has_unmerged_changes = !state.sites.is_empty();
             });
         }
     }
@@ -139,8 +142,8 @@ impl PatchMergeOperator {
         self.publisher.add_version(&self.plan, file, statistics, &reason, now_ms)?;
 
         self.state.update_entry(slot, |state| {
-            state.has_news = false;
-            state.made_ms = now_ms;
+            state.has_unmerged_changes = false;
+            state.last_version_ms = now_ms;
         });
         Ok(())
     }
@@ -153,7 +156,7 @@ fn choose_vectors(values: Vec<f32>, vector_length: usize, count: usize) -> Vec<f
 impl StreamOperator for PatchMergeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.advance_ttl_clock(context.now_ms);
-        let slot = self.state.find_or_load_slots(&[], RowSelection::All(1), context.store)?[0];
+        let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
 
         let sites = batch.column(SITE_COLUMN).as_string::<i32>();
         let encoded_vectors = batch.column(PAYLOAD_COLUMN).as_binary::<i32>();
@@ -171,10 +174,11 @@ impl StreamOperator for PatchMergeOperator {
             self.state.update_entry(slot, |state| {
                 // Until a version knows a new site, all of its parts may look defective. So that version is due at
                 // once.
-                if state.sites.insert(site.into(), vectors).is_none() {
-                    state.made_ms = 0;
+                let is_new_site = state.sites.insert(site.into(), vectors).is_none();
+                if is_new_site {
+                    state.last_version_ms = LONG_AGO_MS;
                 }
-                state.has_news = true;
+                state.has_unmerged_changes = true;
             });
         }
 
@@ -201,12 +205,14 @@ impl StreamOperator for PatchMergeOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write_to_store(store)?;
+        // Unpublished versions enter the checkpoint through `checkpoint_publisher`.
         Ok(ModelVersionPublisher::EMPTY_STATE.to_vec())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.publisher.restore(blobs)?;
-        self.state.restore(store, blobs.is_empty())
+        let is_fresh_start = blobs.is_empty();
+        self.state.restore(store, is_fresh_start)
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

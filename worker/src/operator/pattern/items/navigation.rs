@@ -5,10 +5,7 @@
 //!
 //! For a few runs, only the rows that they read are decoded. For many, all retained rows are decoded once and cached.
 
-use super::{
-    CANNOT_READ_VALUES, MANY_MATCHES, NextRowVariable, PatternExpressions, RECENT_ROWS_MAX, input_column_read_by,
-    items_read_per_run,
-};
+use super::{CANNOT_READ_VALUES, MANY_MATCHES, PatternExpressions, input_column_read_by, items_read_per_run};
 use crate::error::{ErrorContext, Result};
 use crate::operator::keyed::put_bytes;
 use crate::operator::pattern::individual_runs::PartialMatch;
@@ -21,6 +18,13 @@ use ef_columns::select::take;
 use ef_proto::plan::{PatternItem, PatternItemKind};
 use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
+const RECENT_ROWS_MAX: u64 = if cfg!(test) { 8 } else { 1024 };
+
+/// The index of the pattern variable that the current row is tentatively assigned to while a condition is evaluated.
+/// None if there is no current row.
+type NextRowVariable = Option<usize>;
 
 /// The values that a FIRST or LAST item reads for several matches.
 struct ItemRead {
@@ -152,7 +156,8 @@ impl PatternExpressions {
     ) -> Result<Vec<Vec<u8>>> {
         let read_items = items_read_per_run(&self.conditions);
         let paths: Vec<&MatchPath> = runs.iter().map(|run| &run.path).collect();
-        let values = self.read_navigation_values(&read_items, rows, &paths, None)?;
+        let next_row_variable = None;
+        let values = self.read_navigation_values(&read_items, rows, &paths, next_row_variable)?;
         let mut encodings = vec![Vec::new(); runs.len()];
         for (run, out) in runs.iter().zip(&mut encodings) {
             run.aggregate_states.iter().for_each(|state| put_bytes(state, out));
@@ -170,9 +175,9 @@ impl PatternExpressions {
                 .internal(|| CANNOT_READ_VALUES.into())?;
 
             for (run_index, (path, out)) in paths.iter().zip(&mut encodings).enumerate() {
-                let rows = path.variable_row_range(*variable, None);
-                let count = rows.end - rows.start;
-                let last_variable = path.parts.last().map(|(last_variable, _)| usize::from(*last_variable));
+                let variable_rows = path.variable_row_range(*variable, next_row_variable);
+                let count = variable_rows.end - variable_rows.start;
+                let last_variable = path.last_variable().map(usize::from);
                 let is_past_variable = variable.is_some_and(|variable| last_variable > Some(variable));
 
                 // The value is final if the match has moved past this pattern variable, or if it is a FIRST value whose

@@ -4,6 +4,8 @@ use super::ScalarValue;
 use super::ScalarValue::{Encoded, Float, Int, Null};
 use ef_proto::schema::DataType;
 
+/// Each value begins with a marker byte.
+const MARKER_BYTES: usize = 1;
 const NULL_MARKER: u8 = 0;
 const NON_EMPTY_MARKER: u8 = 2;
 const CONTINUATION_MARKER: u8 = 255;
@@ -48,14 +50,15 @@ impl FieldEncoding {
     #[inline]
     pub(super) fn value_length(self, bytes: &[u8]) -> usize {
         match self {
-            FieldEncoding::Boolean => 2,
-            FieldEncoding::Int(width) => 1 + width,
-            FieldEncoding::Float32 => 5,
-            FieldEncoding::Float64 => 9,
-            FieldEncoding::Decimal => 17,
-            FieldEncoding::Bytes if bytes[0] < NON_EMPTY_MARKER => 1,
+            FieldEncoding::Boolean => MARKER_BYTES + size_of::<bool>(),
+            FieldEncoding::Int(width) => MARKER_BYTES + width,
+            FieldEncoding::Float32 => MARKER_BYTES + size_of::<f32>(),
+            FieldEncoding::Float64 => MARKER_BYTES + size_of::<f64>(),
+            FieldEncoding::Decimal => MARKER_BYTES + size_of::<i128>(),
+            // NULL and the empty string have no blocks.
+            FieldEncoding::Bytes if bytes[0] < NON_EMPTY_MARKER => MARKER_BYTES,
             FieldEncoding::Bytes => {
-                let mut length = 1 + SMALL_BLOCK_BYTES;
+                let mut length = MARKER_BYTES + SMALL_BLOCK_BYTES;
                 while bytes[length - 1] == CONTINUATION_MARKER {
                     length += if length < LARGE_BLOCKS_OFFSET { SMALL_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
                 }
@@ -101,5 +104,6 @@ fn decode_integer(bytes: &[u8], width: usize) -> i64 {
 /// Negative floats are stored with all bits but the sign inverted.
 #[inline]
 fn restore_float_bits(stored: i64, magnitude_mask: i64) -> i64 {
-    stored ^ ((stored >> 63) & magnitude_mask)
+    let all_ones_if_negative = stored >> 63;
+    stored ^ (all_ones_if_negative & magnitude_mask)
 }
