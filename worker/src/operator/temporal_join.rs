@@ -28,13 +28,16 @@ use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use key_state::{RowWithVersion, TIME_OF_NEWEST_VERSION, TemporalJoinKeyState};
 
+const LEFT_INPUT: usize = 0;
+
 /// Joins each left row with the version of the right table's row that was valid at its event time.
 pub struct TemporalJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
     state: KeyedEntryState<TemporalJoinKeyState>,
-    /// The row formats of the left input and of the right one, without `_op`.
-    row_formats: [RowFormat; 2],
+    left_format: RowFormat,
+    /// Encodes the right input's rows without their last column, the row kind.
+    right_format: RowFormat,
     filter: Option<CompiledExpr>,
     watermark: i64,
     /// Versions that were valid before this time may have been dropped. It can be ahead of the watermark, because rows
@@ -61,7 +64,8 @@ impl TemporalJoinOperator {
         Ok(TemporalJoinOperator {
             output: output.to_arrow(),
             state: KeyedEntryState::new(key_types(&keys, left)?, max_parallelism, plan.ttl_ms)?,
-            row_formats: [create_row_format(left)?, create_row_format(&right)?],
+            left_format: create_row_format(left)?,
+            right_format: create_row_format(&right)?,
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
@@ -79,7 +83,7 @@ impl TemporalJoinOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let joinable_rows = find_joinable_rows(&keys, &times);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
-        let encoded = self.row_formats[0].encode(batch.columns(), "encoding rows")?;
+        let encoded = self.left_format.encode(batch.columns(), "encoding rows")?;
 
         // A row that is far out of order is handed back, to be merged with its key's other such rows in one pass.
         let mut out_of_order = Vec::new();
@@ -132,9 +136,9 @@ impl TemporalJoinOperator {
 
     /// Records a changelog batch of the right input as new versions.
     fn record_table_versions(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
-        let op_column = batch.num_columns() - 1;
-        let columns = &batch.columns()[..op_column];
-        let kinds = batch.column(op_column).as_primitive::<Int8Type>().values();
+        let row_kind_column = batch.num_columns() - 1;
+        let columns = &batch.columns()[..row_kind_column];
+        let kinds = batch.column(row_kind_column).as_primitive::<Int8Type>().values();
 
         let times = self.read_version_times(batch, kinds)?;
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
@@ -142,7 +146,7 @@ impl TemporalJoinOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| batch.column(*right).clone()).collect();
         let joinable_rows = find_joinable_rows(&keys, &times);
         let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
-        let encoded = self.row_formats[1].encode(columns, "encoding rows")?;
+        let encoded = self.right_format.encode(columns, "encoding rows")?;
 
         for (row, slot) in joinable_rows.iter().map(|row| *row as usize).zip(slots) {
             let Some(time_ms) = times[row] else { continue };
@@ -154,7 +158,7 @@ impl TemporalJoinOperator {
                     // Debezium leaves out large values that an update has not changed. Take them from the newest
                     // version.
                     let previous = self.state.entry(slot).versions.back().and_then(|version| version.row.as_deref());
-                    let filled = fill_unavailable_values(&self.row_formats[1], columns, row, &|| previous)?;
+                    let filled = fill_unavailable_values(&self.right_format, columns, row, &|| previous)?;
                     Some(filled.unwrap_or_else(|| encoded.row(row).data().into()))
                 }
             };
@@ -213,9 +217,8 @@ impl TemporalJoinOperator {
         }
 
         rows.sort_by_key(|row| row.time_ms);
-        let [left_format, right_format] = &self.row_formats;
-        let mut columns = left_format.decode(rows.iter().map(|row| &*row.left_row), CANNOT_READ)?;
-        let versions = right_format.decode(rows.iter().filter_map(|row| row.right_row.as_deref()), CANNOT_READ)?;
+        let mut columns = self.left_format.decode(rows.iter().map(|row| &*row.left_row), CANNOT_READ)?;
+        let versions = self.right_format.decode(rows.iter().filter_map(|row| row.right_row.as_deref()), CANNOT_READ)?;
         // For each left row, the index of its match in `versions`, or NULL.
         let mut version_indexes = null_padding_indexes(rows.iter().map(|row| row.right_row.is_some()));
 
@@ -280,7 +283,11 @@ fn has_null_key(keys: &[ArrayRef], row: usize) -> bool {
 impl StreamOperator for TemporalJoinOperator {
     fn on_batch(&mut self, input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
         self.state.on_clock(context.now_ms, context.store)?;
-        if input == 0 { self.buffer_left_rows(&batch, context) } else { self.record_table_versions(&batch, context) }
+        if input == LEFT_INPUT {
+            self.buffer_left_rows(&batch, context)
+        } else {
+            self.record_table_versions(&batch, context)
+        }
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {

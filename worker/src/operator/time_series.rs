@@ -29,20 +29,26 @@ use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch, new_
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use ef_proto::counters::Counter;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{self, SILENT_STEPS_MAX, WindowKind};
+use ef_proto::plan::{Figures as TimeSeriesPlan, SILENT_STEPS_MAX, WindowKind};
 use ef_proto::schema::{Field, Schema};
 use series::{TimeSeriesPeriods, TimeSeriesSettings, TimeSeriesState};
 use std::sync::Arc;
 use tally::TimeSeriesTally;
 
+const NO_WATERMARK: i64 = i64::MIN;
+
 /// Sorts each key's readings by event time and emits partial results of time-series aggregates.
+///
+/// An output row has the input's columns, an "is a reading" flag, and the partial results. If the query also has
+/// ordinary aggregates, the readings themselves are forwarded for them, with the flag set.
 pub struct TimeSeriesOperator {
-    plan: plan::Figures,
+    plan: TimeSeriesPlan,
     settings: TimeSeriesSettings,
     input: Schema,
     output: SchemaRef,
     state: KeyedEntryState<TimeSeriesState>,
     progress: EventTimeProgress,
+    /// Detects huge gaps in event time, across which no value is carried forward.
     jumps: TimeJumps,
     /// The windows of the downstream aggregate, if it receives the readings too, and so counts those of closed windows
     /// as late.
@@ -52,7 +58,7 @@ pub struct TimeSeriesOperator {
 
 impl TimeSeriesOperator {
     pub fn new(
-        plan: &plan::Figures,
+        plan: &TimeSeriesPlan,
         input: &Schema,
         output: &Schema,
         max_parallelism: u16,
@@ -112,22 +118,22 @@ impl TimeSeriesOperator {
     fn is_late_downstream(&mut self, time_ms: i64) -> bool {
         let Some((slicer, zone)) = &mut self.downstream_windows else { return false };
         let downstream_watermark = self.progress.watermark.saturating_sub(self.settings.delay_ms);
-        // Nothing is late before the first watermark.
-        if downstream_watermark == i64::MIN {
+        if downstream_watermark == NO_WATERMARK {
             return false;
         }
 
-        let last_window_end = slicer.last_window_end(slicer.slice_end(zone.row_time_to_local(time_ms)));
-        last_window_end.is_some_and(|end| end.saturating_sub(1) <= zone.watermark_to_local(downstream_watermark))
+        let slice_end = slicer.slice_end(zone.row_time_to_local(time_ms));
+        let Some(last_window_end) = slicer.last_window_end(slice_end) else { return false };
+        let fires_at = last_window_end.saturating_sub(1);
+        fires_at <= zone.watermark_to_local(downstream_watermark)
     }
 
     /// Advances event time to `time` and emits what is due.
     fn advance_event_time(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         let until_ms = time.saturating_sub(self.settings.delay_ms);
-        // Record the last millisecond of the newest complete slice: one that ends by `until_ms + 1`. A time of
-        // `i64::MIN` means that there is no watermark yet.
+        // Record the last millisecond of the newest complete slice: one that ends by `until_ms + 1`.
         if let TimeSeriesPeriods::Slices(boundaries) = &self.settings.periods
-            && time != i64::MIN
+            && time != NO_WATERMARK
         {
             self.progress.emitted_until_ms =
                 self.progress.emitted_until_ms.max(boundaries.last_boundary_at_or_before(until_ms + 1) - 1);
@@ -151,7 +157,8 @@ impl TimeSeriesOperator {
                         times.push(time_ms);
                         tallies.extend_from_slice(key_tallies);
                     });
-                    series.expire_values_at_time_jump(&self.settings, &self.plan.figures, &mut self.jumps);
+                    let declared_aggregates = &self.plan.figures;
+                    series.expire_values_at_time_jump(&self.settings, declared_aggregates, &mut self.jumps);
                 });
                 self.state.mark_maybe_empty(slot);
             }
@@ -175,8 +182,8 @@ impl TimeSeriesOperator {
         let aggregates = &self.settings.aggregates;
 
         // The input's columns are NULL, except for the keys and the time. So is the flag that marks forwarded readings.
-        let nulls =
-            fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
+        let first_result_column = self.input.len() + 1;
+        let nulls = fields.iter().take(first_result_column).map(|field| new_null_array(field.data_type(), slots.len()));
         let mut columns: Vec<ArrayRef> = nulls.collect();
         for (index, key) in self.plan.keys.iter().zip(self.state.keys().export_key_columns(slots)?) {
             columns[*index] = key;
@@ -205,7 +212,7 @@ impl TimeSeriesOperator {
     }
 }
 
-fn derive_settings(plan: &plan::Figures) -> Result<TimeSeriesSettings> {
+fn derive_settings(plan: &TimeSeriesPlan) -> Result<TimeSeriesSettings> {
     let mut aggregates = plan.figures.clone();
     let periods = match &plan.window {
         Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),

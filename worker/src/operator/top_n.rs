@@ -3,9 +3,9 @@
 //! the row that arrived first, except when selecting each key's newest row by time (`plan.time`).
 //!
 //! With append-only input, rows that drop out of the top N are discarded. With a changelog all rows are retained,
-//! because any may re-enter the top N. There are two exceptions: if its events may be duplicated (`plan.replaces`), a
+//! because any may re-enter the top N. There are two exceptions: if its events may be duplicated, a
 //! key keeps only its last row; and if each update improves its row's rank, only the top N are kept. For a scalar
-//! subquery (`plan.strict`), more than N rows are an error.
+//! subquery, more than N rows are an error.
 //!
 //! A slot is the small integer that identifies a key while its state is in memory. A stored value is the time of the
 //! last change (i64), then for each row the lengths of its sort key and its data (u32 each), and both in Arrow's row
@@ -136,6 +136,12 @@ struct ChangedKeys {
 pub struct TopNOperator {
     plan: plan::TopN,
     limit: usize,
+    /// Whether the output has a rank column.
+    emits_rank: bool,
+    /// Whether more than `limit` rows for a key are an error, as in a scalar subquery.
+    fails_on_extra_rows: bool,
+    /// Whether the changelog's events may be duplicated. A row then replaces the previous row of its key.
+    input_may_repeat: bool,
     output: SchemaRef,
     state: KeyedState<TopNValues>,
     sort_key_format: RowFormat,
@@ -151,6 +157,7 @@ pub struct TopNOperator {
 
 impl TopNOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopNOperator> {
+        // A changelog's last column, the row kind, is not stored.
         let data_columns = input.len() - usize::from(plan.retracting);
         // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped
         // back.
@@ -158,6 +165,9 @@ impl TopNOperator {
         let values = TopNValues { rows: Vec::new(), order, loaded_rows_max: usize::MAX, bytes: 0 };
 
         Ok(TopNOperator {
+            emits_rank: plan.numbered,
+            fails_on_extra_rows: plan.strict,
+            input_may_repeat: plan.replaces,
             last_arrival: FIRST_ARRIVAL,
             keeps_only_top_rows: !plan.retracting,
             repeats_results: false,
@@ -240,7 +250,8 @@ impl TopNOperator {
     /// The batch's rows, without those that sort after a full top N and so cannot change it.
     fn select_candidate_rows(&self, slots: &[u32], sort_keys: &Rows) -> Vec<u32> {
         // A subquery must see an extra row to fail on it, and in processing time a new row always ranks first.
-        let may_skip = self.keeps_only_top_rows && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
+        let may_skip =
+            self.keeps_only_top_rows && !self.fails_on_extra_rows && self.plan.time != Some(TimeDomain::Processing);
         (0..slots.len() as u32)
             .filter(|&row| {
                 let is_skipped =
@@ -263,7 +274,7 @@ impl TopNOperator {
         if !self.keeps_only_top_rows || key_rows.len() < self.limit {
             return Ok(true);
         }
-        if self.plan.strict {
+        if self.fails_on_extra_rows {
             return Err(self.too_many_rows_error());
         }
         Ok(key_rows.last().is_some_and(|last| !new_row_ranks_after_old(self.plan.time, last.sort_key(), sort_key)))
@@ -277,14 +288,15 @@ impl TopNOperator {
         buffer.extend_from_slice(data);
         self.last_arrival += 1;
         // The lower number wins a tie, so negating it prefers the last arrival.
-        let tie_breaker = if self.plan.time.is_some() { -self.last_arrival } else { self.last_arrival };
+        let selects_newest_row = self.plan.time.is_some();
+        let tie_breaker = if selects_newest_row { -self.last_arrival } else { self.last_arrival };
 
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
         values.bytes += buffer.len() + ROW_OVERHEAD_BYTES;
         key_rows.insert(RankedRow::new(buffer.as_slice().into(), sort_key.len() as u32, tie_breaker), values.order);
 
-        if (self.keeps_only_top_rows || self.plan.replaces)
+        if (self.keeps_only_top_rows || self.input_may_repeat)
             && key_rows.len() > self.limit
             && let Some(last) = key_rows.last().cloned()
         {
@@ -298,7 +310,7 @@ impl TopNOperator {
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
         // If events may be duplicated, a retraction deletes the key's only row, whatever its values.
-        let removed_bytes = if self.plan.replaces {
+        let removed_bytes = if self.input_may_repeat {
             key_rows.first().cloned().map(|first| key_rows.remove(first, values.order))
         } else {
             key_rows.retract_row(data, values.order)
@@ -306,7 +318,7 @@ impl TopNOperator {
 
         if let Some(bytes) = removed_bytes {
             values.bytes -= bytes + ROW_OVERHEAD_BYTES;
-        } else if !self.keeps_only_top_rows && !self.plan.replaces {
+        } else if !self.keeps_only_top_rows && !self.input_may_repeat {
             // No row was discarded on purpose, so this one should have been there.
             self.unmatched_retractions += 1;
         }
@@ -320,15 +332,14 @@ impl TopNOperator {
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
         let rows = &self.state.values.rows;
-        if self.plan.strict && previous_tops.iter().any(|(slot, _)| rows[*slot as usize].len() > self.limit) {
+        if self.fails_on_extra_rows && previous_tops.iter().any(|(slot, _)| rows[*slot as usize].len() > self.limit) {
             return Err(self.too_many_rows_error());
         }
 
         let mut changes = Vec::new();
         for (slot, old_top) in previous_tops {
             let new_top = self.top_rows(*slot);
-            let emits_rank = self.plan.numbered;
-            if emits_rank {
+            if self.emits_rank {
                 self.diff_by_rank(old_top, &new_top, &mut changes);
             } else {
                 self.diff_by_membership(old_top, &new_top, &mut changes);
@@ -393,7 +404,7 @@ impl TopNOperator {
             let mut columns = self
                 .row_format
                 .decode(chunk.iter().map(|change| change.row.row_data()), "cannot read the rows of a Top-N")?;
-            if self.plan.numbered {
+            if self.emits_rank {
                 columns.push(Arc::new(Int64Array::from_iter_values(chunk.iter().map(|change| change.rank))));
             }
             columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8))));

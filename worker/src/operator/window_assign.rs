@@ -88,6 +88,10 @@ fn window_column_time_zone(output: &Schema, column: usize) -> Result<Option<Arc<
     }
 }
 
+fn build_window_column(times_ms: Vec<i64>, zone: Option<Arc<str>>) -> ArrayRef {
+    Arc::new(TimestampMillisecondArray::from(times_ms).with_timezone_opt(zone))
+}
+
 impl WindowAssignOperator {
     /// `output` is the operator's schema: the input's columns, then the three window columns.
     pub fn new(spec: &plan::WindowAssign, input: &Schema, output: &Schema) -> Result<WindowAssignOperator> {
@@ -161,10 +165,6 @@ impl WindowAssignOperator {
         Ok(())
     }
 
-    fn build_window_column(&self, window_column: usize, values: Vec<i64>) -> ArrayRef {
-        Arc::new(TimestampMillisecondArray::from(values).with_timezone_opt(self.zones[window_column].clone()))
-    }
-
     /// Emits each of these rows of the batch with its k-th window, if it has one.
     fn emit_rows_with_windows(
         &mut self,
@@ -192,16 +192,18 @@ impl WindowAssignOperator {
             return Ok(());
         }
 
-        let mut columns = if self.rows.len() == batch.num_rows() && !self.keeps_order {
+        let has_each_row_once = self.rows.len() == batch.num_rows() && !self.keeps_order;
+        let mut columns = if has_each_row_once {
             batch.columns().to_vec()
         } else {
             gather_rows(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
         };
         let times = ends.iter().map(|end| self.time_zone.local_to_instant(end - 1)).collect();
+        let [start_zone, end_zone, window_time_zone] = self.zones.clone();
         columns.extend([
-            self.build_window_column(0, starts),
-            self.build_window_column(1, ends),
-            self.build_window_column(2, times),
+            build_window_column(starts, start_zone),
+            build_window_column(ends, end_zone),
+            build_window_column(times, window_time_zone),
         ]);
         context.emit(&self.schema, columns, "appending window columns")
     }

@@ -10,7 +10,7 @@
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
@@ -32,6 +32,9 @@ mod side;
 mod tests;
 
 const NO_WATERMARK: i64 = i64::MIN;
+
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
 
 /// Joins two windowed inputs on equal windows and equal keys.
 pub struct WindowJoinOperator {
@@ -86,13 +89,13 @@ impl WindowJoinOperator {
         Ok(WindowJoinOperator {
             codecs: [
                 WindowJoinCodec::new(
-                    0,
+                    LEFT as u8,
                     partitioning_columns(&left_keys, spec.left_window),
                     left.clone(),
                     max_parallelism,
                 )?,
                 WindowJoinCodec::new(
-                    1,
+                    RIGHT as u8,
                     partitioning_columns(&right_keys, spec.right_window),
                     right.clone(),
                     max_parallelism,
@@ -165,9 +168,7 @@ impl WindowJoinOperator {
                     side.written_batches.push(batch);
                 }
                 if should_evict {
-                    side.has_evicted_rows |= !side.written_batches.is_empty();
-                    side.written_batches = Vec::new();
-                    side.bytes = 0;
+                    side.evict_written_rows();
                 }
             }
         }
@@ -220,7 +221,7 @@ impl WindowJoinOperator {
                     self.next_sequence = self.next_sequence.max(sequence + 1);
                 }
             }
-            Ok(true)
+            Ok(CONTINUE_SCAN)
         })?;
 
         for ((window, side), chunks) in chunks_by_side {
@@ -244,8 +245,8 @@ impl WindowJoinOperator {
                 self.fire_spilled_window(window, &mut sides, context)?;
             } else {
                 let [left, right] = &mut sides;
-                let left = left.take_rows(&self.codecs[0].schema)?;
-                let right = right.take_rows(&self.codecs[1].schema)?;
+                let left = left.take_rows(&self.codecs[LEFT].schema)?;
+                let right = right.take_rows(&self.codecs[RIGHT].schema)?;
                 self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
             }
 
@@ -275,8 +276,8 @@ impl WindowJoinOperator {
         let key_groups: BTreeSet<u16> =
             sides.iter().flat_map(|side| &side.stored_chunks).map(|(key_group, _)| *key_group).collect();
         for key_group in key_groups {
-            let left = read_stored_rows(&self.codecs[0], key_group, window, context.store)?;
-            let right = read_stored_rows(&self.codecs[1], key_group, window, context.store)?;
+            let left = read_stored_rows(&self.codecs[LEFT], key_group, window, context.store)?;
+            let right = read_stored_rows(&self.codecs[RIGHT], key_group, window, context.store)?;
             self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
         }
         Ok(())
@@ -453,7 +454,7 @@ fn read_stored_rows(
     let mut chunks = Vec::new();
     store.scan(&from, &to, &mut |_, value| {
         chunks.extend_from_slice(value);
-        Ok(true)
+        Ok(CONTINUE_SCAN)
     })?;
 
     concat_batches(&codec.schema, &codec.decode_chunks(&chunks)?)

@@ -5,8 +5,8 @@
 //! Restored entries are held in sorted order until the operator has loaded them.
 
 use super::{
-    DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
-    StoreVisitor, UnchangedFiles, restore, snapshot::SnapshotFileWriter,
+    CONTINUE_SCAN, DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot,
+    StateStoreKind, StoreVisitor, UnchangedFiles, restore, snapshot::SnapshotFileWriter,
 };
 use crate::error::Result;
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
@@ -41,7 +41,7 @@ impl MemoryStore {
         for downloaded in downloads {
             restore::visit_entries(downloaded, &key_groups, &mut |key, value| {
                 restored.push((key.into(), value.into()));
-                Ok(true)
+                Ok(CONTINUE_SCAN)
             })?;
         }
 

@@ -41,6 +41,9 @@ pub enum StateStoreKind {
 /// A callback that gets the key and value of each entry in a state store scan; it returns false to stop the scan.
 pub type StoreVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 
+/// What a [`StoreVisitor`] returns to get the next entry.
+pub const CONTINUE_SCAN: bool = true;
+
 /// The store for one subtask's keyed state: a sorted map from bytes to bytes.
 pub trait KeyedStateStore: Send {
     fn kind(&self) -> StateStoreKind;

@@ -2,7 +2,7 @@
 //! changed.
 
 use super::snapshot::SnapshotFileWriter;
-use super::{DownloadedState, restore, tempdir};
+use super::{CONTINUE_SCAN, DownloadedState, restore, tempdir};
 use crate::error::{ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState};
 use std::ops::Range;
@@ -44,7 +44,7 @@ pub fn rewrite_entries(
             let full_writer = std::mem::replace(&mut writer, SnapshotFileWriter::new()?);
             write_entry_files(full_writer, directory.path(), &mut files)?;
         }
-        Ok(true)
+        Ok(CONTINUE_SCAN)
     })?;
     write_entry_files(writer, directory.path(), &mut files)?;
 

@@ -117,7 +117,7 @@ impl TimeSeriesState {
             TimeSeriesPeriods::Slices(boundaries) if self.oldest_waiting_ms != NEVER => {
                 let reading_ms = self.oldest_waiting_ms.saturating_sub(settings.delay_ms);
                 let first_open_ms = emitted_until_ms.saturating_add(1);
-                boundaries.next_boundary_after(reading_ms.max(first_open_ms)) - 1
+                last_ms_of_slice_at(boundaries, reading_ms.max(first_open_ms))
             }
             _ => self.oldest_waiting_ms,
         }
@@ -206,7 +206,7 @@ impl TimeSeriesState {
         let next_start_ms = emitted_until_ms + 1;
         // A value that is carried forward makes the next slice due, even if that has no reading.
         if self.has_valid_value_at(settings, next_start_ms) && next_start_ms < input_end_ms {
-            return boundaries.next_boundary_after(next_start_ms) - 1;
+            return last_ms_of_slice_at(boundaries, next_start_ms);
         }
         self.oldest_reading_due_ms(settings, emitted_until_ms)
     }
@@ -246,8 +246,7 @@ impl TimeSeriesState {
                 let is_time_weighted = aggregate.measure.holds();
                 carries_value |= is_time_weighted;
             } else if tally.is_value_valid_at(aggregate, self.due_ms) {
-                // Backdating the reading makes it older than any `max_age`.
-                tally.last_reading_ms = i64::MIN;
+                tally.expire_value();
                 has_expired = true;
             }
         }
@@ -283,6 +282,11 @@ impl TimeSeriesState {
             }
         }
     }
+}
+
+#[inline]
+fn last_ms_of_slice_at(boundaries: &SliceBoundaries, time_ms: i64) -> i64 {
+    boundaries.next_boundary_after(time_ms) - 1
 }
 
 /// The spare capacity, in readings, that a key's buffer keeps when it is shrunk.
@@ -348,6 +352,7 @@ impl KeyedStateEntry for TimeSeriesState {
     }
 
     fn buffered_row_count(&self) -> usize {
-        self.waiting.len() / self.tallies.len().max(1)
+        let readings_per_row = self.tallies.len().max(1);
+        self.waiting.len() / readings_per_row
     }
 }

@@ -17,7 +17,7 @@ const COUNTER_DIP_RATIO: f64 = 0.9;
 #[derive(Clone, Copy)]
 pub struct TimeSeriesTally {
     /// The time of the newest reading.
-    pub last_reading_ms: i64,
+    last_reading_ms: i64,
     /// The last accepted value; NaN if there is none yet.
     value: f64,
     /// A suspicious counter reading, which counts only if the next reading confirms it; NaN if there is none.
@@ -51,6 +51,11 @@ impl TimeSeriesTally {
     /// Whether the last reading still counts as the current value at this time.
     pub fn is_value_valid_at(&self, aggregate: &TimeSeriesCall, time_ms: i64) -> bool {
         is_time_weighted(aggregate) && self.has_value() && time_ms < self.value_expiry_ms(aggregate)
+    }
+
+    /// Stops carrying the value forward, by making its reading older than any `max_age`.
+    pub fn expire_value(&mut self) {
+        self.last_reading_ms = i64::MIN;
     }
 
     fn value_expiry_ms(&self, aggregate: &TimeSeriesCall) -> i64 {
@@ -97,14 +102,7 @@ impl TimeSeriesTally {
     /// Returns how much the counter has grown with this reading.
     #[inline]
     fn advance_counter(&mut self, aggregate: &TimeSeriesCall, value: f64) -> f64 {
-        // A second low reading confirms that the counter has really dropped.
-        let unconfirmed = std::mem::replace(&mut self.unconfirmed, f64::NAN);
-        let mut confirmed_increase = 0.0;
-        if !unconfirmed.is_nan() && value < self.value {
-            let increase = increase_across_rollover(aggregate, self.value, unconfirmed).unwrap_or(0.0).max(0.0);
-            confirmed_increase = zero_if_above_max_step(aggregate, increase);
-            self.value = unconfirmed;
-        }
+        let confirmed_increase = self.resolve_unconfirmed_reading(aggregate, value);
 
         let increase = if value >= self.value {
             value - self.value
@@ -119,6 +117,21 @@ impl TimeSeriesTally {
 
         self.value = value;
         confirmed_increase + zero_if_above_max_step(aggregate, increase)
+    }
+
+    /// Accepts the suspicious low reading if the next one is low too, and otherwise discards it as a glitch. Returns
+    /// the growth up to that reading, which is 0 unless the counter has rolled over.
+    #[inline]
+    fn resolve_unconfirmed_reading(&mut self, aggregate: &TimeSeriesCall, next_value: f64) -> f64 {
+        let unconfirmed = std::mem::replace(&mut self.unconfirmed, f64::NAN);
+        let is_drop_confirmed = !unconfirmed.is_nan() && next_value < self.value;
+        if !is_drop_confirmed {
+            return 0.0;
+        }
+
+        let increase = increase_across_rollover(aggregate, self.value, unconfirmed).unwrap_or(0.0).max(0.0);
+        self.value = unconfirmed;
+        zero_if_above_max_step(aggregate, increase)
     }
 
     pub fn partial_result(&self, part: TimeSeriesPart) -> Option<f64> {

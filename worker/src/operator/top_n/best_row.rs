@@ -28,10 +28,13 @@ use std::sync::Arc;
 /// How many rows ahead a key's row is prefetched.
 const PREFETCH_DISTANCE: usize = 16;
 
+/// A row of up to this size, including its sort key, needs no heap allocation.
+const INLINE_ROW_BYTES: usize = 70;
+
 #[derive(Default)]
 struct BestRow {
     /// The encoded sort key and data.
-    bytes: Option<InlineBytes<70>>,
+    bytes: Option<InlineBytes<INLINE_ROW_BYTES>>,
     /// The length of the sort key.
     sort_key_len: u32,
     /// The position of this key's winner in the batch's list of winners, counted from 1. Storing the winner resets it.
@@ -47,6 +50,12 @@ impl BestRow {
     #[inline]
     fn row_data(&self) -> Option<&[u8]> {
         self.bytes.as_ref().map(|bytes| &bytes[self.sort_key_len as usize..])
+    }
+
+    /// The index of this key's winner in the batch's list of winners, if it has one.
+    #[inline]
+    fn winner_index(&self) -> Option<usize> {
+        self.winner_position.map(|position| position.get() as usize - 1)
     }
 
     #[inline]
@@ -117,6 +126,8 @@ impl KeyedValues for BestRows {
 pub struct BestRowOperator {
     plan: plan::TopN,
     output: SchemaRef,
+    /// Whether the output has a rank column, which is always 1.
+    emits_rank: bool,
     state: KeyedState<BestRows>,
     sort_key_format: RowFormat,
     row_format: RowFormat,
@@ -134,6 +145,7 @@ impl BestRowOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<BestRowOperator> {
         Ok(BestRowOperator {
             output: output.to_arrow(),
+            emits_rank: plan.numbered,
             state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             sort_key_format: RowFormat::ordered(&plan.order, input).invalid(|| CANNOT_SORT.into())?,
             row_format: RowFormat::of(&input.fields).invalid(|| CANNOT_SORT.into())?,
@@ -174,9 +186,9 @@ impl BestRowOperator {
 
             let best = &mut rows[*slot as usize];
             let sort_key = sort_keys.row(row).data();
-            if let Some(position) = best.winner_position {
+            if let Some(index) = best.winner_index() {
                 // An earlier row of the batch has already beaten the stored one.
-                let winner = &mut winners[position.get() as usize - 1];
+                let winner = &mut winners[index];
                 if !new_row_ranks_after_old(self.plan.time, sort_keys.row(*winner as usize).data(), sort_key) {
                     *winner = row as u32;
                 }
@@ -218,13 +230,13 @@ impl BestRowOperator {
         unchanged_slots: &[u32],
     ) -> Vec<(RowKind, &'a [u8])> {
         // An update to an equal row is suppressed, unless it must refresh the TTL of downstream state. As in the
-        // general Top-N, this operator's own TTL counts only if the output has no rank column (`numbered`).
-        let suppresses_duplicates = (self.plan.numbered || self.plan.ttl_ms.is_none()) && !self.repeats_results;
+        // general Top-N, this operator's own TTL counts only if the output has no rank column.
+        let emits_equal_updates = self.repeats_results || (self.plan.ttl_ms.is_some() && !self.emits_rank);
 
         let mut changes = Vec::with_capacity(2 * old_rows.len());
         for (old, new) in old_rows.iter().zip(new_rows) {
             match old.row_data() {
-                Some(old) if suppresses_duplicates && old == new.data() => {}
+                Some(old) if !emits_equal_updates && old == new.data() => {}
                 Some(old) => changes.extend([(RowKind::UpdateBefore, old), (RowKind::UpdateAfter, new.data())]),
                 None => changes.push((RowKind::Insert, new.data())),
             }
@@ -242,7 +254,7 @@ impl BestRowOperator {
         for chunk in changes.chunks(BATCH_ROWS) {
             let mut columns =
                 self.row_format.decode(chunk.iter().map(|(_, row)| *row), "cannot read the rows of a Top-N")?;
-            if self.plan.numbered {
+            if self.emits_rank {
                 columns.push(Arc::new(Int64Array::from_value(1, chunk.len())));
             }
             columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|(kind, _)| *kind as i8))));

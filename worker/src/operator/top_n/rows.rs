@@ -19,6 +19,9 @@ const SCANNED_MAX: usize = 32;
 /// When the boundary moves, one in this many rows is sorted in addition to the top N, as a reserve for retractions.
 const SORTED_FRACTION: usize = 32;
 
+/// The boundary also moves once the tree has this many times the rows that it should have.
+const SORTED_EXCESS_FACTOR: usize = 4;
+
 /// The bytes of a sort key that are compared without reading the row's memory.
 const PREFIX_BYTES: usize = 15;
 
@@ -51,6 +54,13 @@ impl RankedRow {
     pub fn row_data(&self) -> &[u8] {
         &self.bytes[self.sort_key_len as usize..]
     }
+
+    /// Reads the flag in the last byte of `sort_prefix`.
+    #[inline]
+    fn is_prefix_whole_sort_key(&self) -> bool {
+        let [_, low_half] = self.sort_prefix;
+        low_half & 1 == 0
+    }
 }
 
 /// Builds a row's `sort_prefix`. Padding a short key with zeros keeps the order, because no sort key is a prefix of
@@ -68,7 +78,7 @@ fn pack_sort_key_prefix(sort_key: &[u8]) -> [u64; 2] {
 pub type RowOrder = fn(&RankedRow, &RankedRow) -> Ordering;
 
 pub const BY_SORT_KEY: RowOrder = |a, b| {
-    let is_prefix_whole_key = a.sort_prefix[1] & 1 == 0;
+    let is_prefix_whole_key = a.is_prefix_whole_sort_key();
     a.sort_prefix
         .cmp(&b.sort_prefix)
         .then_with(|| if is_prefix_whole_key { Ordering::Equal } else { a.sort_key().cmp(b.sort_key()) })
@@ -115,9 +125,8 @@ impl RowIndex {
                 first.tie_breaker = first.tie_breaker.min(row.tie_breaker);
             }
             None => {
-                _ = self
-                    .rows
-                    .insert_unique(hash, EqualRows { hash, first: row, other_tie_breakers: None }, |equal| equal.hash)
+                let entry = EqualRows { hash, first: row, other_tie_breakers: None };
+                self.rows.insert_unique(hash, entry, |equal| equal.hash);
             }
         }
     }
@@ -180,9 +189,10 @@ impl RankedRows {
     fn adjust_sorted_boundary(&mut self, limit: usize, order: RowOrder) {
         let Some(index) = &mut self.index else { return };
         let sorted_count = self.sorted_rows.count_rows() as usize;
-        let target_count = limit.saturating_add(SCANNED_MAX + self.len / SORTED_FRACTION);
+        let reserve_count = SCANNED_MAX + self.len / SORTED_FRACTION;
+        let target_count = limit.saturating_add(reserve_count);
         let has_too_few = sorted_count < limit.min(self.len);
-        let has_too_many = sorted_count / 4 > target_count;
+        let has_too_many = sorted_count / SORTED_EXCESS_FACTOR > target_count;
         if !has_too_few && !has_too_many {
             return;
         }

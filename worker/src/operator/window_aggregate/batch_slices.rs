@@ -96,25 +96,26 @@ impl BatchSlices {
 
         // Count the rows of each slice. `NO_SLICE` is out of bounds, so those rows are skipped.
         ends.resize(spans.len(), 0);
-        let ends = ends.as_mut_slice();
+        let counts = ends.as_mut_slice();
         for slice in slice_by_row.iter() {
-            if let Some(count) = ends.get_mut(*slice as usize) {
+            if let Some(count) = counts.get_mut(*slice as usize) {
                 *count += 1;
             }
         }
 
         // Replace each count by the slice's start. Placing its rows then moves that to its end.
+        let next_positions = counts;
         let mut total = 0;
-        for end in ends.iter_mut() {
-            let count = std::mem::replace(end, total);
+        for position in next_positions.iter_mut() {
+            let count = std::mem::replace(position, total);
             total += count;
         }
 
         rows.resize(total as usize, 0);
         for (slice, row) in slice_by_row.iter().zip(0..) {
-            if let Some(end) = ends.get_mut(*slice as usize) {
-                rows[*end as usize] = row;
-                *end += 1;
+            if let Some(position) = next_positions.get_mut(*slice as usize) {
+                rows[*position as usize] = row;
+                *position += 1;
             }
         }
     }

@@ -89,8 +89,9 @@ impl WindowAggregateOperator {
     /// Emits a window from its slices without dropping them.
     pub(super) fn merge_and_emit_window(&mut self, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
         let TimeSpan { start, end } = window;
-        let pivoted =
-            PivotedWindow { start, pivot: self.slicer.map_or(start, |slicer| slicer.choose_merge_pivot(start)), end };
+        // Overlapping windows with the same pivot time reuse each other's merged slices.
+        let pivot = self.slicer.map_or(start, |slicer| slicer.choose_merge_pivot(start));
+        let pivoted = PivotedWindow { start, pivot, end };
         if self.slicer.is_some() && self.should_emit_from_disk(window) {
             return self.emit_from_disk(pivoted, context);
         }
@@ -109,7 +110,8 @@ impl WindowAggregateOperator {
     ) -> Result<()> {
         let slice = self.slices.get_mut(&span).expect("the slice of the window");
         if slice.is_spilled {
-            self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(span, context.store)?);
+            let max_sequence = slice.load_spilled_state(span, context.store)?;
+            self.next_sequence = self.next_sequence.max(max_sequence + 1);
         }
         self.emit_slice(&self.slices[&span], window, context)
     }
@@ -121,7 +123,8 @@ impl WindowAggregateOperator {
         let merged_until = self.merge_table.prepare_slide_to(pivoted);
         let entering = self.slices.range_mut(slices_between(merged_until, window.end));
         for (span, slice) in entering.filter(|(_, slice)| slice.is_spilled) {
-            self.next_sequence = self.next_sequence.max(1 + slice.load_spilled_state(*span, context.store)?);
+            let max_sequence = slice.load_spilled_state(*span, context.store)?;
+            self.next_sequence = self.next_sequence.max(max_sequence + 1);
         }
 
         let groups = self.merge_table.slide_to_window(&mut self.slices, pivoted)?;
@@ -157,7 +160,8 @@ impl WindowAggregateOperator {
                     slice.delete_from_store(span, self.max_parallelism, context.store)?;
                     slice.clear();
                 }
-                self.next_sequence = self.next_sequence.max(1 + slice.load_key_group(key_group, span, context.store)?);
+                let max_sequence = slice.load_key_group(key_group, span, context.store)?;
+                self.next_sequence = self.next_sequence.max(max_sequence + 1);
             }
         }
 
@@ -171,6 +175,10 @@ impl WindowAggregateOperator {
             self.spare_slices.push(slice);
         }
         Ok(())
+    }
+
+    fn discard_slice(&mut self, span: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.drain_slice(span, context, &|_, _, _| Ok(()))
     }
 
     /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
@@ -188,7 +196,7 @@ impl WindowAggregateOperator {
             if is_needed {
                 break;
             }
-            self.drain_slice(span, context, &|_, _, _| Ok(()))?;
+            self.discard_slice(span, context)?;
         }
         Ok(())
     }
@@ -260,8 +268,8 @@ impl WindowAggregateOperator {
             let mut columns = slice.keys.build_key_columns(groups)?;
             columns.extend(slice.accumulators.build_partial_results(groups)?);
 
-            // Insert `slice_end` before the last column, the row count.
-            columns.insert(columns.len() - 1, Arc::new(Int64Array::from(vec![slice_end; groups.len()])));
+            let row_count_column = columns.len() - 1;
+            columns.insert(row_count_column, Arc::new(Int64Array::from(vec![slice_end; groups.len()])));
             context.emit(&self.schema, columns, "partial results")?;
         }
         Ok(())

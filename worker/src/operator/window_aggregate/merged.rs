@@ -5,6 +5,9 @@
 //! A time in the window, the pivot, divides its slices: those before it can be removed again, while those after it are
 //! added to a running total. The table is rebuilt when the pivot moves, which is once per window size, and when a
 //! merged slice gets another row. It is not checkpointed.
+//!
+//! For example, with slices of one minute, the windows `3..13` and `4..14` both have the pivot 10. Sliding from one to
+//! the other removes the slice `3..4`, and adds `13..14` to the total since 10.
 
 use super::slice_state::{SliceState, TimeSpan};
 use crate::error::Result;
@@ -29,8 +32,12 @@ pub struct PivotedWindow {
 
 /// The range of the slices that end after `start` and by `end`.
 pub fn slices_between(start: i64, end: i64) -> (Bound<TimeSpan>, Bound<TimeSpan>) {
-    // Among the spans with the same end, one that starts at `i64::MAX` sorts last.
-    (Excluded(TimeSpan { end: start, start: i64::MAX }), Included(TimeSpan { end: end.max(start), start: i64::MAX }))
+    (Excluded(greatest_span_ending_at(start)), Included(greatest_span_ending_at(end.max(start))))
+}
+
+/// A search bound: spans sort by their end, and then by their start.
+fn greatest_span_ending_at(end: i64) -> TimeSpan {
+    TimeSpan { end, start: i64::MAX }
 }
 
 /// The keys and accumulators into which the slices of a window are merged when it fires.
@@ -192,6 +199,6 @@ impl SliceMergeTable {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.accumulators.memory_bytes() + self.slice_counts.capacity() * 4
+        self.keys.memory_bytes() + self.accumulators.memory_bytes() + self.slice_counts.capacity() * size_of::<u32>()
     }
 }

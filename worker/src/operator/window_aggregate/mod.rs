@@ -81,10 +81,14 @@ pub struct WindowAggregateOperator {
     slices: BTreeMap<TimeSpan, SliceState>,
     /// Emptied slices, whose allocations are reused.
     spare_slices: Vec<SliceState>,
+    /// Combines the slices of the window that fires.
     merge_table: SliceMergeTable,
+    #[deprecated(note = "RENAME fractions percentile_fractions")]
     fractions: PercentileFractions,
     /// The local time up to which windows have fired: those with `end - 1 <= progress`.
+    #[deprecated(note = "RENAME progress fired_until")]
     progress: i64,
+    /// Which windows each checkpointed subtask had already emitted. Only used right after a restore.
     restored: RestoredProgress,
     /// Whether the checkpoint was taken while the system clock was ahead. If so, the operator starts by emitting the
     /// restored windows and resetting its event time.
@@ -92,14 +96,16 @@ pub struct WindowAggregateOperator {
     watermark: i64,
     /// Extrapolates event time from processing time while the input is idle.
     idle_clock: IdleEventTime,
-    /// Whether the input has just become idle.
-    has_become_idle: bool,
+    /// Set when the input becomes idle. The task then calls `before_barrier`, which flushes and clears this.
+    is_idle_flush_pending: bool,
     /// Whether the input is idle. Rows can still arrive then, from operators that release them by the clock.
     is_idle: bool,
     /// The end of the last window that the watermark has fired.
     last_fired_end: Option<i64>,
+    /// The windows that `idle_clock` has fired ahead of the watermark.
     early_fired: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
+    #[deprecated(note = "RENAME now processing_time")]
     now: i64,
     /// The number of rows received so far, which is the next arrival sequence number.
     next_sequence: u64,
@@ -168,7 +174,7 @@ impl WindowAggregateOperator {
             must_rewind: false,
             watermark: NO_TIME_YET,
             idle_clock: IdleEventTime::default(),
-            has_become_idle: false,
+            is_idle_flush_pending: false,
             is_idle: false,
             last_fired_end: None,
             early_fired: EarlyFiredWindows::default(),
@@ -279,7 +285,7 @@ impl StreamOperator for WindowAggregateOperator {
         let fires_while_idle = !self.uses_processing_time() && !self.plan.phase.is_partial();
         self.idle_clock.begin_idle_period(if fires_while_idle { since_ms } else { None });
         self.early_fired.next_due_ms = early_firing::DUE_AT_ONCE;
-        self.has_become_idle = true;
+        self.is_idle_flush_pending = true;
         self.is_idle = true;
     }
 
@@ -323,7 +329,7 @@ impl StreamOperator for WindowAggregateOperator {
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         // Emit the partial results when the input becomes idle, because downstream windows no longer wait for this
         // operator.
-        let has_become_idle = std::mem::take(&mut self.has_become_idle);
+        let has_become_idle = std::mem::take(&mut self.is_idle_flush_pending);
         let runs_at_site = self.plan.phase.keeps_slices();
         if self.plan.phase == AggregationPhase::Local || (runs_at_site && has_become_idle) {
             self.flush_partial_results(END_OF_TIME, context)?;
@@ -352,7 +358,7 @@ impl StreamOperator for WindowAggregateOperator {
         self.restore_checkpoint(store, blobs)
     }
 
-    /// The watermark is stored apart from `progress`, which idle input advances by a different amount in each of
+    /// The watermark is stored apart from `fired_until`, which idle input advances by a different amount in each of
     /// several chained window operators. After a restart they must extrapolate from the same time again, or a window
     /// would fire before its input.
     fn snapshot_watermark(&self) -> Option<i64> {
@@ -366,12 +372,14 @@ impl StreamOperator for WindowAggregateOperator {
     /// Detects restored progress that lies in the future. One window size is tolerated: the present may then be in an
     /// open window, which must not fire early.
     fn rewind_to_clock(&mut self, now_ms: i64) {
+        if matches!(self.progress, NO_TIME_YET | END_OF_TIME) {
+            self.must_rewind = false;
+            return;
+        }
+
         let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
-        self.must_rewind = !matches!(self.progress, NO_TIME_YET | END_OF_TIME)
-            && ef_proto::clock::is_ahead(
-                self.time_zone.local_to_instant(self.progress).saturating_sub(size_ms),
-                now_ms,
-            );
+        let fired_until_ms = self.time_zone.local_to_instant(self.progress);
+        self.must_rewind = ef_proto::clock::is_ahead(fired_until_ms.saturating_sub(size_ms), now_ms);
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {

@@ -6,7 +6,7 @@ use super::blob::{self, WindowAggregateBlob};
 use super::slice_state::{self, LOAD_CHUNK_ENTRIES, TimeSpan};
 use super::{NO_TIME_YET, WindowAggregateOperator};
 use crate::error::Result;
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
 
 /// An upper bound for a scan of the whole store.
 const AFTER_ALL_KEYS: [u8; 32] = [0xff; 32];
@@ -79,7 +79,7 @@ impl WindowAggregateOperator {
                 chunk.span = Some(span);
             }
             chunk.entries.push((key.to_vec(), value.to_vec()));
-            Ok(true)
+            Ok(CONTINUE_SCAN)
         })?;
 
         self.move_chunk_into_slice(&mut chunk)?;

@@ -66,7 +66,7 @@ impl WindowAggregateOperator {
     fn describe_late_row(&self, span: TimeSpan) -> LateRow {
         LateRow {
             window_end_ms: self.last_window_end(span).unwrap_or(span.end),
-            // With a time zone, `progress` is a local time and cannot be compared with the watermark.
+            // With a time zone, `fired_until` is a local time and cannot be compared with the watermark.
             event_time_ms: if self.time_zone.is_local() { self.progress } else { self.progress.max(self.watermark) },
         }
     }
@@ -161,7 +161,8 @@ impl WindowAggregateOperator {
         })
     }
 
-    /// Adds the rows that are not late to their slices.
+    /// Adds the rows that are not late to their slices. [`Self::assign_slices_and_find_late_rows`] must have grouped
+    /// the same batch into `scratch.slices`.
     pub(super) fn accumulate_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         hash_rows(&keys, &mut self.scratch.hashes)?;
@@ -246,7 +247,10 @@ impl WindowAggregateOperator {
                 states.remove(states.len() - SLICE_END_FROM_END);
                 slice.accumulators.merge_partial_results(groups, &states)?;
             }
-            _ => slice.accumulators.update(groups, columns, None, first_sequence, rows)?,
+            _ => {
+                let changelog_signs = None;
+                slice.accumulators.update(groups, columns, changelog_signs, first_sequence, rows)?
+            }
         }
 
         if self.uses_disk_store {

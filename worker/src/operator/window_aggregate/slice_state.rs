@@ -12,7 +12,7 @@ use crate::keys::{KeyTable, RowSelection};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::group_set::KeyGroupSet;
 use crate::operator::store_keys::SortedStoreKeys;
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
@@ -52,6 +52,8 @@ const RANGE_DELETE_KEYS_MIN: usize = 1024;
 pub const KEY_PREFIX_BYTES: usize = KEY_GROUP_BYTES + 2 * TIME_BYTES;
 const KEY_GROUP_BYTES: usize = 2;
 const TIME_BYTES: usize = 8;
+/// Flipped in stored times, so that negative ones sort first.
+const SIGN_BIT: u64 = 1 << 63;
 
 /// The grouping keys and their accumulators in one window slice, the unit of time of which windows are composed.
 pub struct SliceState {
@@ -71,7 +73,7 @@ pub struct SliceState {
 pub fn write_store_key_prefix(key_group: u16, span: TimeSpan, out: &mut Vec<u8>) {
     out.extend_from_slice(&key_group.to_be_bytes());
     for time in [span.end, span.start] {
-        out.extend_from_slice(&((time as u64) ^ (1 << 63)).to_be_bytes());
+        out.extend_from_slice(&((time as u64) ^ SIGN_BIT).to_be_bytes());
     }
 }
 
@@ -83,9 +85,13 @@ pub fn parse_store_key(key: &[u8]) -> Result<(TimeSpan, &[u8])> {
     }
 }
 
+fn decode_key_group(store_key: &[u8]) -> u16 {
+    u16::from_be_bytes([store_key[0], store_key[1]])
+}
+
 fn decode_time_at(key: &[u8], offset: usize) -> Option<i64> {
     let bytes = key.get(offset..)?.first_chunk()?;
-    Some((u64::from_be_bytes(*bytes) ^ (1 << 63)) as i64)
+    Some((u64::from_be_bytes(*bytes) ^ SIGN_BIT) as i64)
 }
 
 impl SliceState {
@@ -251,7 +257,7 @@ impl SliceState {
                     max_sequence = max_sequence.max(self.merge_stored_entries(&entries)?);
                     entries.clear();
                 }
-                Ok(true)
+                Ok(CONTINUE_SCAN)
             })?;
         }
 
@@ -295,12 +301,7 @@ impl SliceState {
             if group_keys.len() < RANGE_DELETE_KEYS_MIN {
                 group_keys.iter().try_for_each(|key| store.delete(key))?;
             } else {
-                write_store_key_range(
-                    u16::from_be_bytes([group_keys[0][0], group_keys[0][1]]),
-                    span,
-                    &mut from,
-                    &mut to,
-                );
+                write_store_key_range(decode_key_group(group_keys[0]), span, &mut from, &mut to);
                 store.delete_range(&from, &to)?;
             }
         }
@@ -321,6 +322,7 @@ impl SliceState {
 
         let mut max_sequence = 0;
         for (group, (_, state)) in groups.iter().zip(entries) {
+            // If the slice is not spilled, this is a restore: new keys are flagged `COMPLETE` but have no state yet.
             let is_already_loaded = self.is_spilled && self.flags[*group as usize] & COMPLETE != 0;
             if !is_already_loaded {
                 max_sequence = max_sequence.max(self.accumulators.merge_encoded_state(*group, &mut state.as_slice())?);
@@ -333,7 +335,7 @@ impl SliceState {
     pub fn memory_bytes(&self) -> usize {
         self.keys.memory_bytes()
             + self.accumulators.memory_bytes()
-            + self.merge_table_groups.capacity() * 4
+            + self.merge_table_groups.capacity() * size_of::<u32>()
             + self.flags.capacity()
     }
 }

@@ -12,7 +12,7 @@ const OVERLAP_MAX: i64 = 6;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowSlicer {
     /// The length in milliseconds of a slice, the unit of time of which windows are composed.
-    slice: i64,
+    slice_ms: i64,
     /// The distance between consecutive window ends.
     step: i64,
     /// The window length; for CUMULATE, the maximum length.
@@ -28,7 +28,7 @@ impl WindowSlicer {
     /// upstream operator has assigned.
     pub fn from_window(window: &WindowKind) -> Option<WindowSlicer> {
         let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
-        Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
+        Some(WindowSlicer { slice_ms: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
     }
 
     /// Rounds `time` down to `offset` plus a multiple of `unit`.
@@ -39,7 +39,7 @@ impl WindowSlicer {
 
     /// The length of every slice. None for calendar windows.
     pub fn slice_length(&self) -> Option<i64> {
-        self.calendar.is_none().then_some(self.slice)
+        self.calendar.is_none().then_some(self.slice_ms)
     }
 
     /// The end of the window slice that contains `time`.
@@ -47,7 +47,7 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return calendar.slice_end(time);
         }
-        self.floor_to_grid(time, self.slice).saturating_add(self.slice)
+        self.floor_to_grid(time, self.slice_ms).saturating_add(self.slice_ms)
     }
 
     /// The start of the window slice that ends at `end`.
@@ -55,7 +55,7 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return calendar.slice_start(end);
         }
-        end.saturating_sub(self.slice)
+        end.saturating_sub(self.slice_ms)
     }
 
     /// End of the last window that contains the slice; None when it lies between two windows (slide > size).
@@ -63,9 +63,10 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return Some(calendar.last_window_end(slice_end));
         }
-        // `unit` is the distance between window starts. The last window is the last to start at or before the slice.
-        let unit = if self.cumulate { self.size } else { self.step };
-        let end = self.floor_to_grid(slice_end.saturating_sub(self.slice), unit).saturating_add(self.size);
+        // The last window is the last to start at or before the slice.
+        let distance_between_starts = if self.cumulate { self.size } else { self.step };
+        let slice_start = slice_end.saturating_sub(self.slice_ms);
+        let end = self.floor_to_grid(slice_start, distance_between_starts).saturating_add(self.size);
         (end >= slice_end).then_some(end)
     }
 
@@ -76,10 +77,11 @@ impl WindowSlicer {
         if let Some(calendar) = &self.calendar {
             return calendar.slice_end(min_end - 1);
         }
-        // Window ends are congruent to `offset + size` modulo `step`; for CUMULATE, `size` is a multiple of `step`.
-        let phase = self.offset.saturating_add(self.size);
-        let since_phase = min_end.saturating_sub(phase);
-        min_end.saturating_add((self.step - since_phase.rem_euclid(self.step)) % self.step)
+        // Round up to a window end. One window ends at `offset + size`, and all others a multiple of `step` from it.
+        let reference_end = self.offset.saturating_add(self.size);
+        let since_previous_end = min_end.saturating_sub(reference_end).rem_euclid(self.step);
+        let until_next_end = (self.step - since_previous_end) % self.step;
+        min_end.saturating_add(until_next_end)
     }
 
     /// Start of the window that ends at `end`.

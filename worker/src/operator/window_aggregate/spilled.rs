@@ -27,7 +27,7 @@ impl WindowAggregateOperator {
         let may_have_disk_store = CLUSTER || cfg!(feature = "rocksdb");
         may_have_disk_store
             && !self.fits_in_memory
-            && self.slices.range(span_range).nth(SLICES_MAX).is_none()
+            && self.slices.range(span_range).take(SLICES_MAX + 1).count() <= SLICES_MAX
             && self.slices.range(span_range).any(|(_, slice)| slice.is_spilled)
     }
 
@@ -85,8 +85,9 @@ impl WindowAggregateOperator {
                 Entry::Occupied(part) => part.into_mut(),
                 Entry::Vacant(part) => part.insert(SliceState::new(&self.key_types, &self.plan.aggregates)?),
             };
-            // Loading yields the highest arrival sequence number in the state. New rows must follow it.
-            self.next_sequence = self.next_sequence.max(1 + part.load_key_group(key_group, *span, context.store)?);
+            let max_sequence = part.load_key_group(key_group, *span, context.store)?;
+            // Rows are numbered in arrival order, and new ones must follow all stored ones.
+            self.next_sequence = self.next_sequence.max(max_sequence + 1);
         }
         Ok(())
     }

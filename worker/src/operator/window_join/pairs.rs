@@ -3,6 +3,7 @@
 //! It builds a hash table over the right side and probes it with the left. Rows with a NULL key match nothing; a pair
 //! matches only if the residual filter is TRUE for it.
 
+use super::{LEFT, RIGHT};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::normalize_floats;
@@ -43,9 +44,6 @@ struct CandidatePairs {
     left_rows: Vec<u32>,
     right_rows: Vec<u32>,
 }
-
-const LEFT: usize = 0;
-const RIGHT: usize = 1;
 
 /// Marks the end of a linked list of right rows with equal join keys.
 const END_OF_CHAIN: u32 = u32::MAX;

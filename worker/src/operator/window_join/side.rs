@@ -13,7 +13,7 @@ use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat_batches;
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use ef_proto::keys::key_group;
 
 /// Identifies a window by its end and start, in that order so that windows sort in the order in which they fire.
@@ -67,6 +67,13 @@ impl WindowJoinSide {
         Ok(())
     }
 
+    /// Frees the rows in memory, all of which must have been written to the store.
+    pub fn evict_written_rows(&mut self) {
+        self.has_evicted_rows |= !self.written_batches.is_empty();
+        self.written_batches = Vec::new();
+        self.bytes = 0;
+    }
+
     /// The number of rows in memory.
     pub fn row_count(&self) -> usize {
         self.written_batches.iter().chain(&self.unwritten_batches).map(RecordBatch::num_rows).sum()
@@ -116,12 +123,13 @@ impl WindowJoinCodec {
     }
 
     pub fn encode_store_key(&self, key_group: u16, window: WindowId, sequence: u64) -> WindowJoinStoreKey {
-        let mut key = [0; KEY_BYTES];
-        key[..2].copy_from_slice(&key_group.to_be_bytes());
-        key[2] = self.side;
-        key[3..11].copy_from_slice(&encode_sortable_time(window.end_ms).to_be_bytes());
-        key[11..19].copy_from_slice(&encode_sortable_time(window.start_ms).to_be_bytes());
-        key[19..].copy_from_slice(&sequence.to_be_bytes());
+        let mut key = [0u8; KEY_BYTES];
+        let mut writer = key.as_mut_slice();
+        writer.put_u16(key_group);
+        writer.put_u8(self.side);
+        writer.put_u64(encode_sortable_time(window.end_ms));
+        writer.put_u64(encode_sortable_time(window.start_ms));
+        writer.put_u64(sequence);
         key
     }
 

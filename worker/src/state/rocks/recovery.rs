@@ -8,7 +8,7 @@
 use super::options::{RocksSharedMemory, SST_BYTES, build_database_options};
 use super::{RocksStore, index_ssts_by_name};
 use crate::error::{ErrorContext, Result};
-use crate::state::{DownloadedState, KeyedStateStore, restore};
+use crate::state::{CONTINUE_SCAN, DownloadedState, KeyedStateStore, restore};
 use ef_proto::checkpoint::KeyedStateLayout;
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::ops::Range;
@@ -102,7 +102,7 @@ impl RocksStore {
                     writer = Some(next);
                 }
                 writer.as_mut().expect("just opened").put(key, value).unavailable(error_context)?;
-                Ok(true)
+                Ok(CONTINUE_SCAN)
             })?;
 
             if let Some(mut last_writer) = writer {
