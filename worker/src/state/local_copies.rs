@@ -26,8 +26,14 @@ pub const UNUSED_MS: u64 = 10 * 60_000;
 /// The local copies of state files of all jobs on a worker, with one directory per job.
 pub struct LocalStateCopies {
     directory: PathBuf,
-    /// By directory name: each job's copies, and when it last had tasks here.
-    jobs: HashMap<String, (JobStateCopies, u64)>,
+    /// By directory name.
+    jobs: HashMap<String, JobEntry>,
+}
+
+struct JobEntry {
+    copies: JobStateCopies,
+    /// When the job last had tasks here.
+    used_ms: u64,
 }
 
 /// The local copies of one job's state files.
@@ -39,11 +45,21 @@ pub struct JobStateCopies {
 
 #[derive(Debug, Default)]
 struct CopyIndex {
-    /// By file name: the first and the last checkpoint that included the file.
-    epochs: HashMap<String, (Epoch, Epoch)>,
+    /// By file name.
+    epochs: HashMap<String, FileEpochs>,
     /// The files that the job's next deployment here will need.
     prefetched: HashSet<String>,
 }
+
+/// The first and the last checkpoint that included a file.
+#[derive(Clone, Copy, Debug)]
+struct FileEpochs {
+    first: Epoch,
+    last: Epoch,
+}
+
+/// Older than all checkpoints, so the next one that completes deletes the file unless it uses it.
+const UNKNOWN_EPOCHS: FileEpochs = FileEpochs { first: Epoch(0), last: Epoch(0) };
 
 impl LocalStateCopies {
     /// Adopts the copies that an earlier process has left in `directory`.
@@ -51,32 +67,32 @@ impl LocalStateCopies {
         let mut copies = LocalStateCopies { directory, jobs: HashMap::new() };
         for name in list_file_names(&copies.directory) {
             let job = copies.get_or_create_job_copies(&name, now_ms);
-            // Their checkpoints are unknown. With epoch 0, the next completed checkpoint deletes those it does not use.
-            lock(&job.index).epochs.extend(list_file_names(&job.directory).map(|file| (file, (Epoch(0), Epoch(0)))));
+            lock(&job.index).epochs.extend(list_file_names(&job.directory).map(|file| (file, UNKNOWN_EPOCHS)));
         }
         copies
     }
 
     /// Returns a job's copies and marks them as used. `name` must be safe as a path component.
     pub fn get_or_create_job_copies(&mut self, name: &str, now_ms: u64) -> JobStateCopies {
-        let (job, used_ms) = self.jobs.entry(name.into()).or_insert_with(|| {
-            (JobStateCopies { directory: self.directory.join(name), index: Arc::default() }, now_ms)
+        let job = self.jobs.entry(name.into()).or_insert_with(|| JobEntry {
+            copies: JobStateCopies { directory: self.directory.join(name), index: Arc::default() },
+            used_ms: now_ms,
         });
-        *used_ms = now_ms;
-        job.clone()
+        job.used_ms = now_ms;
+        job.copies.clone()
     }
 
     /// Forgets the jobs that no deployment or prefetch has used for long. Returns their directories, for the caller to
     /// delete.
     pub fn expire_unused_jobs(&mut self, now_ms: u64) -> Vec<PathBuf> {
-        let unused = self.jobs.extract_if(|_, (job, used_ms)| {
+        let unused = self.jobs.extract_if(|_, job| {
             // A deployment or a prefetch holds a clone for as long as it runs.
-            if Arc::strong_count(&job.index) > 1 {
-                *used_ms = now_ms;
+            if Arc::strong_count(&job.copies.index) > 1 {
+                job.used_ms = now_ms;
             }
-            now_ms.saturating_sub(*used_ms) >= UNUSED_MS
+            now_ms.saturating_sub(job.used_ms) >= UNUSED_MS
         });
-        unused.map(|(_, (job, _))| job.directory).collect()
+        unused.map(|(_, job)| job.copies.directory).collect()
     }
 }
 
@@ -94,15 +110,15 @@ impl JobStateCopies {
     pub fn keep_copy(&self, from: &Path, file: &StateFile, epoch: Epoch) {
         let copy_name = copy_file_name(file);
         let mut index = lock(&self.index);
-        if let Some((_, last_epoch)) = index.epochs.get_mut(&copy_name) {
-            *last_epoch = epoch.max(*last_epoch);
+        if let Some(epochs) = index.epochs.get_mut(&copy_name) {
+            epochs.last = epoch.max(epochs.last);
             return;
         }
 
         let linked =
             std::fs::create_dir_all(&self.directory).and_then(|()| std::fs::hard_link(from, self.path_of_copy(file)));
         if linked.is_ok() {
-            index.epochs.insert(copy_name, (epoch, epoch));
+            index.epochs.insert(copy_name, FileEpochs { first: epoch, last: epoch });
         }
     }
 
@@ -120,15 +136,15 @@ impl JobStateCopies {
 
     /// Deletes the files that only checkpoints before the completed one include.
     pub fn delete_copies_older_than(&self, epoch: Epoch) {
-        self.delete_obsolete_copies(|(_, last_epoch)| last_epoch < epoch);
+        self.delete_obsolete_copies(|epochs| epochs.last < epoch);
     }
 
     /// Deletes the files that were uploaded for an aborted checkpoint, which no later one reuses.
     pub fn delete_copies_of_aborted_checkpoint(&self, epoch: Epoch) {
-        self.delete_obsolete_copies(|(first_epoch, _)| first_epoch == epoch);
+        self.delete_obsolete_copies(|epochs| epochs.first == epoch);
     }
 
-    fn delete_obsolete_copies(&self, is_obsolete: impl Fn((Epoch, Epoch)) -> bool) {
+    fn delete_obsolete_copies(&self, is_obsolete: impl Fn(FileEpochs) -> bool) {
         let CopyIndex { epochs, prefetched } = &mut *lock(&self.index);
         for (name, _) in epochs.extract_if(|name, epochs| is_obsolete(*epochs) && !prefetched.contains(name)) {
             // A file that stays is deleted with the job's directory.

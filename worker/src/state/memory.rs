@@ -48,10 +48,10 @@ impl MemoryStore {
         // The sort is stable, so the last of equal keys has the newest value. `dedup_by` keeps the first, hence the
         // swap.
         restored.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
-        restored.dedup_by(|later, earlier| {
-            let is_same_key = later.0 == earlier.0;
+        restored.dedup_by(|(later_key, later_value), (earlier_key, earlier_value)| {
+            let is_same_key = later_key == earlier_key;
             if is_same_key {
-                std::mem::swap(later, earlier);
+                std::mem::swap(later_value, earlier_value);
             }
             is_same_key
         });
@@ -83,7 +83,8 @@ impl KeyedStateStore for MemoryStore {
     fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
         for (i, key) in keys.iter().enumerate() {
             let found = self.restored.binary_search_by(|(restored_key, _)| restored_key.as_ref().cmp(key));
-            visit(i, found.ok().map(|position| self.restored[position].1.as_ref()))?;
+            let entry = found.ok().map(|position| &self.restored[position]);
+            visit(i, entry.map(|(_, value)| value.as_ref()))?;
         }
         Ok(())
     }

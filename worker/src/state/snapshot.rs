@@ -7,13 +7,15 @@
 
 use super::StoreVisitor;
 use crate::error::{Error, ErrorContext, Result};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 5] = b"EFST\x01";
 /// The size of a compression block: small enough for a reader's memory, and large enough for zstd.
 const BLOCK_BYTES: usize = 256 << 10;
-const HEADER_BYTES: usize = 16;
+/// A block's header has three counts, which the checksum covers, and then the checksum.
+const HEADER_COUNTS_BYTES: usize = 3 * size_of::<u32>();
+const HEADER_BYTES: usize = HEADER_COUNTS_BYTES + size_of::<u32>();
 /// The size limit of a snapshot file, so that it can be uploaded in a single part.
 const FILE_BYTES_MAX: usize = 48 << 20;
 /// The maximum entry size. It bounds the size of a valid block, which protects the reader from a corrupt length.
@@ -114,8 +116,8 @@ impl SnapshotFileWriter {
     }
 }
 
-fn encode_block_header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; 12] {
-    let mut header = [0; 12];
+fn encode_block_header(raw_bytes: u32, stored_bytes: u32, entries: u32) -> [u8; HEADER_COUNTS_BYTES] {
+    let mut header = [0; HEADER_COUNTS_BYTES];
     header[..4].copy_from_slice(&raw_bytes.to_le_bytes());
     header[4..8].copy_from_slice(&stored_bytes.to_le_bytes());
     header[8..].copy_from_slice(&entries.to_le_bytes());
@@ -177,8 +179,11 @@ fn read_block(
 
     let mut header = [0; HEADER_BYTES];
     read_exact(file, name, &mut header)?;
-    let [raw_bytes, stored_bytes, entry_count, checksum] = [0, 4, 8, 12]
-        .map(|start| u32::from_le_bytes([header[start], header[start + 1], header[start + 2], header[start + 3]]));
+    let mut fields: &[u8] = &header;
+    let raw_bytes = fields.get_u32_le();
+    let stored_bytes = fields.get_u32_le();
+    let entry_count = fields.get_u32_le();
+    let checksum = fields.get_u32_le();
     if raw_bytes as usize > BLOCK_BYTES_MAX || stored_bytes as usize > BLOCK_BYTES_MAX {
         let reason = format!("a block's header declares {raw_bytes} bytes, more than a valid block can have");
         return Err(damaged_file_error(name, &reason));
@@ -186,7 +191,7 @@ fn read_block(
 
     compressed.resize(stored_bytes as usize, 0);
     read_exact(file, name, compressed)?;
-    if compute_block_crc32(&header[..12], compressed) != checksum {
+    if compute_block_crc32(&header[..HEADER_COUNTS_BYTES], compressed) != checksum {
         let reason = format!("the crc32 of the block after entry {entries_read} does not match");
         return Err(damaged_file_error(name, &reason));
     }

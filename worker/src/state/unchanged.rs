@@ -14,11 +14,17 @@ use ef_proto::keys::hash_bytes;
 pub struct UnchangedFiles {
     /// The snapshot's number. Notifications about other snapshots are ignored.
     sequence: u64,
-    /// The length of each file, and its hash if the length was the same before. State that grows is never hashed.
-    digests: Vec<(usize, Option<u64>)>,
+    digests: Vec<FileDigest>,
     objects: Vec<StateFile>,
     /// Whether the snapshot's checkpoint has completed.
     is_confirmed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+struct FileDigest {
+    length: usize,
+    /// None unless the file had the same length in the snapshot before. State that grows is never hashed.
+    hash: Option<u64>,
 }
 
 impl UnchangedFiles {
@@ -29,9 +35,9 @@ impl UnchangedFiles {
             // Only snapshots that are held in memory can be compared.
             let StagedContent::Bytes(bytes) = &file.content else { return };
             let previous_digest = previous.digests.get(index);
-            let has_same_length = previous_digest.is_some_and(|(length, _)| *length == bytes.len());
+            let has_same_length = previous_digest.is_some_and(|digest| digest.length == bytes.len());
             let hash = if has_same_length { Some(hash_bytes(bytes)) } else { None };
-            let digest = (bytes.len(), hash);
+            let digest = FileDigest { length: bytes.len(), hash };
             self.digests.push(digest);
 
             if let Some(object) = previous.objects.get(index)

@@ -1,7 +1,7 @@
 //! A task whose inputs have ended. It keeps taking part in checkpoints until it is cancelled, so that its sinks commit
 //! their last rows.
 
-use super::control::{TaskCheckpointProgress, report_commit_progress, report_ended_subtasks};
+use super::control::{CheckpointRequest, TaskCheckpointProgress, report_commit_progress, report_ended_subtasks};
 use super::driver::TaskInput;
 use super::node::TaskNode;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult};
@@ -40,7 +40,7 @@ pub(super) fn step_finished_task(
     match input {
         GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
         GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-            checkpoints.newest_trigger = (epoch, generation)
+            checkpoints.newest_trigger = CheckpointRequest { epoch, generation }
         }
         GateInput::Control(TaskControlMessage::Abort(epoch)) => {
             checkpoints.record_abort(epoch);
@@ -55,7 +55,7 @@ pub(super) fn step_finished_task(
     }
 
     // Check after every input, because the trigger may have arrived before the task's inputs ended.
-    let (epoch, generation) = checkpoints.newest_trigger;
+    let CheckpointRequest { epoch, generation } = checkpoints.newest_trigger;
     if epoch > checkpoints.snapshotted {
         checkpoints.snapshotted = epoch;
         handle_event(FinishedTaskEvent::Snapshot(CheckpointBarrier {

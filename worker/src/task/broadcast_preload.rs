@@ -25,12 +25,14 @@ pub enum TableEnd {
     /// The table is unbounded, and counts as loaded when no rows have arrived for a while.
     #[default]
     Silence,
-    /// The table is unbounded, and is read from its beginning. Without rows, only the barrier after its [`TableLoad`]
-    /// shows that it is empty and not unreachable.
+    /// Like `Silence`, for a table that is read from its beginning. If no row arrives at all, its source may just be
+    /// unreachable, so the join waits for the source's first barrier; see [`TableLoad`].
     Barrier,
     /// The table is bounded.
+    #[deprecated(note = "RENAME End Bounded")]
     End,
     /// The table is bounded, but its sources also feed operators that may be waiting for this task.
+    #[deprecated(note = "RENAME SharedEnd BoundedWithSharedSource")]
     SharedEnd,
 }
 
@@ -68,7 +70,7 @@ impl TableLoad {
         self.remaining_ms -= elapsed_ms;
         self.silent_ms = self.silent_ms.map(|silent_ms| silent_ms + elapsed_ms);
 
-        self.remaining_ms <= 0 || self.silent_ms >= Some(SILENT_MS)
+        self.remaining_ms <= 0 || self.silent_ms.is_some_and(|silent_ms| silent_ms >= SILENT_MS)
     }
 }
 
@@ -120,7 +122,11 @@ impl BroadcastPreload {
 
     /// Whether the task must not read from this channel yet.
     pub fn is_channel_blocked(&self, channel: usize) -> bool {
-        self.must_wait_for_table(channel) && self.free_buffer_bytes == 0
+        self.must_wait_for_table(channel) && !self.has_buffer_space()
+    }
+
+    fn has_buffer_space(&self) -> bool {
+        self.free_buffer_bytes > 0
     }
 
     pub fn buffer_frame(&mut self, channel: usize, frame: StreamElement) {
@@ -182,7 +188,7 @@ impl BroadcastPreload {
             self.loading_channels.fill(false);
         }
 
-        let is_buffer_full = self.table_end == TableEnd::SharedEnd && self.free_buffer_bytes == 0;
+        let is_buffer_full = self.table_end == TableEnd::SharedEnd && !self.has_buffer_space();
         if is_buffer_full && self.silent_ms >= BLOCKED_MS {
             return Err(Error::invalid(
                 "the rows that wait for the end of the broadcast table exceed the join's share of worker.memory, and \

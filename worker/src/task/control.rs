@@ -11,14 +11,19 @@ use ef_proto::ids::{Epoch, SubtaskId};
 /// A task's checkpoint progress: the last epochs that were triggered, snapshotted and known to be complete.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TaskCheckpointProgress {
-    /// The epoch of the newest trigger, and the number that identifies the model versions to use after it.
-    pub newest_trigger: (Epoch, u32),
+    pub newest_trigger: CheckpointRequest,
     /// The newest checkpoint that needs no more snapshot, because one was taken or the checkpoint was aborted.
     pub snapshotted: Epoch,
     pub completed: Epoch,
-    /// The epoch of the newest barrier that has arrived, and the number of the set of ML model versions to use after
-    /// it.
-    pub newest_barrier: (Epoch, u32),
+    pub newest_barrier: CheckpointRequest,
+}
+
+/// The checkpoint that a trigger or a barrier asks for. Requests are ordered by epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CheckpointRequest {
+    pub epoch: Epoch,
+    /// Identifies the set of ML model versions to use for the rows after the checkpoint.
+    pub generation: u32,
 }
 
 impl TaskCheckpointProgress {
@@ -57,7 +62,7 @@ pub(super) fn apply_control_message(
     Ok(())
 }
 
-/// Reports to the worker up to which checkpoint a sink has committed its rows, and whether it requests a new
+/// Reports to the agent up to which checkpoint a sink has committed its rows, and whether it requests a new
 /// checkpoint.
 pub(super) fn report_commit_progress(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
     if node.wants_checkpoint() {
@@ -69,7 +74,7 @@ pub(super) fn report_commit_progress(node: &mut TaskNode, events: &TaskEventSend
     }
 }
 
-/// Reports to the worker that `subtasks` have ended, along with the operators that have ended since the last report.
+/// Reports to the agent that `subtasks` have ended, along with the operators that have ended since the last report.
 /// `visit_nodes` calls its argument for each operator.
 pub(super) fn report_ended_subtasks(
     events: &TaskEventSender,

@@ -11,7 +11,8 @@ use std::time::Duration;
 use super::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
 use super::broadcast_preload::{BroadcastPreload, TableEnd};
 use super::control::{
-    TaskCheckpointProgress, apply_control_message, report_commit_progress, report_ended_subtasks, send_to_agent,
+    CheckpointRequest, TaskCheckpointProgress, apply_control_message, report_commit_progress, report_ended_subtasks,
+    send_to_agent,
 };
 use super::driver::{SteppedTask, TaskInput};
 use super::node::{TaskNode, error_to_task_exit};
@@ -38,10 +39,10 @@ pub struct InputLayout {
     pub waits_for_first_frames: bool,
     /// How the task detects that it has read the whole broadcast input.
     pub table_end: TableEnd,
-    /// For each channel, its leaders: the channels whose sources all feed it too. When a leader resumes after being
-    /// idle, this channel is about to resume as well, so the watermark waits for it.
+    /// For each channel, its leaders. Channel A leads B if every source upstream of A is also upstream of B, as in a
+    /// self-join. When A resumes after being idle, B is about to resume as well, so the watermark waits for it.
     pub leaders: Vec<Vec<usize>>,
-    /// Sets of channels that have such leaders only when taken together.
+    /// The same for the channels from all subtasks of one operator, if each subtask reads only some of the sources.
     pub groups: Vec<ChannelGroup>,
     /// For each channel, the channels from all subtasks of the same operator.
     pub siblings: Vec<Range<usize>>,
@@ -176,7 +177,7 @@ impl InputGateTask {
             }
             TaskControlMessage::Trigger(epoch, generation) => {
                 // The barrier causes the snapshot. The trigger is needed only if all inputs end without one.
-                self.checkpoints.newest_trigger = (epoch, generation);
+                self.checkpoints.newest_trigger = CheckpointRequest { epoch, generation };
                 Ok(())
             }
             _ => self.forward_control_message(&message),
@@ -196,7 +197,8 @@ impl InputGateTask {
     /// Handles a frame, and keeps track of which channels and inputs have begun and finished.
     fn track_and_handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
         self.preload.record_frame(channel, &frame);
-        if self.first_frames.record_frame(channel, &frame) {
+        let must_announce_rows = self.first_frames.record_frame(channel, &frame);
+        if must_announce_rows {
             self.root.outputs.announce_upcoming_rows()?;
         }
 
@@ -214,7 +216,7 @@ impl InputGateTask {
     fn handle_final_watermark(&mut self, channel: usize, now_ms: i64) -> TaskResult {
         if !self.has_finished_sibling(channel) {
             for sibling in self.sibling_channels(channel) {
-                self.handle_frame(sibling, StreamElement::Watermark(NO_WATERMARK), now_ms)?;
+                self.mark_channel_active(sibling, now_ms)?;
             }
         }
         self.handle_frame(channel, StreamElement::Watermark(END_OF_TIME), now_ms)?;
@@ -227,6 +229,11 @@ impl InputGateTask {
             self.root.on_input_end(input, now_ms);
         }
         Ok(())
+    }
+
+    /// Any watermark ends a channel's idleness, and this one does not advance its time.
+    fn mark_channel_active(&mut self, channel: usize, now_ms: i64) -> TaskResult {
+        self.handle_frame(channel, StreamElement::Watermark(NO_WATERMARK), now_ms)
     }
 
     fn sibling_channels(&self, channel: usize) -> Range<usize> {
@@ -259,7 +266,7 @@ impl InputGateTask {
     }
 
     fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
-        let leading_watermark = self.watermarks.leading_watermark();
+        let fastest_watermark = self.watermarks.leading_watermark();
         let change = match frame {
             StreamElement::Data(batch) => {
                 self.watermarks.record_rows(channel);
@@ -286,14 +293,14 @@ impl InputGateTask {
             }
         };
 
-        self.apply_watermark_change(change, leading_watermark, now_ms)
+        self.apply_watermark_change(change, fastest_watermark, now_ms)
     }
 
-    /// `leading_watermark` is that of the fastest channel before the change, if it was ahead of the merged one.
+    /// `fastest_watermark` is that of the fastest channel before the change, if it was ahead of the merged one.
     fn apply_watermark_change(
         &mut self,
         change: WatermarkChange,
-        leading_watermark: Option<i64>,
+        fastest_watermark: Option<i64>,
         now_ms: i64,
     ) -> TaskResult {
         match change {
@@ -303,7 +310,7 @@ impl InputGateTask {
             // Before the final watermark, send the highest watermark that any input has reached, whichever of them ends
             // first.
             WatermarkChange::Advanced(END_OF_TIME) => {
-                if let Some(watermark) = leading_watermark {
+                if let Some(watermark) = fastest_watermark {
                     self.root.on_watermark(watermark, now_ms)?;
                 }
                 self.root.on_watermark(END_OF_TIME, now_ms)?;
@@ -325,7 +332,8 @@ impl InputGateTask {
 
     fn handle_barrier(&mut self, channel: usize, barrier: CheckpointBarrier, now_ms: i64) -> TaskResult {
         self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
-        self.checkpoints.newest_barrier = self.checkpoints.newest_barrier.max((barrier.epoch, barrier.generation));
+        let request = CheckpointRequest { epoch: barrier.epoch, generation: barrier.generation };
+        self.checkpoints.newest_barrier = self.checkpoints.newest_barrier.max(request);
         end_checkpoint_phase(barrier.epoch.0, Counter::StartDelay);
         let step = self.alignment.on_barrier(channel, barrier.epoch);
         self.snapshot_if_aligned(step, now_ms)
@@ -336,7 +344,7 @@ impl InputGateTask {
         end_checkpoint_phase(epoch.0, Counter::Alignment);
 
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
-        let (_, generation) = self.checkpoints.newest_barrier;
+        let generation = self.checkpoints.newest_barrier.generation;
         let barrier = CheckpointBarrier { epoch, completed: self.checkpoints.completed, generation };
         let mut snapshots = Vec::new();
         self.root.on_barrier(barrier, now_ms, &mut snapshots)?;

@@ -307,7 +307,9 @@ impl TaskNode {
         }
 
         let bytes = operator.memory_bytes();
-        self.growth_allowance = self.memory_share.saturating_sub(bytes).min(bytes).max(self.memory_share / 16);
+        let free_bytes = self.memory_share.saturating_sub(bytes);
+        let min_allowance = self.memory_share / 16;
+        self.growth_allowance = bytes.min(free_bytes).max(min_allowance);
         self.outputs.metrics.set(Counter::MemoryBytes, bytes as u64);
         if bytes <= self.memory_share {
             return Ok(());

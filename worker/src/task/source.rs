@@ -55,8 +55,7 @@ pub struct SourceTask {
     /// The metrics of the sources that load the table copies with which this source's rows are joined. Reading is
     /// paused until each of them shows that its copy is ready.
     pub awaited_table_copies: Vec<Arc<OperatorMetrics>>,
-    /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its
-    /// input.
+    /// Whether the outputs stay open after the input has ended, because edge sites fetch a broadcast table from them.
     pub outlasts_input: bool,
     /// The source reads all of its bounded input before it takes a checkpoint or stops.
     pub defers_checkpoints: bool,
@@ -150,7 +149,8 @@ impl SteppedTask for SourceTask {
 
         let wait_counter =
             if self.state.is_sink_full && !self.state.have_outputs_ended { Counter::Blocked } else { Counter::Idle };
-        metrics::measure_wait(wait_counter, || self.gate.receive(&|_| true, timeout))
+        let block_all_channels = |_channel: usize| true;
+        metrics::measure_wait(wait_counter, || self.gate.receive(&block_all_channels, timeout))
     }
 
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {

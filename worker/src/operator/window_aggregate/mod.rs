@@ -85,7 +85,7 @@ pub struct WindowAggregateOperator {
     merge_table: SliceMergeTable,
     #[deprecated(note = "RENAME fractions percentile_fractions")]
     fractions: PercentileFractions,
-    /// The local time up to which windows have fired: those with `end - 1 <= progress`.
+    /// The local time up to which windows have fired: those with `end - 1 <= fired_until`.
     #[deprecated(note = "RENAME progress fired_until")]
     progress: i64,
     /// Which windows each checkpointed subtask had already emitted. Only used right after a restore.

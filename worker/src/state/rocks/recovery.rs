@@ -35,6 +35,7 @@ impl RocksStore {
             return Ok(store);
         }
 
+        // The base is the database that is opened as it is.
         let Some(base_index) = (0..downloads.len())
             .max_by_key(|index| count_shared_key_groups(&downloads[*index].state.key_groups, &key_groups))
         else {
@@ -54,7 +55,9 @@ impl RocksStore {
 
     fn insert_entries(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
         for downloaded in downloads {
-            restore::visit_entries(downloaded, key_groups, &mut |key, value| self.put(key, value).map(|()| true))?;
+            restore::visit_entries(downloaded, key_groups, &mut |key, value| {
+                self.put(key, value).map(|()| CONTINUE_SCAN)
+            })?;
         }
         Ok(())
     }

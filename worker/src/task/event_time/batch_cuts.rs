@@ -6,10 +6,17 @@
 //! of order by less than the watermark delay, never cause a cut.
 //!
 //! For example, with windows of 100 ms and no delay, the times `10, 120, 90` are emitted as `10, 120`, the watermark
-//! 120, and then `90`, which is late. That cut is `(2, 120)`: the index of the row, and the watermark before it.
+//! 120, and then `90`, which is late.
 
 use super::window_ends::{DownstreamWindowEnds, WindowEndSearch};
 use arrow_buffer::NullBuffer;
+
+/// The index of a row in its batch, and the watermark that must reach downstream operators before that row.
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub struct WatermarkCut {
+    pub row: usize,
+    pub watermark: i64,
+}
 
 /// The event times of a batch's rows, in the timestamp column's own unit (ticks), with the parameters for computing the
 /// watermark.
@@ -60,13 +67,13 @@ impl BatchTimes<'_> {
     }
 
     /// Appends each row before which the watermark has advanced, with that watermark.
-    fn find_watermark_advances(&self, mut sent_watermark: i64, cuts: &mut Vec<(usize, i64)>) {
+    fn find_watermark_advances(&self, mut sent_watermark: i64, cuts: &mut Vec<WatermarkCut>) {
         let mut newest_ticks: Option<i64> = None;
         for (row, time) in self.ticks.iter().enumerate() {
             if let Some(newest_ticks) = newest_ticks {
                 let watermark = newest_ticks.saturating_sub(self.delay_ticks).div_euclid(self.ticks_per_ms);
                 if watermark > sent_watermark {
-                    cuts.push((row, watermark));
+                    cuts.push(WatermarkCut { row, watermark });
                     sent_watermark = watermark;
                 }
             }
@@ -83,7 +90,7 @@ impl BatchTimes<'_> {
         &self,
         mut sent_watermark: i64,
         ends: &DownstreamWindowEnds,
-        cuts: &mut Vec<(usize, i64)>,
+        cuts: &mut Vec<WatermarkCut>,
     ) {
         cuts.clear();
         if ends.is_event_time_unused() {
@@ -96,7 +103,7 @@ impl BatchTimes<'_> {
         let mut search = WindowEndSearch::new(ends);
         self.for_each_row_behind_watermark(sent_watermark, |row, time, watermark| {
             if search.has_window_end_between(time, sent_watermark, watermark) {
-                cuts.push((row, watermark));
+                cuts.push(WatermarkCut { row, watermark });
                 sent_watermark = watermark;
             }
         });
@@ -110,7 +117,7 @@ impl BatchTimes<'_> {
         partition_watermark: i64,
         sent_watermark: i64,
         ends: &DownstreamWindowEnds,
-        late_rows: &mut Vec<(usize, i64)>,
+        late_rows: &mut Vec<WatermarkCut>,
     ) {
         late_rows.clear();
         if ends.is_event_time_unused() {
@@ -119,7 +126,7 @@ impl BatchTimes<'_> {
         let mut search = WindowEndSearch::new(ends);
         self.for_each_row_behind_watermark(partition_watermark, |row, time, watermark| {
             if search.has_window_end_between(time, sent_watermark, watermark) {
-                late_rows.push((row, watermark));
+                late_rows.push(WatermarkCut { row, watermark });
             }
         });
     }
@@ -139,6 +146,10 @@ mod tests {
 
     fn times(ticks: &[i64], delay_ticks: i64) -> BatchTimes<'_> {
         BatchTimes { ticks, nulls: None, delay_ticks, ticks_per_ms: 1, plausible_ticks_max: i64::MAX }
+    }
+
+    fn cut(row: usize, watermark: i64) -> WatermarkCut {
+        WatermarkCut { row, watermark }
     }
 
     const TUMBLE: WindowKind = WindowKind::Tumble { size_ms: 100, offset_ms: 7 };
@@ -161,7 +172,7 @@ mod tests {
         times(&rows, 0).find_watermark_cuts(i64::MIN, &ends(&[TUMBLE]), &mut cuts);
         // The batch is split before row 2 (time 106), whose window ended at 107, and before row 7 (time 110), whose
         // window ended at 207.
-        assert_eq!(cuts, [(2, 120), (7, 230)]);
+        assert_eq!(cuts, [cut(2, 120), cut(7, 230)]);
         times(&rows, 0).find_watermark_cuts(207, &ends(&[TUMBLE]), &mut cuts);
         assert_eq!(cuts, [], "those below know already that these windows have ended");
         BatchTimes { plausible_ticks_max: 200, ..times(&rows, 0) }.find_watermark_cuts(
@@ -169,14 +180,14 @@ mod tests {
             &ends(&[TUMBLE]),
             &mut cuts,
         );
-        assert_eq!(cuts, [(2, 120)]);
+        assert_eq!(cuts, [cut(2, 120)]);
         let nulls = NullBuffer::from(rows.map(|time| time != 120).to_vec());
         BatchTimes { nulls: Some(&nulls), ..times(&rows, 0) }.find_watermark_cuts(
             i64::MIN,
             &ends(&[TUMBLE]),
             &mut cuts,
         );
-        assert_eq!(cuts, [(5, 230)]);
+        assert_eq!(cuts, [cut(5, 230)]);
         times(&rows, 0).find_watermark_cuts(i64::MIN, &DownstreamWindowEnds::default(), &mut cuts);
         assert_eq!(cuts, [], "there is no window");
     }
@@ -215,9 +226,9 @@ mod tests {
                 let to = (from + rng.random_range(1..900)).min(rows.len());
                 let batch = BatchTimes { ticks_per_ms: per_milli, ..times(&rows[from..to], delay * per_milli) };
                 batch.find_watermark_cuts(sent_watermark, &at_ends, &mut cuts);
-                cuts.push((to - from, watermark(rows[..to].iter().copied().max().expect("some"))));
+                cuts.push(cut(to - from, watermark(rows[..to].iter().copied().max().expect("some"))));
                 let mut at = from;
-                for (end, reached) in &cuts {
+                for WatermarkCut { row: end, watermark: reached } in &cuts {
                     for (row, time) in rows.iter().enumerate().take(from + end).skip(at) {
                         let open = |start: &i64| start + size > sent_watermark;
                         found.extend(windows(time.div_euclid(per_milli)).filter(open).map(|start| (row, start)));

@@ -7,6 +7,7 @@
 //! partitions instead holds back ("parks") the row at each cut, until all partitions have reached its watermark. In
 //! `LookAhead` mode there are no cuts, because the watermark stays behind the oldest row that is still expected.
 
+use super::batch_cuts::WatermarkCut;
 use super::row_time::RowTimeEvaluator;
 use super::{SourceEmission, SourceEventTime, WatermarkPace};
 use crate::connector::PartitionTimes;
@@ -78,8 +79,8 @@ impl SourceEventTime {
                 batch_times.find_watermark_cuts(partition_watermark, window_ends, &mut cuts);
             }
         }
-        for (_, watermark) in &mut cuts {
-            *watermark = watermark.saturating_sub(disorder_ms);
+        for cut in &mut cuts {
+            cut.watermark = cut.watermark.saturating_sub(disorder_ms);
         }
 
         let mut summary = summarize_times(evaluator, &times, now_ms);
@@ -89,6 +90,8 @@ impl SourceEventTime {
         // Emit the rows in one of the three ways.
         if let WatermarkPace::LookAhead(recent_rows) = &mut self.pace {
             recent_rows.record_batch(rows.num_rows() as u64, summary.oldest_ms, now_ms);
+            // The newest row does not count here. Use the oldest unread time if the source knows it from scanning its
+            // input in advance (the pre-scan), and otherwise the oldest row of this batch.
             let oldest_unread_ms = source.and_then(|source| source.oldest_unread_time_ms(partition));
             summary.watermark = oldest_unread_ms.or(summary.oldest_row_watermark(delay_ms));
             self.emissions.push(SourceEmission::Rows(rows));
@@ -127,10 +130,9 @@ impl SourceEventTime {
         self.partitions.record_future_rows(partition, summary.future_rows)
     }
 
-    /// Each cut is the index of a row, and the watermark to which the partition advances before that row.
-    fn emit_rows_split_by_watermarks(&mut self, partition: usize, rows: &RecordBatch, cuts: &[(usize, i64)]) {
+    fn emit_rows_split_by_watermarks(&mut self, partition: usize, rows: &RecordBatch, cuts: &[WatermarkCut]) {
         let mut start = 0;
-        for &(end, watermark) in cuts {
+        for &WatermarkCut { row: end, watermark } in cuts {
             self.emissions.push(SourceEmission::Rows(rows.slice(start, end - start)));
             let change = self.partitions.advance_watermark(partition, watermark);
             self.on_merged_watermark_change(change);

@@ -1,4 +1,8 @@
 //! What a checkpoint stores of a source's event time: one watermark, and the late rows that are held back ("parked").
+//!
+//! That watermark serves two purposes after a restart. Event time advances to it if all partitions stay idle. And
+//! adding the watermark delay gives the time of the newest row, up to which downstream operators fill gaps. Some
+//! connectors store each partition's watermark in their own read position; they need it only for the second purpose.
 
 use super::{NO_ROW_YET, SourceEventTime};
 use crate::error::Result;
@@ -27,7 +31,8 @@ impl SourceEventTime {
 
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest_watermark(if self.source_stores_watermarks { None } else { watermark });
+        let partition_watermark = if self.source_stores_watermarks { None } else { watermark };
+        self.partitions.restore_greatest_watermark(partition_watermark);
         self.restore_newest_time(watermark);
     }
 

@@ -6,7 +6,8 @@
 //! ([`future_timestamps`]). [`WatermarkPace`] selects one of three rules for advancing the watermark.
 //!
 //! A source is *settled* when it has no more rows for now, and *idle* when downstream tasks need not wait for its
-//! watermark. *Parked* rows are late rows that it holds back for a while ([`parked`]).
+//! watermark. *Parked* rows are late rows that it holds back for a while ([`parked`]). A *site* is an edge deployment;
+//! a source at its parent site receives the rows that it sends.
 
 mod batch_cuts;
 mod batches;
@@ -31,6 +32,7 @@ use crate::frame::END_OF_TIME;
 use crate::task::NO_WATERMARK;
 use crate::time::WatermarkChange;
 use arrow_array::RecordBatch;
+use batch_cuts::WatermarkCut;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{self, Plan, WatermarkProgress};
 use partition_watermarks::PartitionWatermarks;
@@ -120,7 +122,7 @@ pub struct SourceEventTime {
     /// The output of the current call, which each `on_…` method drains and returns.
     emissions: Vec<SourceEmission>,
     /// A reused buffer for the rows before which a batch is split, each with the watermark to insert there.
-    cuts: Vec<(usize, i64)>,
+    cuts: Vec<WatermarkCut>,
 }
 
 impl SourceEventTime {
@@ -244,11 +246,7 @@ impl SourceEventTime {
             PollResult::Watermark(partition, watermark) => self.partitions.advance_watermark(*partition, *watermark),
             // One partition is idle.
             PollResult::Quiet(partition) => self.partitions.mark_partition_idle(*partition),
-            PollResult::Closed(partition) => {
-                self.partitions.has_forgotten_watermarks |=
-                    self.closes_idle_partitions && self.partitions.greatest_watermark().is_some();
-                self.partitions.close_partition(*partition)
-            }
+            PollResult::Closed(partition) => self.close_partition(*partition),
             PollResult::Idle => self.partitions.mark_source_idle_if_inactive(),
             PollResult::Active => self.partitions.mark_source_active(),
             // The source is catching up on old rows, and the job's other inputs must not wait for it.
@@ -348,6 +346,14 @@ impl SourceEventTime {
         }
     }
 
+    fn close_partition(&mut self, partition: usize) -> WatermarkChange {
+        // A partition that was closed for being idle may be reopened, and then has lost its watermark.
+        if self.closes_idle_partitions && self.partitions.greatest_watermark().is_some() {
+            self.partitions.has_forgotten_watermarks = true;
+        }
+        self.partitions.close_partition(partition)
+    }
+
     /// Handles a possible change of the merged partition watermark.
     fn on_merged_watermark_change(&mut self, change: WatermarkChange) {
         let change = match &mut self.pace {
@@ -392,8 +398,10 @@ impl SourceEventTime {
         // source's own, or that of its senders.
         let silent_ms = if self.idle_timeout_ms.is_some() {
             Some(self.partitions.waited_ms_since_last_rows())
+        } else if self.are_senders_idle {
+            Some(0)
         } else {
-            self.are_senders_idle.then_some(0)
+            None
         };
         self.emissions.push(SourceEmission::Idle(silent_ms));
     }

@@ -8,6 +8,7 @@
 //!
 //! For example, file A has reached 12:05 and file B 12:00. A row of A from 12:01 is parked until B reaches 12:05 too.
 
+use super::batch_cuts::WatermarkCut;
 use crate::error::{Error, ErrorContext, Result};
 use crate::exchange::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 use arrow_array::{RecordBatch, UInt32Array};
@@ -31,18 +32,18 @@ pub struct ParkedLateRows {
 impl ParkedLateRows {
     /// Parks the rows in `late_rows` and returns the others. Each entry is a row's index, in ascending order, and the
     /// watermark that the row waits for.
-    pub fn park_late_rows(&mut self, rows: RecordBatch, late_rows: &[(usize, i64)]) -> Result<RecordBatch> {
+    pub fn park_late_rows(&mut self, rows: RecordBatch, late_rows: &[WatermarkCut]) -> Result<RecordBatch> {
         if late_rows.is_empty() {
             return Ok(rows);
         }
 
-        for group in late_rows.chunk_by(|(_, watermark), (_, next_watermark)| watermark == next_watermark) {
-            let (_, watermark) = group[0];
-            let indices = group.iter().map(|(row, _)| *row as u32).collect();
+        for group in late_rows.chunk_by(|late, next| late.watermark == next.watermark) {
+            let watermark = group[0].watermark;
+            let indices = group.iter().map(|late| late.row as u32).collect();
             self.park_until_watermark(watermark, select_rows(&rows, indices)?);
         }
 
-        let mut parked_indices = late_rows.iter().map(|(row, _)| *row as u32).peekable();
+        let mut parked_indices = late_rows.iter().map(|late| late.row as u32).peekable();
         let other_indices =
             (0..rows.num_rows() as u32).filter(|row| parked_indices.next_if_eq(row).is_none()).collect();
         select_rows(&rows, other_indices)
@@ -55,9 +56,9 @@ impl ParkedLateRows {
 
     /// Removes and returns the next rows that wait for a watermark of at most `watermark`.
     pub fn pop_due_rows(&mut self, watermark: i64) -> Option<(i64, RecordBatch)> {
-        let entry = self.rows.first_entry().filter(|entry| entry.key().0 <= watermark)?;
-        let ((watermark, _), rows) = entry.remove_entry();
-        Some((watermark, rows))
+        let entry = self.rows.first_entry()?;
+        let (awaited_watermark, _sequence) = *entry.key();
+        if awaited_watermark <= watermark { Some((awaited_watermark, entry.remove())) } else { None }
     }
 
     /// Puts the held-back late rows in front of a source's `position`, for a checkpoint.

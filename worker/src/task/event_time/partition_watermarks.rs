@@ -21,7 +21,7 @@ const FUTURE_ROWS_AFTER_RESTART: u64 = 5;
 pub struct PartitionWatermarks {
     /// Takes the minimum over the active partitions. To it, a partition is a "channel" and the source is the "task".
     merger: WatermarkMerger,
-    /// The watermark of each partition, as passed to the source.
+    /// The watermark of each partition, as passed to the source; `END_OF_TIME` for a closed one.
     watermarks: Vec<i64>,
     /// The wait clock: the total time in which the source had nothing to read.
     waited_ms: u64,
@@ -71,7 +71,7 @@ impl PartitionWatermarks {
 
     /// Whether more than one partition can still have rows.
     pub fn has_multiple_open_partitions(&self) -> bool {
-        self.watermarks.iter().filter(|watermark| **watermark != END_OF_TIME).nth(1).is_some()
+        self.watermarks.iter().filter(|watermark| **watermark != END_OF_TIME).take(2).count() > 1
     }
 
     pub fn open_partition(&mut self, partition: usize) {
@@ -136,6 +136,7 @@ impl PartitionWatermarks {
         }
 
         self.future_rows[partition] += rows;
+        // The missing watermark proves that there were no other rows only if no watermark was lost.
         let knows_history = !self.has_forgotten_watermarks || self.has_restored_partitions;
         if knows_history || self.future_rows[partition] >= FUTURE_ROWS_AFTER_RESTART {
             self.merger.mark_channel_idle(partition)

@@ -20,8 +20,14 @@ pub struct SettledTimeTracker {
     is_enabled: bool,
     /// The watermark at which the source last reported that it has no more rows for now; None if there were rows since.
     sent_watermark: Option<i64>,
-    /// The last watermark, and since when it has not moved.
-    unchanged_watermark: Option<(i64, i64)>,
+    unchanged_watermark: Option<UnchangedWatermark>,
+}
+
+/// The last watermark, and the processing time since which it has not moved.
+#[derive(Debug)]
+struct UnchangedWatermark {
+    watermark: i64,
+    since_ms: i64,
 }
 
 impl SettledTimeTracker {
@@ -50,11 +56,11 @@ impl SettledTimeTracker {
     /// Whether the watermark has not moved for too long.
     pub fn track_watermark_and_check_stalled(&mut self, watermark: i64, now_ms: i64) -> bool {
         match self.unchanged_watermark {
-            Some((last_watermark, since_ms)) if last_watermark == watermark => {
+            Some(UnchangedWatermark { watermark: last_watermark, since_ms }) if last_watermark == watermark => {
                 self.is_enabled && now_ms.saturating_sub(since_ms) >= STALLED_MS
             }
             _ => {
-                self.unchanged_watermark = Some((watermark, now_ms));
+                self.unchanged_watermark = Some(UnchangedWatermark { watermark, since_ms: now_ms });
                 false
             }
         }

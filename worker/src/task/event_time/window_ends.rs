@@ -6,6 +6,7 @@
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::ids::OperatorId;
+use ef_proto::plan::OperatorKind::Figures as TimeSeriesAggregate;
 use ef_proto::plan::{OperatorKind, Plan, TimeDomain, WindowGrid, WindowKind};
 
 const QUARTER_HOUR_MS: i64 = 900_000;
@@ -40,7 +41,7 @@ impl DownstreamWindowEnds {
         // Time-series aggregates and resampling both fill gaps. They may also follow a window or a new time
         // column, or run at the parent site, behind the sink that sends rows there (a bridge).
         let may_fill_gaps = plan.downstream(operator).iter().any(|next| {
-            matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
+            matches!(next.kind, TimeSeriesAggregate(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
                 || next.kind.is_bridge()
         });
         let mut ends = DownstreamWindowEnds { fills_gaps: may_fill_gaps, ..DownstreamWindowEnds::default() };
@@ -75,15 +76,15 @@ impl DownstreamWindowEnds {
             }
             // These operators need the exact watermark at all times, because an earlier reading of a key may
             // come anywhere in a file.
-            OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_) => {
+            TimeSeriesAggregate(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_) => {
                 self.may_end_anytime = true;
                 self.emits_in_order = true;
             }
 
             OperatorKind::Over(over) if over.time != TimeDomain::Processing => {
                 self.emits_in_order = true;
-                // `sorts` marks a plain ORDER BY.
-                self.computes_in_order |= !over.sorts;
+                let is_plain_order_by = over.sorts;
+                self.computes_in_order |= !is_plain_order_by;
             }
             // `shared` marks a join with a broadcast table, which ignores event time.
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => {
@@ -205,7 +206,8 @@ impl WindowEndSearch<'_> {
         }
 
         let latest_ms = new_watermark.min(row_time.saturating_add(self.ends.longest_window_ms));
-        self.found_end_ms <= latest_ms || self.ends.may_end_anytime || self.ends.emits_in_order
+        let every_watermark_matters = self.ends.may_end_anytime || self.ends.emits_in_order;
+        self.found_end_ms <= latest_ms || every_watermark_matters
     }
 }
 

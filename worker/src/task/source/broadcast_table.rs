@@ -11,7 +11,9 @@ impl SourceTask {
         if self.state.is_exhausted {
             return false;
         }
-        self.defers_checkpoints || self.table_load.is_some()
+        let is_loading_bounded_table = self.defers_checkpoints;
+        let is_loading_unbounded_table = self.table_load.is_some();
+        is_loading_bounded_table || is_loading_unbounded_table
     }
 
     /// Checks whether the existing rows of an unbounded broadcast table are read. If so, starts or requests a
@@ -49,7 +51,9 @@ impl SourceTask {
     /// Puts a deferred stop request back into the task's own queue, for a later step.
     pub(super) fn resend_deferred_stop(&mut self) {
         if let Some(stop) = self.state.deferred_stop.take() {
-            self.gate.sender(0).send_control(stop);
+            // Control messages bypass the channels, so the sender's channel does not matter.
+            const ANY_CHANNEL: usize = 0;
+            self.gate.sender(ANY_CHANNEL).send_control(stop);
         }
     }
 }

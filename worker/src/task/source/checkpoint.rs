@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::frame::CheckpointBarrier;
 use crate::metrics::end_checkpoint_phase;
 use crate::task::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
-use crate::task::control::{apply_control_message, send_to_agent};
+use crate::task::control::{CheckpointRequest, apply_control_message, send_to_agent};
 use crate::task::driver::TaskInput;
 use crate::task::node::error_to_task_exit;
 use crate::task::outputs::OperatorOutputs;
@@ -17,6 +17,7 @@ use crate::task::position_file::move_position_to_file;
 use crate::task::{
     SourceEventTime, SubtaskSnapshot, TaskControlMessage, TaskEventSender, TaskResult, TaskToAgentEvent,
 };
+use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
 use ef_proto::features::Feature;
 use ef_proto::ids::{Epoch, SubtaskId};
@@ -28,7 +29,8 @@ impl SourceTask {
             TaskControlMessage::Trigger(epoch, generation) => return self.start_checkpoint(*epoch, *generation),
             TaskControlMessage::Complete(epoch) => {
                 self.state.checkpoints.completed = *epoch;
-                self.state.position_file.confirm_snapshot(epoch.0);
+                let Epoch(snapshot_sequence) = *epoch;
+                self.state.position_file.confirm_snapshot(snapshot_sequence);
                 self.source.on_checkpoint_complete(*epoch).map_err(|e| self.exit_for_error(e))?;
             }
             TaskControlMessage::Uploaded { subtask, sequence, files } if *subtask == self.subtask => {
@@ -43,7 +45,7 @@ impl SourceTask {
 
     /// Snapshots the source, emits the barrier, and sends the snapshots of the whole task to the agent.
     fn start_checkpoint(&mut self, epoch: Epoch, generation: u32) -> TaskResult {
-        self.state.checkpoints.newest_trigger = (epoch, generation);
+        self.state.checkpoints.newest_trigger = CheckpointRequest { epoch, generation };
         self.state.checkpoints.snapshotted = epoch;
         end_checkpoint_phase(epoch.0, Counter::StartDelay);
 
@@ -107,7 +109,7 @@ fn snapshot_source(
     // Late rows that were read but are still held back (parked) would not be read again, so store them too.
     let blob = event_time.encode_position_with_parked_rows(source.snapshot(epoch)?)?;
     // A source that has read all of its input reports an empty summary; any other reports none.
-    let summary = is_exhausted.then(Default::default);
+    let summary = if is_exhausted { Some(StateSummary::default()) } else { None };
     Ok(SubtaskSnapshot { subtask, blob, staged_files: None, state_summary: summary, watermark })
 }
 
