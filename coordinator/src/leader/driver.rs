@@ -235,7 +235,7 @@ impl LeaderLoop {
             }
             // Another cluster has been restored from the same store and has fenced this one out. Exit without aborting
             // the checkpoint, which would make sinks discard rows that the restored cluster may have to commit.
-            LeaderEvent::Stored { result: Err(error), .. } if error.kind == Some(ErrorKind::Expelled) => {
+            LeaderEvent::ManifestWritten { result: Err(error), .. } if error.kind == Some(ErrorKind::Expelled) => {
                 return Err(error);
             }
             event => self.step(event),
@@ -265,7 +265,7 @@ impl LeaderLoop {
         if let Some(call) = request_id.and_then(|id| self.pending_calls.get_mut(&id)) {
             call.may_have_effect |= effects
                 .iter()
-                .any(|effect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::Dispose { .. }));
+                .any(|effect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::DeleteSavepoint { .. }));
         }
 
         let cause = caller.as_deref().map(|caller| EffectCause { caller, at_ms: now });

@@ -211,7 +211,7 @@ impl SimCluster {
             SimCoordinatorEvent::Lead => {
                 self.coordinator.leading_since_ms = Some(self.now);
                 let term = self.coordinator.term;
-                self.step_core(rules::LeaderEvent::Leader { term });
+                self.step_core(rules::LeaderEvent::BecameLeader { term });
             }
             SimCoordinatorEvent::Report { link, report } => self.hears_report(link, *report),
             SimCoordinatorEvent::Down { link } => {
@@ -292,26 +292,26 @@ impl SimCluster {
                 self.coordinator.proposed.extend(retired.map(|command| (ProposalId(0), command)));
                 self.write_soon();
             }
-            LeaderEffect::Send { session, order, .. } => {
+            LeaderEffect::SendToWorker { session, message: order, .. } => {
                 self.check_order(&order);
                 self.send_order(session, order);
             }
-            LeaderEffect::Close { session } => self.close_link(session),
+            LeaderEffect::CloseSession { session } => self.close_link(session),
             LeaderEffect::Reply { id, result } => self.replied(id, result),
-            LeaderEffect::Put { .. }
-            | LeaderEffect::Load { .. }
-            | LeaderEffect::Abandon { .. }
+            LeaderEffect::WriteManifest { .. }
+            | LeaderEffect::LoadManifest { .. }
+            | LeaderEffect::AbandonManifests { .. }
             | LeaderEffect::Sweep { .. }
-            | LeaderEffect::Copy { .. }
+            | LeaderEffect::CopySavepoint { .. }
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. } => self.begin_work(effect),
             // These coordinator actions never occur in the simulation, because no simulated user sends the requests
             // that cause them.
-            LeaderEffect::Dispose { .. }
+            LeaderEffect::DeleteSavepoint { .. }
             | LeaderEffect::Explain { .. }
             | LeaderEffect::Describe { .. }
-            | LeaderEffect::Tell { .. } => {}
+            | LeaderEffect::SendToSite { .. } => {}
         }
     }
 

@@ -72,10 +72,10 @@ enum SimCopyPurpose {
 impl SimCluster {
     pub fn begin_work(&mut self, effect: LeaderEffect) {
         let what = match effect {
-            LeaderEffect::Put { job, manifest } => SimWorkKind::Put { job, manifest },
-            LeaderEffect::Load { job, epoch } => SimWorkKind::Load { job, epoch },
-            LeaderEffect::Abandon { job, recorded, upto } => SimWorkKind::Abandon { job, recorded, upto },
-            LeaderEffect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::WriteManifest { job, manifest } => SimWorkKind::Put { job, manifest },
+            LeaderEffect::LoadManifest { job, epoch } => SimWorkKind::Load { job, epoch },
+            LeaderEffect::AbandonManifests { job, recorded, upto } => SimWorkKind::Abandon { job, recorded, upto },
+            LeaderEffect::Sweep { job, retained: kept, last_completed } => {
                 if !self.coordinator.sweeping.insert(job.clone()) {
                     let result = Err(Error::new(ErrorCode::Conflict, "another sweep of the job is under way"));
                     return self.step_core(rules::LeaderEvent::Swept { job, result });
@@ -84,15 +84,17 @@ impl SimCluster {
                 let (to_read, retained) = (kept.into(), Vec::new());
                 SimWorkKind::Sweep { job, to_read, last: last_completed, retained, garbage: None, deleted: 0 }
             }
-            LeaderEffect::Copy { savepoint, job, epoch, path } => SimWorkKind::Copy(Box::new(SimCheckpointCopy {
-                whose: SimCopyPurpose::Savepoint(savepoint),
-                from: root("state", &job),
-                to: format!("{path}/"),
-                epoch: Some(epoch),
-                manifest: None,
-                files: VecDeque::new(),
-            })),
-            LeaderEffect::Plan { id, request, job, from, owned, .. } => {
+            LeaderEffect::CopySavepoint { savepoint, job, epoch, path } => {
+                SimWorkKind::Copy(Box::new(SimCheckpointCopy {
+                    whose: SimCopyPurpose::Savepoint(savepoint),
+                    from: root("state", &job),
+                    to: format!("{path}/"),
+                    epoch: Some(epoch),
+                    manifest: None,
+                    files: VecDeque::new(),
+                }))
+            }
+            LeaderEffect::Plan { id, request, job, savepoint_path: from, ownership: owned, .. } => {
                 self.coordinator.owners.extend(owned.map(|owned| (id, owned)));
                 return self.plan(id, request, job, from);
             }
@@ -172,7 +174,7 @@ impl SimCluster {
             }
             SimWorkKind::Put { job, manifest } => {
                 let result = answered.map(drop).map_err(|store_error| error(&store_error));
-                self.step_core(rules::LeaderEvent::Stored { job, epoch: manifest.epoch, result });
+                self.step_core(rules::LeaderEvent::ManifestWritten { job, epoch: manifest.epoch, result });
             }
             SimWorkKind::Load { job, epoch } => {
                 if let Err(SimStoreError::Missing(path)) = &answered
@@ -181,12 +183,12 @@ impl SimCluster {
                     self.fail(format!("`{path}` is to be restored, and is gone"));
                 }
                 let result = answered.map(manifest).map(Arc::new).map_err(|store_error| error(&store_error));
-                self.step_core(rules::LeaderEvent::Loaded { job, epoch, result });
+                self.step_core(rules::LeaderEvent::ManifestLoaded { job, epoch, result });
             }
             SimWorkKind::Abandon { job, recorded, upto } => {
                 let result =
                     answered.map(|_| self.abandon_manifests(&job, recorded, upto)).map_err(|cause| error(&cause));
-                self.step_core(rules::LeaderEvent::Abandoned { job, upto, result });
+                self.step_core(rules::LeaderEvent::ManifestsAbandoned { job, upto, result });
             }
             SimWorkKind::Sweep { job, to_read, last, retained, garbage, deleted } => {
                 let sweep = SimWorkKind::Sweep { job: job.clone(), to_read, last, retained, garbage, deleted };
@@ -271,7 +273,7 @@ impl SimCluster {
         match copy.whose {
             SimCopyPurpose::Savepoint(savepoint) => {
                 self.stats.savepoints += 1;
-                self.step_core(rules::LeaderEvent::Copied { savepoint, result: Ok(1) });
+                self.step_core(rules::LeaderEvent::SavepointCopied { savepoint, result: Ok(1) });
             }
             SimCopyPurpose::Job { id, request, job, place, planned } => {
                 let record = CheckpointRecord {
@@ -297,7 +299,7 @@ impl SimCluster {
                 if let (SimStoreError::Missing(path), true) = (&store_error, in_progress) {
                     self.fail(format!("savepoint {savepoint} is to be copied from `{path}`, which is gone"));
                 }
-                self.step_core(rules::LeaderEvent::Copied { savepoint, result: Err(error) });
+                self.step_core(rules::LeaderEvent::SavepointCopied { savepoint, result: Err(error) });
             }
             SimCopyPurpose::Job { id, place, .. } => {
                 if let SimStoreError::Missing(path) = &store_error {

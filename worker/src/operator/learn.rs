@@ -110,7 +110,7 @@ impl LearnOperator {
         self.models.update_entry(slot, |model| {
             model.parameters.resize(self.row_trainer.online.parameter_count(), 0.0);
             if let Some(window_trainer) = &mut self.window_trainer {
-                window_trainer.predict(&model.fitted, rows)?;
+                window_trainer.predict(&model.fitted_file, rows)?;
             }
 
             for row_index in 0..row_count {
@@ -120,9 +120,9 @@ impl LearnOperator {
             // If rows name the edge site they come from, the model warns of sites whose data differs from the rest.
             // A restored model may still have such statistics although its rows no longer name a site.
             if batch.sites.is_none() {
-                model.sites = None;
+                model.site_guards = None;
             }
-            if let Some(sites) = &model.sites {
+            if let Some(sites) = &model.site_guards {
                 self.row_trainer.outlying_sites.update_warning(&self.plan, &sites.outlying);
             }
             Ok(())

@@ -164,14 +164,14 @@ impl OverWindowOperator {
         self.state.advance_ttl_clock(now_ms);
         if self.plan.time == TimeDomain::Processing {
             // Rows can still arrive in the current millisecond, so only the previous one is complete.
-            self.state.values.reached_ms = self.state.now_ms().saturating_sub(1);
+            self.state.values.complete_until_ms = self.state.now_ms().saturating_sub(1);
         }
     }
 
     fn advance_watermark(&mut self, watermark: i64) {
         self.watermark = self.watermark.max(watermark);
         if self.plan.time != TimeDomain::Processing {
-            self.state.values.reached_ms = self.watermark;
+            self.state.values.complete_until_ms = self.watermark;
         }
     }
 }

@@ -29,11 +29,9 @@ pub enum TableEnd {
     /// unreachable, so the join waits for the source's first barrier; see [`TableLoad`].
     Barrier,
     /// The table is bounded.
-    #[deprecated(note = "RENAME End Bounded")]
-    End,
+    Bounded,
     /// The table is bounded, but its sources also feed operators that may be waiting for this task.
-    #[deprecated(note = "RENAME SharedEnd BoundedWithSharedSource")]
-    SharedEnd,
+    BoundedWithSharedSource,
 }
 
 /// Decides when the source of an unbounded broadcast table has read the existing rows. It holds its first barrier back
@@ -107,7 +105,7 @@ impl BroadcastPreload {
             has_rows: false,
             buffered_frames: Vec::new(),
             next_frame_number: 0,
-            free_buffer_bytes: if end == TableEnd::SharedEnd { buffer_bytes } else { 0 },
+            free_buffer_bytes: if end == TableEnd::BoundedWithSharedSource { buffer_bytes } else { 0 },
         }
     }
 
@@ -165,7 +163,9 @@ impl BroadcastPreload {
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.loading_channels[channel] = false,
             // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the
             // table.
-            StreamElement::Barrier(_) if matches!(self.table_end, TableEnd::End | TableEnd::SharedEnd) => {
+            StreamElement::Barrier(_)
+                if matches!(self.table_end, TableEnd::Bounded | TableEnd::BoundedWithSharedSource) =>
+            {
                 self.loading_channels[channel] = false
             }
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are
@@ -188,7 +188,7 @@ impl BroadcastPreload {
             self.loading_channels.fill(false);
         }
 
-        let is_buffer_full = self.table_end == TableEnd::SharedEnd && !self.has_buffer_space();
+        let is_buffer_full = self.table_end == TableEnd::BoundedWithSharedSource && !self.has_buffer_space();
         if is_buffer_full && self.silent_ms >= BLOCKED_MS {
             return Err(Error::invalid(
                 "the rows that wait for the end of the broadcast table exceed the join's share of worker.memory, and \
@@ -204,7 +204,7 @@ impl BroadcastPreload {
             TableEnd::Silence | TableEnd::Barrier if self.has_rows => self.silent_ms >= SILENT_MS,
             TableEnd::Silence => self.silent_ms >= EMPTY_MS,
             // These wait for a barrier or for the table's end, however long that takes.
-            TableEnd::Barrier | TableEnd::End | TableEnd::SharedEnd => false,
+            TableEnd::Barrier | TableEnd::Bounded | TableEnd::BoundedWithSharedSource => false,
         }
     }
 }
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn others_wait_until_a_bounded_table_is_read_however_slow_it_is() {
-        let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::End, 1);
+        let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::Bounded, 1);
         assert!(preload.is_channel_blocked(0) && !preload.is_channel_blocked(1));
 
         preload.record_frame(1, &rows());
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn blocked_table_fails_after_real_time_and_not_after_a_step_of_the_clock() {
-        let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::SharedEnd, 1);
+        let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::BoundedWithSharedSource, 1);
         pass_time(&mut preload, 0, 2 * BLOCKED_MS);
         assert!(!preload.is_channel_blocked(0), "the buffer has space");
 
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_barrier_is_not_held_up() {
-        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::End, 1);
+        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::Bounded, 1);
         let barrier = CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 };
         first.record_frame(1, &StreamElement::Barrier(barrier));
         assert!(!first.is_channel_blocked(0));

@@ -448,7 +448,7 @@ mod tests {
         let layout = InputLayout {
             inputs: vec![0, 1],
             broadcast_input: Some(1),
-            table_end: TableEnd::SharedEnd,
+            table_end: TableEnd::BoundedWithSharedSource,
             ..Default::default()
         };
         let (events, _task_events) = tokio::sync::mpsc::channel(16);

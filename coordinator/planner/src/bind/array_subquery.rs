@@ -149,7 +149,7 @@ impl ArraySubquery<'_> {
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         let calls = calls.into_iter().map(|call| coerce_and_simplify(call, &schema)).collect::<Result<Vec<_>>>()?;
         let filter = filter.map(|filter| coerce_and_simplify(filter, &schema)).transpose()?;
-        Ok(ItemAggregation { outer_columns: outer_count, schema, filter, calls })
+        Ok(ItemAggregation { outer_column_count: outer_count, schema, filter, calls })
     }
 }
 

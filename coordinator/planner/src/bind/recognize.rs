@@ -123,7 +123,7 @@ fn bind_pattern_items(
         };
 
         bound.fields.push(ArrowField::new(format!("{ITEM}{number}"), ty, true));
-        bound.items.push(ReadItem { variable: item.variable, read: item.navigation, column, function });
+        bound.items.push(ReadItem { variable: item.variable, navigation: item.navigation, column, function });
     }
     Ok(bound)
 }
@@ -139,8 +139,8 @@ fn bind_conditions_and_measures(
         let condition =
             variable.condition.as_ref().map(|expr| bind_expression(expr, &item_schema, context)).transpose()?;
         variables.push(LogicalPatternVariable {
-            least: variable.min_rows,
-            most: variable.max_rows,
+            min_rows: variable.min_rows,
+            max_rows: variable.max_rows,
             greedy: variable.greedy,
             condition,
         });
@@ -156,7 +156,7 @@ fn bind_conditions_and_measures(
     }
 
     let MatchRecognizeClause { skip, skip_variable, within_ms, .. } = *clause;
-    Ok((LogicalPattern { variables, items: item_schema, measures, skip, skip_variable, within_ms }, measure_fields))
+    Ok((LogicalPattern { variables, item_schema, measures, skip, skip_variable, within_ms }, measure_fields))
 }
 
 fn bind_expression(

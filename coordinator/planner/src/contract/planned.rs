@@ -24,7 +24,6 @@ pub struct PlannedJob {
     /// The bridges (streams between tiers) that connect the job's operators in different tiers.
     pub bridges: PlannedBridges,
     /// Whether an earlier version of the planner's rules may produce different operators for the same SQL.
-    #[deprecated(note = "RENAME is_corrected depends_on_edition")]
     pub is_corrected: bool,
     /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,

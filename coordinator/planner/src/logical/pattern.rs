@@ -28,8 +28,7 @@ pub enum PatternNavigation {
 pub struct LogicalPattern {
     pub variables: Vec<LogicalPatternVariable>,
     /// One column per pattern item (a value read from the matched rows, such as `LAST(a.v)`).
-    #[deprecated(note = "RENAME items item_schema")]
-    pub items: DFSchemaRef,
+    pub item_schema: DFSchemaRef,
     /// The MEASURES, as expressions over the values read from the matched rows.
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
@@ -42,10 +41,8 @@ pub struct LogicalPattern {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct LogicalPatternVariable {
     /// The minimum and maximum number of rows that the variable matches.
-    #[deprecated(note = "RENAME least min_rows")]
-    pub least: u32,
-    #[deprecated(note = "RENAME most max_rows")]
-    pub most: Option<u32>,
+    pub min_rows: u32,
+    pub max_rows: Option<u32>,
     pub greedy: bool,
     pub condition: Option<Expr>,
 }
@@ -55,8 +52,7 @@ pub struct LogicalPatternVariable {
 pub struct ReadItem {
     /// The index of the pattern variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
-    #[deprecated(note = "RENAME read navigation")]
-    pub read: PatternNavigation,
+    pub navigation: PatternNavigation,
     /// The column that is read. None for COUNT(*).
     pub column: Option<Column>,
     /// The aggregate function applied to the matched rows, if any, and whether it is DISTINCT.
@@ -89,8 +85,8 @@ impl MatchNode {
     /// Whether a measure is the match's time attribute, which is the time of its last row.
     pub fn is_time_attribute_measure(&self, measure: usize) -> bool {
         let Expr::Column(item) = &self.pattern.measures[measure] else { return false };
-        let Ok(item) = self.pattern.items.index_of_column(item) else { return false };
-        let ReadItem { variable, read, column, .. } = &self.items[item];
+        let Ok(item) = self.pattern.item_schema.index_of_column(item) else { return false };
+        let ReadItem { variable, navigation: read, column, .. } = &self.items[item];
         variable.is_none() && *read == PatternNavigation::Last(0) && column.as_ref() == Some(self.time.column())
     }
 }

@@ -180,8 +180,7 @@ pub struct UnnestNode {
     array: Column,
     added: Vec<(Option<TableReference>, FieldRef)>,
     /// LEFT JOIN: a row without items is emitted once, with NULLs.
-    #[deprecated(note = "RENAME outer keeps_rows_without_items")]
-    pub outer: bool,
+    pub keeps_rows_without_items: bool,
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
     pub with_ordinality: bool,
     /// If set, each row is emitted once, with aggregates of its items.
@@ -195,8 +194,7 @@ pub struct UnnestNode {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct ItemAggregation {
     /// The number of outer columns, which the subquery reads from the enclosing query's row.
-    #[deprecated(note = "RENAME outer_columns outer_column_count")]
-    pub outer_columns: usize,
+    pub outer_column_count: usize,
     /// Those columns, and then the item's.
     pub schema: DFSchemaRef,
     pub filter: Option<Expr>,
@@ -221,7 +219,8 @@ impl UnnestNode {
             update_item_types(&mut added, input.schema().field(array_index))?;
         }
 
-        let forwarded_count = array_index - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_columns);
+        let forwarded_count =
+            array_index - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_column_count);
         let fields = input.schema().iter().take(forwarded_count).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
@@ -229,7 +228,7 @@ impl UnnestNode {
             input: Arc::new(input),
             array,
             added,
-            outer: keeps_rows_without_items,
+            keeps_rows_without_items,
             with_ordinality,
             aggregation,
             schema,
@@ -287,7 +286,7 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
             input,
             array,
             self.added.clone(),
-            self.outer,
+            self.keeps_rows_without_items,
             self.with_ordinality,
             self.aggregation.clone(),
             self.span,

@@ -24,22 +24,24 @@ pub struct PendingChangeTraces {
 /// How a committed log entry updates the timing trace of a job change.
 pub enum TraceUpdate {
     /// The change itself is committed.
-    #[deprecated(note = "RENAME Recorded Committed")]
-    Recorded,
-    #[deprecated(note = "RENAME Passed StepCompleted")]
-    Passed(TraceStep),
+    Committed,
+    StepCompleted(TraceStep),
     /// The change has ended before its last step.
-    Ended { error: Option<String> },
+    Ended {
+        error: Option<String>,
+    },
 }
 
 impl TraceUpdate {
     pub fn from_command(command: &MetaCommand) -> Option<(JobId, TraceUpdate)> {
         let (job_id, update) = match command {
-            MetaCommand::Submit(submitted) => (&submitted.job, TraceUpdate::Recorded),
-            MetaCommand::Rescale { job, .. } => (job, TraceUpdate::Recorded),
-            MetaCommand::Proceed { job, .. } => (job, TraceUpdate::Passed(TraceStep::Checkpoint)),
-            MetaCommand::Deploy { job, .. } => (job, TraceUpdate::Passed(TraceStep::Place)),
-            MetaCommand::State { job, state: JobState::Running, .. } => (job, TraceUpdate::Passed(TraceStep::Start)),
+            MetaCommand::Submit(submitted) => (&submitted.job, TraceUpdate::Committed),
+            MetaCommand::Rescale { job, .. } => (job, TraceUpdate::Committed),
+            MetaCommand::Proceed { job, .. } => (job, TraceUpdate::StepCompleted(TraceStep::Checkpoint)),
+            MetaCommand::Deploy { job, .. } => (job, TraceUpdate::StepCompleted(TraceStep::Place)),
+            MetaCommand::State { job, state: JobState::Running, .. } => {
+                (job, TraceUpdate::StepCompleted(TraceStep::Start))
+            }
             MetaCommand::State { job, state: JobState::Finished, .. } => (job, TraceUpdate::Ended { error: None }),
             // The job has failed, the change was abandoned, or new SQL was rolled back.
             MetaCommand::State { job, state: JobState::Failed, reason, .. }
@@ -87,14 +89,14 @@ impl PendingChangeTraces {
 
     pub fn update_job_traces(&mut self, job_id: &JobId, update: TraceUpdate, traces: &mut JobTraces, now: u64) {
         match update {
-            TraceUpdate::Recorded => {
+            TraceUpdate::Committed => {
                 if let Some(index) = self.planned.iter().position(|(id, _)| id == job_id)
                     && let Some((_, trace)) = self.planned.remove(index)
                 {
                     traces.add_change_trace(trace, now);
                 }
             }
-            TraceUpdate::Passed(step) => traces.record_change_step(step, now),
+            TraceUpdate::StepCompleted(step) => traces.record_change_step(step, now),
             TraceUpdate::Ended { error } => traces.end_change_trace(&error.unwrap_or_default(), now),
         }
     }

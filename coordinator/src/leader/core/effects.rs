@@ -35,25 +35,19 @@ pub enum LeaderEffect {
     },
     /// Sends a command on a worker's stream. If the stream is closed or full, the command is dropped and a
     /// `Disconnected` event follows.
-    #[deprecated(note = "RENAME Send SendToWorker")]
-    Send {
+    SendToWorker {
         worker: WorkerId,
         session: SessionId,
-        #[deprecated(note = "RENAME order message")]
-        order: CoordinatorMessage,
+        message: CoordinatorMessage,
     },
     /// Ends a worker's stream.
-    #[deprecated(note = "RENAME Close CloseSession")]
-    Close {
+    CloseSession {
         session: SessionId,
     },
     /// Sends an edge site the list of jobs that it should run, or an error that ends its control stream.
-    #[deprecated(note = "RENAME Tell SendToSite")]
-    Tell {
-        #[deprecated(note = "RENAME link channel")]
-        link: SiteChannel,
-        #[deprecated(note = "RENAME told update")]
-        told: SiteJobListUpdate,
+    SendToSite {
+        channel: SiteChannel,
+        update: SiteJobListUpdate,
     },
     Reply {
         id: RequestId,
@@ -61,21 +55,18 @@ pub enum LeaderEffect {
     },
     /// Writes a checkpoint's manifest to the store, never overwriting one. The result arrives as a `ManifestWritten`
     /// event.
-    #[deprecated(note = "RENAME Put WriteManifest")]
-    Put {
+    WriteManifest {
         job: JobId,
         manifest: Arc<Manifest>,
     },
     /// Reads a checkpoint's manifest from the store. The result arrives as a `ManifestLoaded` event.
-    #[deprecated(note = "RENAME Load LoadManifest")]
-    Load {
+    LoadManifest {
         job: JobId,
         epoch: Epoch,
     },
     /// Marks the manifests after `recorded` and up to `upto` as abandoned, so that a restore of the cluster does not
     /// choose one whose uncommitted output a restart has deleted. The result arrives as a `ManifestsAbandoned` event.
-    #[deprecated(note = "RENAME Abandon AbandonManifests")]
-    Abandon {
+    AbandonManifests {
         job: JobId,
         recorded: Epoch,
         upto: Epoch,
@@ -83,22 +74,19 @@ pub enum LeaderEffect {
     /// Deletes the files that no retained checkpoint needs. The result arrives as a `Swept` event.
     Sweep {
         job: JobId,
-        #[deprecated(note = "RENAME kept retained")]
-        kept: Vec<Epoch>,
+        retained: Vec<Epoch>,
         /// The latest completed checkpoint. None if the job has ended.
         last_completed: Option<Epoch>,
     },
     /// Copies a checkpoint to the path of a savepoint. The result arrives as a `SavepointCopied` event.
-    #[deprecated(note = "RENAME Copy CopySavepoint")]
-    Copy {
+    CopySavepoint {
         savepoint: String,
         job: JobId,
         epoch: Epoch,
         path: String,
     },
     /// Deletes a savepoint's files. The result arrives as a `SavepointDeleted` event.
-    #[deprecated(note = "RENAME Dispose DeleteSavepoint")]
-    Dispose {
+    DeleteSavepoint {
         id: RequestId,
         savepoint: String,
         path: String,
@@ -110,22 +98,17 @@ pub enum LeaderEffect {
         id: RequestId,
         request: SubmitRequest,
         job: JobId,
-        #[deprecated(note = "RENAME from savepoint_path")]
-        from: Option<String>,
-        #[deprecated(note = "RENAME state state_root")]
-        state: String,
-        #[deprecated(note = "RENAME cut part_spec")]
-        cut: Option<JobPartSpec>,
-        #[deprecated(note = "RENAME owned ownership")]
-        owned: Option<Box<OwnedSubmission>>,
+        savepoint_path: Option<String>,
+        state_root: String,
+        part_spec: Option<JobPartSpec>,
+        ownership: Option<Box<OwnedSubmission>>,
     },
     /// Plans a job with another parallelism. Success arrives as a `Replanned` event; an error goes to the API caller.
     Replan {
         id: RequestId,
         job: JobId,
         request: RescaleJobRequest,
-        #[deprecated(note = "RENAME cut part_spec")]
-        cut: Option<JobPartSpec>,
+        part_spec: Option<JobPartSpec>,
     },
     /// Plans new SQL for a job and compares it with the job's latest checkpoint (`manifest`, if already loaded).
     /// Success arrives as a `Replanned` event; an error goes to the API caller.
@@ -134,21 +117,18 @@ pub enum LeaderEffect {
         job: JobId,
         request: SubmitRequest,
         manifest: Option<Arc<Manifest>>,
-        #[deprecated(note = "RENAME cut part_spec")]
-        cut: Option<JobPartSpec>,
+        part_spec: Option<JobPartSpec>,
     },
     /// Plans SQL without running it and replies to the caller.
     Explain {
         id: RequestId,
         request: ExplainRequest,
-        #[deprecated(note = "RENAME cut part_spec")]
-        cut: Option<JobPartSpec>,
+        part_spec: Option<JobPartSpec>,
     },
     /// Reads a savepoint or checkpoint, and replies to the caller with its content.
     Describe {
         id: RequestId,
-        #[deprecated(note = "RENAME place target")]
-        place: DescribeTarget,
+        target: DescribeTarget,
     },
 }
 

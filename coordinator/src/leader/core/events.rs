@@ -17,26 +17,21 @@ pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
     Tick,
     /// This process has become the leader. All entries committed by earlier leaders have been applied.
-    #[deprecated(note = "RENAME Leader BecameLeader")]
-    Leader {
+    BecameLeader {
         term: u64,
     },
     /// This process is no longer the leader. Its pending proposals may still be committed.
-    #[deprecated(note = "RENAME Follower BecameFollower")]
-    Follower,
+    BecameFollower,
     /// The job's checkpoints were moved to this directory or URL.
-    #[deprecated(note = "RENAME Moved StateRootMoved")]
-    Moved {
+    StateRootMoved {
         job: JobId,
-        #[deprecated(note = "RENAME state state_root")]
-        state: String,
+        state_root: String,
     },
     /// The snapshot restored at startup, which the following log entries build on.
     Restored(Box<ClusterMetadata>),
     /// The replicated log's disk has become full (true) or has space again (false). Nothing can be committed while it
     /// is full.
-    #[deprecated(note = "RENAME Full LogFull")]
-    Full(bool),
+    LogFull(bool),
     /// A command was committed to the replicated log. Commands arrive in log order.
     Applied {
         id: ProposalId,
@@ -79,14 +74,12 @@ pub enum LeaderEvent {
         response: Option<Box<SubmitResponse>>,
     },
     /// The result of writing a checkpoint manifest to the store (`LeaderEffect::WriteManifest`).
-    #[deprecated(note = "RENAME Stored ManifestWritten")]
-    Stored {
+    ManifestWritten {
         job: JobId,
         epoch: Epoch,
         result: Result<(), Error>,
     },
-    #[deprecated(note = "RENAME Loaded ManifestLoaded")]
-    Loaded {
+    ManifestLoaded {
         job: JobId,
         epoch: Epoch,
         result: Result<Arc<Manifest>, Error>,
@@ -96,19 +89,16 @@ pub enum LeaderEvent {
         job: JobId,
         result: Result<usize, Error>,
     },
-    #[deprecated(note = "RENAME Abandoned ManifestsAbandoned")]
-    Abandoned {
+    ManifestsAbandoned {
         job: JobId,
         upto: Epoch,
         result: Result<(), Error>,
     },
-    #[deprecated(note = "RENAME Copied SavepointCopied")]
-    Copied {
+    SavepointCopied {
         savepoint: String,
         result: Result<u64, Error>,
     },
-    #[deprecated(note = "RENAME Disposed SavepointDeleted")]
-    Disposed {
+    SavepointDeleted {
         id: RequestId,
         savepoint: String,
         result: Result<(), Error>,
@@ -122,7 +112,7 @@ impl LeaderEvent {
             LeaderEvent::Request { id, .. }
             | LeaderEvent::Planned { id, .. }
             | LeaderEvent::Replanned { id, .. }
-            | LeaderEvent::Disposed { id, .. } => Some(*id),
+            | LeaderEvent::SavepointDeleted { id, .. } => Some(*id),
             _ => None,
         }
     }

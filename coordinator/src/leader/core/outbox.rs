@@ -58,11 +58,15 @@ impl Outbox {
 
     pub fn send_to_worker(&mut self, worker: &WorkerId, session: SessionId, body: CoordinatorMessageBody) {
         let Some(term) = self.fencing_term else { return };
-        self.push(LeaderEffect::Send { worker: worker.clone(), session, order: CoordinatorMessage { term, body } });
+        self.push(LeaderEffect::SendToWorker {
+            worker: worker.clone(),
+            session,
+            order: CoordinatorMessage { term, body },
+        });
     }
 
     pub fn close_session(&mut self, session: SessionId) {
-        self.push(LeaderEffect::Close { session });
+        self.push(LeaderEffect::CloseSession { session });
     }
 
     /// Proposes a command to the replicated log.

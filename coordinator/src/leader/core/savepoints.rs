@@ -88,7 +88,7 @@ pub fn start_savepoint_copy(id: &str, meta: &ClusterMetadata, outbox: &mut Outbo
         && savepoint.state == SavepointState::InProgress
         && let Some(epoch) = savepoint.epoch
     {
-        outbox.push(LeaderEffect::Copy {
+        outbox.push(LeaderEffect::CopySavepoint {
             savepoint: id.to_string(),
             job: savepoint.job.clone(),
             epoch,

@@ -19,23 +19,27 @@ impl LeaderLoop {
     pub(super) fn execute_effect(&mut self, effect: LeaderEffect, cause: Option<&EffectCause<'_>>) {
         match effect {
             LeaderEffect::Propose { id, command } => self.propose_command(id, command, cause),
-            LeaderEffect::Send { worker, session, order: command } => self.send_to_worker(&worker, session, command),
-            LeaderEffect::Close { session } => drop(self.sessions.remove(&session)),
-            LeaderEffect::Tell { link: site_channel, told: job_list } => site_channel.send_job_list(job_list),
+            LeaderEffect::SendToWorker { worker, session, message: command } => {
+                self.send_to_worker(&worker, session, command)
+            }
+            LeaderEffect::CloseSession { session } => drop(self.sessions.remove(&session)),
+            LeaderEffect::SendToSite { channel: site_channel, update: job_list } => {
+                site_channel.send_job_list(job_list)
+            }
             LeaderEffect::Reply { id, result } => self.reply_to_caller(id, result),
-            LeaderEffect::Put { job, manifest } => self.spawn_manifest_write(job, manifest),
-            LeaderEffect::Load { job, epoch } => self.spawn_manifest_read(job, epoch),
+            LeaderEffect::WriteManifest { job, manifest } => self.spawn_manifest_write(job, manifest),
+            LeaderEffect::LoadManifest { job, epoch } => self.spawn_manifest_read(job, epoch),
             // Abandoned manifests matter only when a cluster is restored from the store, which a device never is.
-            LeaderEffect::Abandon { .. } if !CLUSTER => {}
-            LeaderEffect::Abandon { job, recorded: last_completed, upto: last_abandoned } => {
+            LeaderEffect::AbandonManifests { .. } if !CLUSTER => {}
+            LeaderEffect::AbandonManifests { job, recorded: last_completed, upto: last_abandoned } => {
                 self.spawn_manifest_abandonment(job, last_completed, last_abandoned)
             }
-            LeaderEffect::Sweep { job, kept: retained_epochs, last_completed } => {
+            LeaderEffect::Sweep { job, retained: retained_epochs, last_completed } => {
                 self.spawn_garbage_collection(job, retained_epochs, last_completed)
             }
             // This arm lets the compiler remove the code of the following ones from the smallest binaries.
-            LeaderEffect::Copy { .. }
-            | LeaderEffect::Dispose { .. }
+            LeaderEffect::CopySavepoint { .. }
+            | LeaderEffect::DeleteSavepoint { .. }
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. }
@@ -45,19 +49,21 @@ impl LeaderLoop {
             {
                 unreachable!("this build has no site support, so no request can cause this effect")
             }
-            LeaderEffect::Copy { savepoint, job, epoch, path } => {
+            LeaderEffect::CopySavepoint { savepoint, job, epoch, path } => {
                 self.spawn_savepoint_copy(savepoint, job, epoch, path)
             }
-            LeaderEffect::Dispose { id, savepoint, path } => self.spawn_savepoint_deletion(id, savepoint, path),
-            LeaderEffect::Plan { id, request, job, from: savepoint_path, state: state_root, cut, owned: ownership } => {
+            LeaderEffect::DeleteSavepoint { id, savepoint, path } => self.spawn_savepoint_deletion(id, savepoint, path),
+            LeaderEffect::Plan { id, request, job, savepoint_path, state_root, part_spec: cut, ownership } => {
                 self.spawn_submission_planning(id, request, job, savepoint_path, state_root, cut, ownership)
             }
-            LeaderEffect::Replan { id, job, request, cut } => self.spawn_rescale_planning(id, &job, request, cut),
-            LeaderEffect::Replace { id, job, request, manifest, cut } => {
+            LeaderEffect::Replan { id, job, request, part_spec: cut } => {
+                self.spawn_rescale_planning(id, &job, request, cut)
+            }
+            LeaderEffect::Replace { id, job, request, manifest, part_spec: cut } => {
                 self.spawn_replacement_planning(id, &job, request, manifest, cut)
             }
-            LeaderEffect::Explain { id, request, cut } => self.spawn_explanation(id, request, cut),
-            LeaderEffect::Describe { id, place: target } => self.spawn_state_description(id, target),
+            LeaderEffect::Explain { id, request, part_spec: cut } => self.spawn_explanation(id, request, cut),
+            LeaderEffect::Describe { id, target } => self.spawn_state_description(id, target),
         }
     }
 
@@ -90,7 +96,7 @@ impl LeaderLoop {
                 // and recording it in the replicated log, so that the test's crashes hit this gap often enough.
                 tokio::time::sleep(std::time::Duration::from_millis(30)).await;
             }
-            LeaderEvent::Stored { job, epoch, result }
+            LeaderEvent::ManifestWritten { job, epoch, result }
         });
     }
 
@@ -100,7 +106,7 @@ impl LeaderLoop {
 
         self.spawn_event_task(async move {
             let result = async { stores.read_manifest(&job, location?, epoch).await.map(Arc::new) }.await;
-            LeaderEvent::Loaded { job, epoch, result }
+            LeaderEvent::ManifestLoaded { job, epoch, result }
         });
     }
 
@@ -111,7 +117,7 @@ impl LeaderLoop {
         self.spawn_event_task(async move {
             let result =
                 async { stores.abandon_manifests(&job, location?, last_completed, last_abandoned).await }.await;
-            LeaderEvent::Abandoned { job, upto: last_abandoned, result }
+            LeaderEvent::ManifestsAbandoned { job, upto: last_abandoned, result }
         });
     }
 
@@ -139,7 +145,7 @@ impl LeaderLoop {
 
         self.spawn_event_task(async move {
             let result = async { stores.copy_savepoint(&job, location?, epoch, &path, metadata).await }.await;
-            LeaderEvent::Copied { savepoint, result }
+            LeaderEvent::SavepointCopied { savepoint, result }
         });
     }
 
@@ -151,7 +157,7 @@ impl LeaderLoop {
 
         self.spawn_event_task(async move {
             let result = stores.delete_savepoint(&path, &options.unwrap_or_default()).await;
-            LeaderEvent::Disposed { id, savepoint, result }
+            LeaderEvent::SavepointDeleted { id, savepoint, result }
         });
     }
 

@@ -84,7 +84,7 @@ impl LeaderLoop {
                 }
                 self.step(LeaderEvent::Restored(data));
             }
-            LogOutput::Full(is_full) => self.step(LeaderEvent::Full(is_full)),
+            LogOutput::Full(is_full) => self.step(LeaderEvent::LogFull(is_full)),
             LogOutput::Applied { index, data: entry, .. } => {
                 let is_routine = replication::is_routine_job_progress(&entry.command);
                 self.apply_committed_entry(index, *entry)?;
@@ -105,9 +105,9 @@ impl LeaderLoop {
         tracing::info!(term, "this coordinator leads");
         self.term = Some(term);
         self.detect_moved_checkpoints();
-        self.step(LeaderEvent::Leader { term });
+        self.step(LeaderEvent::BecameLeader { term });
         for (job, state) in self.moved_state_roots.clone() {
-            self.step(LeaderEvent::Moved { job, state });
+            self.step(LeaderEvent::StateRootMoved { job, state });
         }
     }
 

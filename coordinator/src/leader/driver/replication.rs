@@ -187,7 +187,7 @@ impl LeaderLoop {
 
         tracing::info!("this coordinator is no longer the leader");
         self.unproposed.clear();
-        self.step(LeaderEvent::Follower);
+        self.step(LeaderEvent::BecameFollower);
         self.sessions.clear();
         // Running background tasks still hold the old channel, so their results never arrive.
         (self.result_sender, self.result_receiver) = mpsc::channel(RESULTS_CAPACITY);

@@ -73,7 +73,7 @@ impl SimCloudCoordinator {
 
     fn lead(&mut self, now: u64) {
         self.term += 1;
-        self.step(LeaderEvent::Leader { term: self.term }, now);
+        self.step(LeaderEvent::BecameLeader { term: self.term }, now);
         self.start_worker(now);
     }
 
@@ -150,7 +150,8 @@ impl SimCloudCoordinator {
     fn execute(&mut self, effect: LeaderEffect, now: u64) -> Option<LeaderEvent> {
         match effect {
             LeaderEffect::Propose { id, command } => return Some(LeaderEvent::Applied { id, command }),
-            LeaderEffect::Send { session, order, .. } if session.0 == self.session => match order.body {
+            LeaderEffect::SendToWorker { session, message: order, .. } if session.0 == self.session => match order.body
+            {
                 CoordinatorMessageBody::Prefetch(_) => unreachable!("the simulated worker does not offer to prefetch"),
                 CoordinatorMessageBody::Welcome { deleted_sites, site_connected, .. } => {
                     (self.deleted, self.site_connected) = (deleted_sites.into_iter().collect(), site_connected);
@@ -158,34 +159,34 @@ impl SimCloudCoordinator {
                 CoordinatorMessageBody::Command { deployment, command } => self.orders.push_back((deployment, command)),
                 CoordinatorMessageBody::Refused(error) => panic!("the worker is refused: {error}"),
             },
-            LeaderEffect::Send { .. } | LeaderEffect::Close { .. } => {}
-            LeaderEffect::Tell { link, told } => {
+            LeaderEffect::SendToWorker { .. } | LeaderEffect::CloseSession { .. } => {}
+            LeaderEffect::SendToSite { channel: link, update: told } => {
                 self.notified_sites = true;
                 link.send_job_list(told);
             }
             LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
-            LeaderEffect::Put { job, manifest } => {
+            LeaderEffect::WriteManifest { job, manifest } => {
                 let epoch = manifest.epoch;
                 self.store.insert(epoch, manifest);
-                return Some(LeaderEvent::Stored { job, epoch, result: Ok(()) });
+                return Some(LeaderEvent::ManifestWritten { job, epoch, result: Ok(()) });
             }
-            LeaderEffect::Load { job, epoch } => {
+            LeaderEffect::LoadManifest { job, epoch } => {
                 let missing = || Error::new(ErrorCode::NotFound, "no such manifest");
                 let result = self.store.get(&epoch).cloned().ok_or_else(missing);
-                return Some(LeaderEvent::Loaded { job, epoch, result });
+                return Some(LeaderEvent::ManifestLoaded { job, epoch, result });
             }
-            LeaderEffect::Abandon { job, upto, .. } => {
-                return Some(LeaderEvent::Abandoned { job, upto, result: Ok(()) });
+            LeaderEffect::AbandonManifests { job, upto, .. } => {
+                return Some(LeaderEvent::ManifestsAbandoned { job, upto, result: Ok(()) });
             }
-            LeaderEffect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Sweep { job, retained: kept, last_completed } => {
                 self.store.retain(|epoch, _| kept.contains(epoch) || last_completed.is_some_and(|last| last < *epoch));
                 return Some(LeaderEvent::Swept { job, result: Ok(0) });
             }
-            LeaderEffect::Plan { id, request, job, state, cut, .. } => {
+            LeaderEffect::Plan { id, request, job, state_root: state, part_spec: cut, .. } => {
                 let planned = revisions::submit(self.meta(), id, request, job, state, cut, now);
                 return self.answered(id, planned);
             }
-            LeaderEffect::Replace { id, job, request, manifest, cut } => {
+            LeaderEffect::Replace { id, job, request, manifest, part_spec: cut } => {
                 let newest = || self.store.values().next_back().cloned();
                 let planned = revisions::replace(self.meta(), id, &job, request, manifest.or_else(newest), cut);
                 return self.answered(id, planned);

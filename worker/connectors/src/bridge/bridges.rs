@@ -143,7 +143,6 @@ impl BridgeRegistry {
 
     /// Routes rows for the parent site through the worker's coordinator. `credentials`: the worker's TLS credentials;
     /// None: connections are not encrypted.
-    #[deprecated(note = "RENAME through with_route_through_coordinator")]
     pub fn through(
         self,
         credentials: Option<ReloadableCredentials>,
@@ -176,7 +175,6 @@ impl BridgeRegistry {
 
     /// Updates what the sources know about child sites. `deleted_sites` will not return, so no source waits for them.
     /// Offline sites may time out only while some site is connected.
-    #[deprecated(note = "RENAME hear_of_sites update_site_status")]
     pub fn hear_of_sites(&self, deleted_sites: Vec<String>, is_any_connected: bool) {
         let mut sources = self.sources.lock_sources();
         sources.deleted_sites = Arc::new(deleted_sites.into_iter().collect());

@@ -128,7 +128,7 @@ fn choose_broadcast_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
     }
 
     add_upstream_operators(plan, &mut table_side);
-    if can_other_consumer_block_table(plan, table_side) { TableEnd::SharedEnd } else { TableEnd::End }
+    if can_other_consumer_block_table(plan, table_side) { TableEnd::BoundedWithSharedSource } else { TableEnd::Bounded }
 }
 
 fn add_upstream_operators(plan: &Plan, table_side: &mut Vec<OperatorId>) {
@@ -250,11 +250,11 @@ mod tests {
 
     #[test]
     fn stream_is_buffered_only_if_the_join_may_block_its_table() {
-        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK)]), TableEnd::End);
-        assert_eq!(find_end(&[(STREAM, JOIN), (TABLE, SINK)]), TableEnd::End);
+        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK)]), TableEnd::Bounded);
+        assert_eq!(find_end(&[(STREAM, JOIN), (TABLE, SINK)]), TableEnd::Bounded);
 
-        assert_eq!(find_end(&[(TABLE, JOIN), (JOIN, SINK)]), TableEnd::SharedEnd);
-        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK), (TABLE, SINK)]), TableEnd::SharedEnd);
-        assert_eq!(find_end(&[(STREAM, JOIN), (STREAM, SINK), (TABLE, SINK)]), TableEnd::SharedEnd);
+        assert_eq!(find_end(&[(TABLE, JOIN), (JOIN, SINK)]), TableEnd::BoundedWithSharedSource);
+        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK), (TABLE, SINK)]), TableEnd::BoundedWithSharedSource);
+        assert_eq!(find_end(&[(STREAM, JOIN), (STREAM, SINK), (TABLE, SINK)]), TableEnd::BoundedWithSharedSource);
     }
 }

@@ -76,7 +76,7 @@ impl LearnOperator {
 
         let model = self.models.entry(slot);
         let is_due = model
-            .watch
+            .publish_trigger
             .as_ref()
             .is_some_and(|trigger| trigger.rows >= publish.min_rows && trigger.has_unpublished_learning());
         if is_due && self.row_trainer.online.is_warm(&model.parameters) {
@@ -112,7 +112,7 @@ impl LearnOperator {
 
         self.models.update_entry(slot, |model| {
             let retraining = model.retraining.get_or_insert_default();
-            retraining.fitting = Some(rows);
+            retraining.rows_being_fitted = Some(rows);
             retraining.fitting_end_ms = end_ms;
         });
 
@@ -132,14 +132,15 @@ impl LearnOperator {
         let model = self.models.entry(slot);
         if let Some(window_trainer) = &mut self.window_trainer
             && let Some(retraining) = &model.retraining
-            && let Some(rows) = &retraining.fitting
+            && let Some(rows) = &retraining.rows_being_fitted
         {
             if !window_trainer.is_fitting() {
                 window_trainer.start_fit(model, rows.clone())?;
             }
             if let Some(fit) = window_trainer.take_finished_fit(should_wait)? {
                 let end_ms = retraining.fitting_end_ms;
-                self.models.update_entry(slot, |model| model.retraining.get_or_insert_default().fitting = None);
+                self.models
+                    .update_entry(slot, |model| model.retraining.get_or_insert_default().rows_being_fitted = None);
                 self.publish_version(slot, fit.new_model, &describe_period(end_ms), end_ms, context.now_ms)?;
             }
         }

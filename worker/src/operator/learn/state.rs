@@ -22,15 +22,13 @@ pub struct LearnedModelState {
     pub parameters: Vec<f64>,
     /// The state that decides when the model publishes its next version.
     #[prost(message, optional, boxed, tag = "2")]
-    #[deprecated(note = "RENAME watch publish_trigger")]
-    pub watch: Option<Box<PublishTrigger>>,
+    pub publish_trigger: Option<Box<PublishTrigger>>,
     /// The training window, if it is limited by a number of rows.
     #[prost(message, optional, boxed, tag = "3")]
     pub window: Option<Box<TrainingWindow>>,
     /// The ONNX file of the last fit to either kind of window. Empty before the first fit.
     #[prost(bytes = "vec", tag = "4")]
-    #[deprecated(note = "RENAME fitted fitted_file")]
-    pub fitted: Vec<u8>,
+    pub fitted_file: Vec<u8>,
     #[prost(message, optional, boxed, tag = "5")]
     pub retraining: Option<Box<RetrainingState>>,
     /// Recognises outliers, which are not learned.
@@ -38,12 +36,10 @@ pub struct LearnedModelState {
     pub guard: OutlierGuard,
     /// Replaces `guard` if the learner knows the site of each row.
     #[prost(message, optional, boxed, tag = "7")]
-    #[deprecated(note = "RENAME sites site_guards")]
-    pub sites: Option<Box<SiteGuards>>,
+    pub site_guards: Option<Box<SiteGuards>>,
     /// The rows on which the next version of an online model is validated.
     #[prost(message, optional, boxed, tag = "8")]
-    #[deprecated(note = "RENAME recent recent_predictions")]
-    pub recent: Option<Box<RecentPredictions>>,
+    pub recent_predictions: Option<Box<RecentPredictions>>,
     /// The number of consecutive rows that a detector has found unusual.
     #[prost(uint32, tag = "9")]
     pub unusual_rows: u32,
@@ -60,14 +56,12 @@ pub struct RetrainingState {
     pub period_end_ms: Option<i64>,
     /// The rows and the end of the period that is being fitted, so that a restart repeats the same fit.
     #[prost(message, optional, tag = "3")]
-    #[deprecated(note = "RENAME fitting rows_being_fitted")]
-    pub fitting: Option<TrainingRows>,
+    pub rows_being_fitted: Option<TrainingRows>,
     #[prost(int64, tag = "4")]
     pub fitting_end_ms: i64,
     /// The algorithm that `'algorithm' = 'auto'` chose last.
     #[prost(string, tag = "5")]
-    #[deprecated(note = "RENAME leader chosen_algorithm")]
-    pub leader: String,
+    pub chosen_algorithm: String,
     /// Tracks whether an isolation forest is seeing a machine fault, whose rows it must not learn as normal.
     #[prost(message, required, tag = "6")]
     pub fault: FaultTracker,
@@ -76,7 +70,7 @@ pub struct RetrainingState {
 impl RetrainingState {
     #[inline]
     fn heap_bytes(&self) -> usize {
-        self.window.heap_bytes() + self.fitting.as_ref().map_or(0, |rows| 4 * rows.values.len())
+        self.window.heap_bytes() + self.rows_being_fitted.as_ref().map_or(0, |rows| 4 * rows.values.len())
     }
 }
 
@@ -84,10 +78,10 @@ impl LearnedModelState {
     /// Forgets all learned rows. The next version is due like a first one.
     pub fn forget_rows(&mut self) {
         self.parameters.fill(0.0);
-        self.fitted.clear();
-        self.watch = None;
+        self.fitted_file.clear();
+        self.publish_trigger = None;
         self.window = None;
-        self.recent = None;
+        self.recent_predictions = None;
 
         if let Some(retraining) = &mut self.retraining {
             retraining.window = EventTimeWindow::default();
@@ -121,13 +115,13 @@ impl KeyedStateEntry for LearnedModelState {
 
     fn heap_bytes(&self) -> usize {
         8 * self.parameters.len()
-            + self.watch.as_deref().map_or(0, PublishTrigger::heap_bytes)
+            + self.publish_trigger.as_deref().map_or(0, PublishTrigger::heap_bytes)
             + self.window.as_deref().map_or(0, TrainingWindow::heap_bytes)
             + self.retraining.as_deref().map_or(0, RetrainingState::heap_bytes)
             + self.guard.heap_bytes()
-            + self.sites.as_deref().map_or(0, SiteGuards::heap_bytes)
-            + self.recent.as_deref().map_or(0, RecentPredictions::heap_bytes)
-            + self.fitted.len()
+            + self.site_guards.as_deref().map_or(0, SiteGuards::heap_bytes)
+            + self.recent_predictions.as_deref().map_or(0, RecentPredictions::heap_bytes)
+            + self.fitted_file.len()
     }
 
     fn next_timer_ms(&self) -> Option<i64> {

@@ -155,7 +155,7 @@ impl RowTrainer {
     fn passes_site_outlier_guard(&mut self, model: &mut LearnedModelState, site: &str, row: LabelledRow) -> bool {
         let Some(settings) = &self.guard_settings else { return true };
 
-        match model.sites.get_or_insert_default().screen_row(settings, site, row) {
+        match model.site_guards.get_or_insert_default().screen_row(settings, site, row) {
             SiteScreening::Learn => {
                 self.outliers.record_screening(&Screening::Learn);
                 return true;
@@ -190,7 +190,8 @@ impl RowTrainer {
         };
 
         // A model with a window has a publish trigger from its first row on.
-        let has_learned = model.parameters[ROW_COUNT_PARAMETER] > 0.0 || (self.has_window && model.watch.is_some());
+        let has_learned =
+            model.parameters[ROW_COUNT_PARAMETER] > 0.0 || (self.has_window && model.publish_trigger.is_some());
         let screening = model.guard.screen_row(settings, row, has_learned);
         self.outliers.record_screening(&screening);
 
@@ -233,10 +234,10 @@ impl RowTrainer {
             && learner.has_gate()
             && !self.has_window
         {
-            model.recent.get_or_insert_default().add_row(learner, row, scores);
+            model.recent_predictions.get_or_insert_default().add_row(learner, row, scores);
         }
 
-        let trigger = model.watch.get_or_insert_default();
+        let trigger = model.publish_trigger.get_or_insert_default();
         if learner.is_classifier() {
             trigger.record_class(row.label);
         }

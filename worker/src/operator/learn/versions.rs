@@ -47,7 +47,7 @@ impl LearnOperator {
         let Some(publish) = self.plan.publish.clone() else { return Ok(None) };
 
         let slot = self.find_unkeyed_model_slot(context)?;
-        let rows = match &self.models.entry(slot).watch {
+        let rows = match &self.models.entry(slot).publish_trigger {
             Some(trigger) => trigger.rows_until_first_version(&publish),
             None => Some(publish.min_rows),
         };
@@ -89,7 +89,7 @@ impl LearnOperator {
 
         let slot = self.find_unkeyed_model_slot(context)?;
         let model = self.models.entry(slot);
-        let trigger = model.watch.as_deref();
+        let trigger = model.publish_trigger.as_deref();
         let is_warm = self.row_trainer.online.is_warm(&model.parameters);
         if has_input_ended && let Some(trigger) = trigger {
             self.warn_if_unpublishable(trigger, is_warm);
@@ -167,7 +167,7 @@ impl LearnOperator {
         let learner = &self.plan.learner;
         if learner.has_gate() {
             let rows = self.models.update_entry(slot, |model| {
-                model.recent.get_or_insert_default().select_rows(learner, self.plan.columns())
+                model.recent_predictions.get_or_insert_default().select_rows(learner, self.plan.columns())
             });
             fitted.validation = Some(rows);
         }
@@ -190,8 +190,8 @@ impl LearnOperator {
         };
         models.update_entry(slot, |model| {
             let names: Vec<&str> = list_scalar_inputs(plan).map(|(name, _)| name).collect();
-            let first_version_ms = model.watch.as_deref().and_then(PublishTrigger::find_first_version_ms);
-            let statistics = model.watch.get_or_insert_default().record_new_version(&names, now_ms);
+            let first_version_ms = model.publish_trigger.as_deref().and_then(PublishTrigger::find_first_version_ms);
+            let statistics = model.publish_trigger.get_or_insert_default().record_new_version(&names, now_ms);
             let Some(FittedModel { file, compared, mut validation }) = fitted else { return Ok(()) };
 
             // Earlier versions were fitted to overlapping windows, so they may have memorized some validation rows.
@@ -201,10 +201,10 @@ impl LearnOperator {
                 validation.memorized_since_ms = first_version_ms;
             }
             if window_trainer.is_some() {
-                model.fitted.clone_from(&file);
+                model.fitted_file.clone_from(&file);
             }
             if let Some(chosen) = compared.iter().find(|algorithm| algorithm.chosen) {
-                model.retraining.get_or_insert_default().leader.clone_from(&chosen.name);
+                model.retraining.get_or_insert_default().chosen_algorithm.clone_from(&chosen.name);
             }
 
             let statistics = VersionStatistics { window_end_ms, compared, validation, ..statistics };

@@ -65,9 +65,10 @@ impl WindowTrainer {
     pub fn start_fit(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
         let learner = self.learner.clone();
         let column_names = self.column_names.clone();
-        let runner = self.get_or_load_runner(&model.fitted)?;
+        let runner = self.get_or_load_runner(&model.fitted_file)?;
         // The algorithm that `'algorithm' = 'auto'` chose last time, if any.
-        let leader = model.retraining.as_ref().map(|retraining| retraining.leader.clone()).unwrap_or_default();
+        let leader =
+            model.retraining.as_ref().map(|retraining| retraining.chosen_algorithm.clone()).unwrap_or_default();
 
         self.fitting.start(move || {
             let previous = PreviousModel { runner: runner.as_deref(), leader: &leader };

@@ -73,7 +73,7 @@ impl OverWindowOperator {
         let values = &mut self.state.values;
         let mut expired_slots = Vec::new();
         while let Some(earliest) = values.removals.first_entry()
-            && *earliest.key() <= values.reached_ms
+            && *earliest.key() <= values.complete_until_ms
         {
             let (removal_ms, slots) = earliest.remove_entry();
             for slot in slots {
@@ -89,7 +89,7 @@ impl OverWindowOperator {
                 if !key.has_emitted_all_rows() {
                     continue;
                 }
-                if values.retention.has_expired(key.last_row_ms(), values.reached_ms) {
+                if values.retention.has_expired(key.last_row_ms(), values.complete_until_ms) {
                     expired_slots.push(slot)
                 } else {
                     // A newer row has extended the key's retention.

@@ -97,8 +97,7 @@ pub struct OverWindowValues {
     /// The keys scheduled for removal, by the event time of that removal.
     pub removals: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
-    #[deprecated(note = "RENAME reached_ms complete_until_ms")]
-    pub reached_ms: i64,
+    pub complete_until_ms: i64,
     pub row_bytes: usize,
     /// While a batch is inserted: its rows that are too far out of order to insert one by one, with their keys' slots.
     deferred_rows: Vec<(u32, BufferedOverRow)>,
@@ -117,7 +116,7 @@ impl OverWindowValues {
             due_keys: BTreeSet::new(),
             retention: OverKeyRetention::from_calls(&plan.calls),
             removals: BTreeMap::new(),
-            reached_ms: i64::MIN,
+            complete_until_ms: i64::MIN,
             row_bytes: 0,
             deferred_rows: Vec::new(),
         })
@@ -264,7 +263,7 @@ impl KeyedValues for OverWindowValues {
         if stored.has_unemitted_rows {
             return Ok(false);
         }
-        Ok(is_past_ttl || self.retention.has_expired(stored.last_row_ms, self.reached_ms))
+        Ok(is_past_ttl || self.retention.has_expired(stored.last_row_ms, self.complete_until_ms))
     }
 
     fn may_expire(&self, slot: u32) -> bool {

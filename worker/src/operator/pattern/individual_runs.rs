@@ -150,7 +150,7 @@ impl PartialMatch {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.path.parts.len() * 8 + self.aggregate_states.iter().map(|state| state.len() + 16).sum::<usize>()
+        self.path.variable_counts.len() * 8 + self.aggregate_states.iter().map(|state| state.len() + 16).sum::<usize>()
     }
 }
 
@@ -169,7 +169,7 @@ fn keep_preferred_path(paths_by_start: &mut BTreeMap<u64, MatchPath>, path: Matc
 }
 
 fn preference_sort_key(path: &MatchPath) -> Vec<(u8, Reverse<u32>)> {
-    path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect()
+    path.variable_counts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect()
 }
 
 /// `transitions` must be ordered by run.
@@ -321,7 +321,7 @@ impl IndividualPartialMatches {
         let mut index_by_behaviour = HashMap::new();
         let mut merged: VecDeque<PartialMatch> = VecDeque::new();
         for (run, condition_inputs) in std::mem::take(&mut self.runs).into_iter().zip(condition_inputs) {
-            let last = run.path.parts.last().copied();
+            let last = run.path.variable_counts.last().copied();
             let position = last.map(|(variable, count)| (variable, automaton.cap_repeat_count(variable.into(), count)));
             let index = *index_by_behaviour.entry((position, condition_inputs)).or_insert(merged.len());
             match merged.get_mut(index) {

@@ -69,11 +69,11 @@ impl<'a> MatchPathFinder<'a> {
             match *self.memo.get(&(row, position))? {
                 PathContinuation::DeadEnd => return None,
                 PathContinuation::SameVariable => {
-                    path.parts.push((position.variable, (self.match_end.last_row + 1 - row) as u32));
+                    path.variable_counts.push((position.variable, (self.match_end.last_row + 1 - row) as u32));
                     return Some(path);
                 }
                 PathContinuation::NextVariable(next_row, next_position) => {
-                    path.parts.push((position.variable, (next_row - row) as u32));
+                    path.variable_counts.push((position.variable, (next_row - row) as u32));
                     row = next_row;
                     position = next_position;
                 }

@@ -29,8 +29,7 @@ pub struct BufferedPatternRow {
 #[derive(Default)]
 pub struct PatternRowBuffer {
     /// The sequence number of the first retained row.
-    #[deprecated(note = "RENAME first first_row_number")]
-    pub first: u64,
+    pub first_row_number: u64,
     rows: VecDeque<BufferedPatternRow>,
     row_bytes: usize,
     pub decoded_columns: Option<DecodedPatternColumns>,
@@ -52,7 +51,7 @@ pub struct DecodedPatternColumns {
 impl PatternRowBuffer {
     /// Creates an empty buffer whose next row gets the number `first`.
     pub fn starting_at(first: u64) -> PatternRowBuffer {
-        PatternRowBuffer { first, ..PatternRowBuffer::default() }
+        PatternRowBuffer { first_row_number: first, ..PatternRowBuffer::default() }
     }
 
     pub fn push(&mut self, mut row: BufferedPatternRow) {
@@ -65,7 +64,7 @@ impl PatternRowBuffer {
     }
 
     pub fn get(&self, number: u64) -> &BufferedPatternRow {
-        &self.rows[(number - self.first) as usize]
+        &self.rows[(number - self.first_row_number) as usize]
     }
 
     pub fn len(&self) -> usize {
@@ -86,7 +85,7 @@ impl PatternRowBuffer {
 
     /// The sequence number that the next row will get.
     pub fn next_row_number(&self) -> u64 {
-        self.first + self.rows.len() as u64
+        self.first_row_number + self.rows.len() as u64
     }
 
     /// The number of the first row that is less than `age_ms` old at `now_ms`.
@@ -94,18 +93,18 @@ impl PatternRowBuffer {
         let is_too_old = |row: &BufferedPatternRow| row.time_ms.saturating_add_unsigned(age_ms) <= now_ms;
         // Check the oldest row first: usually no row has expired, or all have.
         match self.rows.front() {
-            Some(first) if is_too_old(first) => self.first + self.rows.partition_point(is_too_old) as u64,
-            _ => self.first,
+            Some(first) if is_too_old(first) => self.first_row_number + self.rows.partition_point(is_too_old) as u64,
+            _ => self.first_row_number,
         }
     }
 
     /// Drops the rows before row number `first_needed`.
     pub fn drop_rows_before(&mut self, first_needed: u64) {
-        while self.first < first_needed
+        while self.first_row_number < first_needed
             && let Some(row) = self.rows.pop_front()
         {
             self.row_bytes -= row.bytes.allocated_bytes() + ROW_OVERHEAD_BYTES;
-            self.first += 1;
+            self.first_row_number += 1;
         }
         if self.rows.is_empty() {
             // The empty row buffer need not be shrunk: it is freed when its key is removed, after the batch.
@@ -127,30 +126,29 @@ pub struct MatchPath {
     /// The sequence number of the match's first row.
     pub start: u64,
     /// Each pattern variable with the number of rows assigned to it, which is at least one.
-    #[deprecated(note = "RENAME parts variable_counts")]
-    pub parts: SmallVec<[(u8, u32); 3]>,
+    pub variable_counts: SmallVec<[(u8, u32); 3]>,
 }
 
 impl MatchPath {
     pub fn starting_at(start: u64) -> MatchPath {
-        MatchPath { start, parts: SmallVec::new() }
+        MatchPath { start, variable_counts: SmallVec::new() }
     }
 
     /// The number of the row after the match's last.
     pub fn end_row(&self) -> u64 {
-        self.start + self.parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
+        self.start + self.variable_counts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>()
     }
 
     /// The pattern variable of the match's last row. None if the match has no rows yet.
     #[inline]
     pub fn last_variable(&self) -> Option<u8> {
-        self.parts.last().map(|(variable, _)| *variable)
+        self.variable_counts.last().map(|(variable, _)| *variable)
     }
 
     /// Assigns more rows to the last pattern variable, so that the match's row range ends at `end`.
     pub fn extended_to(mut self, end: u64) -> MatchPath {
         let extra_rows = end - self.end_row();
-        if let Some((_, count)) = self.parts.last_mut() {
+        if let Some((_, count)) = self.variable_counts.last_mut() {
             *count += extra_rows as u32;
         }
         self
@@ -158,9 +156,9 @@ impl MatchPath {
 
     /// Appends one row that matched `variable`.
     pub fn push_row(&mut self, variable: u8) {
-        match self.parts.last_mut() {
+        match self.variable_counts.last_mut() {
             Some((last, count)) if *last == variable => *count += 1,
-            _ => self.parts.push((variable, 1)),
+            _ => self.variable_counts.push((variable, 1)),
         }
     }
 
@@ -174,7 +172,7 @@ impl MatchPath {
         };
         let extra_rows = u64::from(next_row_variable == Some(variable));
         let mut part_start = self.start;
-        for (part_variable, count) in &self.parts {
+        for (part_variable, count) in &self.variable_counts {
             if usize::from(*part_variable) == variable {
                 return part_start..part_start + u64::from(*count) + extra_rows;
             }

@@ -94,7 +94,7 @@ impl PatternKeyState {
     fn rebuild_runs_from_rows(&mut self, automaton: &PatternAutomaton) {
         let mut runs = GroupedPartialMatches::default();
         let mut completed = BTreeMap::new();
-        for (row, row_number) in self.rows.iter().zip(self.rows.first..) {
+        for (row, row_number) in self.rows.iter().zip(self.rows.first_row_number..) {
             runs.advance_by_row(automaton, row_number, row.variable_mask, &mut completed);
         }
         self.storage = PartialMatchStorage::Grouped(runs, completed);
@@ -136,10 +136,10 @@ impl PatternKeyState {
         } else if let Some(within_ms) = automaton.within_ms {
             self.rows.first_row_younger_than(within_ms, now_ms)
         } else {
-            self.rows.first
+            self.rows.first_row_number
         };
         // No row has expired, and so no run has.
-        if first_unexpired_row == self.rows.first {
+        if first_unexpired_row == self.rows.first_row_number {
             return Ok(vec![]);
         }
 
@@ -214,7 +214,7 @@ impl PatternKeyState {
     fn oldest_run_start(&self) -> Option<u64> {
         match &self.storage {
             PartialMatchStorage::New | PartialMatchStorage::RowsOnly => {
-                (!self.rows.is_empty()).then_some(self.rows.first)
+                (!self.rows.is_empty()).then_some(self.rows.first_row_number)
             }
             PartialMatchStorage::Grouped(runs, _) => runs.oldest_start_row(),
             PartialMatchStorage::Individual(runs, _) | PartialMatchStorage::Version1(runs, _) => {
@@ -257,7 +257,7 @@ impl PatternKeyState {
 
         // A match that only waits for the next row ends with the newest one.
         let row_number = match self.storage {
-            PartialMatchStorage::RowsOnly => self.rows.first,
+            PartialMatchStorage::RowsOnly => self.rows.first_row_number,
             _ => self.oldest_completed_start().unwrap_or(self.rows.next_row_number() - 1),
         };
         Some(self.rows.get(row_number).time_ms)

@@ -120,7 +120,7 @@ fn encode_runs(runs: &IndividualPartialMatches, out: &mut Vec<u8>) {
 }
 
 fn encode_rows(rows: &PatternRowBuffer, kind: u8, out: &mut Vec<u8>) {
-    out.extend_from_slice(&rows.first.to_le_bytes());
+    out.extend_from_slice(&rows.first_row_number.to_le_bytes());
     out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
     for BufferedPatternRow { time_ms, variable_mask, bytes } in rows.iter() {
         out.extend_from_slice(&time_ms.to_le_bytes());
@@ -172,8 +172,8 @@ fn decode_aggregate_states(bytes: &mut &[u8]) -> Result<RunAggregateStates> {
 
 fn encode_path(path: &MatchPath, out: &mut Vec<u8>) {
     out.extend_from_slice(&path.start.to_le_bytes());
-    out.extend_from_slice(&(path.parts.len() as u32).to_le_bytes());
-    for (variable, count) in &path.parts {
+    out.extend_from_slice(&(path.variable_counts.len() as u32).to_le_bytes());
+    for (variable, count) in &path.variable_counts {
         out.push(*variable);
         out.extend_from_slice(&count.to_le_bytes());
     }
@@ -182,7 +182,7 @@ fn encode_path(path: &MatchPath, out: &mut Vec<u8>) {
 fn decode_path(bytes: &mut &[u8]) -> Result<MatchPath> {
     let start = take_i64(bytes)? as u64;
     let parts = (0..take_u32(bytes)?).map(|_| Ok((take_byte(bytes)?, take_u32(bytes)?))).collect::<Result<_>>()?;
-    Ok(MatchPath { start, parts })
+    Ok(MatchPath { start, variable_counts: parts })
 }
 
 /// Decodes the version 1 format, after its first row number.

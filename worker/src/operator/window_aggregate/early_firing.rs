@@ -70,7 +70,7 @@ impl WindowAggregateOperator {
         if self.idle_clock.feeds_stateful_operator()
             && let Some(last_fired_end) = self.fire_ended_windows(time, context)?
         {
-            self.progress = self.progress.max(last_fired_end - 1);
+            self.fired_until = self.fired_until.max(last_fired_end - 1);
         }
 
         let schedule = self.plan_early_firing(time);

@@ -26,7 +26,7 @@ impl WindowAggregateOperator {
     /// Fires, in order, every window that ends by `time` (its last millisecond, end - 1, is reached).
     pub(super) fn fire_and_advance_progress(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.last_fired_end = self.last_fired_end.max(self.fire_ended_windows(time, context)?);
-        self.progress = self.progress.max(time);
+        self.fired_until = self.fired_until.max(time);
         Ok(())
     }
 
@@ -41,7 +41,7 @@ impl WindowAggregateOperator {
             self.fire_window(span, end, context)?;
             // The oldest slice may belong to further windows. Advancing the progress selects the next of them.
             if self.slicer.is_some() {
-                self.progress = self.progress.max(end - 1);
+                self.fired_until = self.fired_until.max(end - 1);
             }
             last_fired_end = Some(end);
         }
@@ -222,7 +222,7 @@ impl WindowAggregateOperator {
 
         for groups in groups.chunks(BATCH_ROWS) {
             let mut columns = keys.build_key_columns(groups)?;
-            columns.extend(accumulators.build_results_for_percentiles(groups, &self.fractions)?);
+            columns.extend(accumulators.build_results_for_percentiles(groups, &self.percentile_fractions)?);
             columns.push(self.build_window_bound_column(window.start, groups.len()));
             columns.push(self.build_window_bound_column(window.end, groups.len()));
             columns.push(self.build_window_time_column(window.end - 1, groups.len()));

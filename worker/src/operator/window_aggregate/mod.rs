@@ -83,11 +83,9 @@ pub struct WindowAggregateOperator {
     spare_slices: Vec<SliceState>,
     /// Combines the slices of the window that fires.
     merge_table: SliceMergeTable,
-    #[deprecated(note = "RENAME fractions percentile_fractions")]
-    fractions: PercentileFractions,
+    percentile_fractions: PercentileFractions,
     /// The local time up to which windows have fired: those with `end - 1 <= fired_until`.
-    #[deprecated(note = "RENAME progress fired_until")]
-    progress: i64,
+    fired_until: i64,
     /// Which windows each checkpointed subtask had already emitted. Only used right after a restore.
     restored: RestoredProgress,
     /// Whether the checkpoint was taken while the system clock was ahead. If so, the operator starts by emitting the
@@ -105,8 +103,7 @@ pub struct WindowAggregateOperator {
     /// The windows that `idle_clock` has fired ahead of the watermark.
     early_fired: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
-    #[deprecated(note = "RENAME now processing_time")]
-    now: i64,
+    processing_time: i64,
     /// The number of rows received so far, which is the next arrival sequence number.
     next_sequence: u64,
     /// Counts the rows that are late or have a NULL time.
@@ -168,8 +165,8 @@ impl WindowAggregateOperator {
             slices: BTreeMap::new(),
             spare_slices: Vec::new(),
             merge_table,
-            fractions: PercentileFractions::default(),
-            progress: NO_TIME_YET,
+            percentile_fractions: PercentileFractions::default(),
+            fired_until: NO_TIME_YET,
             restored: RestoredProgress::default(),
             must_rewind: false,
             watermark: NO_TIME_YET,
@@ -178,7 +175,7 @@ impl WindowAggregateOperator {
             is_idle: false,
             last_fired_end: None,
             early_fired: EarlyFiredWindows::default(),
-            now: NO_TIME_YET,
+            processing_time: NO_TIME_YET,
             next_sequence: 0,
             untimely: UntimelyRowCounts::default(),
             uses_disk_store: false,
@@ -196,9 +193,12 @@ impl WindowAggregateOperator {
     fn advance_processing_time(&mut self, now_ms: i64) {
         if self.uses_processing_time() {
             // Local time may go back at a daylight saving change; the repeated hour's windows are still open.
-            let now =
-                if self.time_zone.is_local() { self.time_zone.row_time_to_local(now_ms) } else { self.now.max(now_ms) };
-            self.now = now.max(self.progress.saturating_add(1));
+            let now = if self.time_zone.is_local() {
+                self.time_zone.row_time_to_local(now_ms)
+            } else {
+                self.processing_time.max(now_ms)
+            };
+            self.processing_time = now.max(self.fired_until.saturating_add(1));
         }
     }
 }
@@ -242,7 +242,7 @@ impl StreamOperator for WindowAggregateOperator {
             }
             AggregationPhase::Slices | AggregationPhase::Merge => {
                 let time = self.time_zone.watermark_to_local(watermark);
-                self.progress = self.progress.max(time);
+                self.fired_until = self.fired_until.max(time);
                 self.flush_partial_results(time, context)
             }
             _ if !self.uses_processing_time() => {
@@ -271,10 +271,10 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn windows_closed_until_ms(&self) -> Option<i64> {
-        if self.uses_processing_time() || self.progress == NO_TIME_YET {
+        if self.uses_processing_time() || self.fired_until == NO_TIME_YET {
             return None;
         }
-        Some(self.time_zone.local_to_instant(self.progress).saturating_add(1))
+        Some(self.time_zone.local_to_instant(self.fired_until).saturating_add(1))
     }
 
     fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
@@ -291,7 +291,7 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
         let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
-        self.fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
+        self.percentile_fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
     }
 
     fn set_memory_share(&mut self, bytes: usize) {
@@ -347,7 +347,7 @@ impl StreamOperator for WindowAggregateOperator {
             slice.write_to_store(*span, self.max_parallelism, store)?;
         }
         let slices: Vec<_> = self.slices.iter().map(|(span, slice)| (*span, &slice.stored_key_groups)).collect();
-        Ok(blob::encode_checkpoint_blob(self.progress, self.next_sequence, &self.early_fired.windows, &slices))
+        Ok(blob::encode_checkpoint_blob(self.fired_until, self.next_sequence, &self.early_fired.windows, &slices))
     }
 
     fn set_stored_key_order(&mut self, order: &[usize]) {
@@ -372,13 +372,13 @@ impl StreamOperator for WindowAggregateOperator {
     /// Detects restored progress that lies in the future. One window size is tolerated: the present may then be in an
     /// open window, which must not fire early.
     fn rewind_to_clock(&mut self, now_ms: i64) {
-        if matches!(self.progress, NO_TIME_YET | END_OF_TIME) {
+        if matches!(self.fired_until, NO_TIME_YET | END_OF_TIME) {
             self.must_rewind = false;
             return;
         }
 
         let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
-        let fired_until_ms = self.time_zone.local_to_instant(self.progress);
+        let fired_until_ms = self.time_zone.local_to_instant(self.fired_until);
         self.must_rewind = ef_proto::clock::is_ahead(fired_until_ms.saturating_sub(size_ms), now_ms);
     }
 

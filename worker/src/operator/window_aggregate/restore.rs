@@ -51,7 +51,7 @@ impl WindowAggregateOperator {
         self.next_sequence = subtasks.iter().map(|subtask| subtask.next_sequence).fold(self.next_sequence, u64::max);
 
         if let Some(progress) = subtasks.iter().map(|subtask| subtask.progress).min() {
-            self.progress = progress;
+            self.fired_until = progress;
             self.watermark = if progress == NO_TIME_YET { progress } else { self.time_zone.local_to_instant(progress) };
             let is_sliced = self.slicer.is_some();
             self.early_fired.restore(subtasks, is_sliced);

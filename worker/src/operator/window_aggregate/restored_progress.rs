@@ -93,7 +93,7 @@ impl WindowAggregateOperator {
 
         self.merge_table = super::SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         self.early_fired = Default::default();
-        self.progress = NO_TIME_YET;
+        self.fired_until = NO_TIME_YET;
         self.watermark = NO_TIME_YET;
         self.last_fired_end = None;
         Ok(())
@@ -109,7 +109,7 @@ impl WindowAggregateOperator {
             latest = latest.min(self.time_zone.watermark_to_local(context.now_ms.saturating_sub(1)));
         }
 
-        if latest > self.progress {
+        if latest > self.fired_until {
             self.fire_and_advance_progress(latest, context)?;
         }
         self.restored = RestoredProgress::default();

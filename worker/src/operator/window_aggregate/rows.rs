@@ -28,7 +28,7 @@ impl WindowAggregateOperator {
     }
 
     pub(super) fn next_unfired_window_end(&self, span: TimeSpan) -> i64 {
-        self.slicer.map_or(span.end, |slicer| slicer.next_window_end(span.end, self.progress))
+        self.slicer.map_or(span.end, |slicer| slicer.next_window_end(span.end, self.fired_until))
     }
 
     /// The span of the window that contains this slice and has this end.
@@ -52,7 +52,7 @@ impl WindowAggregateOperator {
             return false;
         }
         // A window has fired once the operator's progress has reached its last millisecond, `end - 1`.
-        self.last_window_end(span).is_some_and(|end| end - 1 <= self.progress)
+        self.last_window_end(span).is_some_and(|end| end - 1 <= self.fired_until)
     }
 
     fn belongs_to_open_window(&self, span: TimeSpan) -> bool {
@@ -67,7 +67,11 @@ impl WindowAggregateOperator {
         LateRow {
             window_end_ms: self.last_window_end(span).unwrap_or(span.end),
             // With a time zone, `fired_until` is a local time and cannot be compared with the watermark.
-            event_time_ms: if self.time_zone.is_local() { self.progress } else { self.progress.max(self.watermark) },
+            event_time_ms: if self.time_zone.is_local() {
+                self.fired_until
+            } else {
+                self.fired_until.max(self.watermark)
+            },
         }
     }
 
@@ -85,7 +89,7 @@ impl WindowAggregateOperator {
             }
             (_, _, TimeDomain::Processing) => {
                 let slicer = self.require_slicer()?;
-                let end = slicer.slice_end(self.now);
+                let end = slicer.slice_end(self.processing_time);
                 vec![Some(TimeSpan { end, start: slicer.slice_start(end) }); batch.num_rows()]
             }
             (_, _, TimeDomain::Event { column }) => return self.group_rows_by_event_time(batch.column(column)),

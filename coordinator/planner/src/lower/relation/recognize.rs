@@ -33,7 +33,7 @@ impl RelationLowering<'_> {
 
         let mut projection = ProjectionBuilder::from_relation(&input);
         let mut items = Vec::with_capacity(node.items.len());
-        for (item, field) in node.items.iter().zip(&convert_fields(&node.pattern.items)) {
+        for (item, field) in node.items.iter().zip(&convert_fields(&node.pattern.item_schema)) {
             items.push(lower_pattern_item(node, item, field, &input, &mut projection)?);
         }
 
@@ -132,7 +132,7 @@ fn lower_pattern_item(
     input: &PendingRelation,
     projection: &mut ProjectionBuilder,
 ) -> Result<PatternItem, PlannerError> {
-    let kind = match item.read {
+    let kind = match item.navigation {
         PatternNavigation::First(offset) => PatternItemKind::First(resolve_navigation_column(node, item, offset)?),
         PatternNavigation::Last(offset) => PatternItemKind::Last(resolve_navigation_column(node, item, offset)?),
         PatternNavigation::Aggregate => {
@@ -165,8 +165,8 @@ fn lower_pattern_variables(node: &MatchNode) -> Result<Vec<PatternVariable>, Pla
             None => None,
         };
         variables.push(PatternVariable {
-            least: variable.least,
-            most: variable.most,
+            least: variable.min_rows,
+            most: variable.max_rows,
             greedy: variable.greedy,
             condition,
         });
@@ -176,6 +176,7 @@ fn lower_pattern_variables(node: &MatchNode) -> Result<Vec<PatternVariable>, Pla
 
 /// Lowers an expression over the pattern's items, and casts it to `ty`.
 fn lower_pattern_expr(node: &MatchNode, expr: &DfExpr, ty: &DataType) -> Result<Expr, PlannerError> {
-    let lowered = expr::lower_expr(expr, &node.pattern.items).map_err(|error| error.with_fallback_span(node.span))?;
+    let lowered =
+        expr::lower_expr(expr, &node.pattern.item_schema).map_err(|error| error.with_fallback_span(node.span))?;
     Ok(expr::cast_to(lowered, ty))
 }

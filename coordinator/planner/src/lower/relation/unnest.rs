@@ -31,7 +31,7 @@ impl RelationLowering<'_> {
             Some(aggregation) => OperatorKind::ArrayAggregate(lower_array_aggregation(node, aggregation, changelog)?),
             None => OperatorKind::Unnest(Unnest {
                 column: array_column,
-                outer: node.outer,
+                outer: node.keeps_rows_without_items,
                 numbered: node.with_ordinality,
                 changelog,
             }),
@@ -53,7 +53,7 @@ fn lower_array_aggregation(
     aggregation: &ItemAggregation,
     changelog: bool,
 ) -> Result<ArrayAggregate, PlannerError> {
-    let ItemAggregation { schema: item_schema, filter, calls, outer_columns: _ } = aggregation;
+    let ItemAggregation { schema: item_schema, filter, calls, outer_column_count: _ } = aggregation;
     // A relation without an operator, which only provides the items' columns for lowering the calls.
     let items = PendingRelation::new_insert_only(Vec::new(), Schema::new(convert_fields(item_schema)));
     let filter = filter.as_ref().map(|filter| lower_filter_clause(filter, &items, item_schema)).transpose()?;

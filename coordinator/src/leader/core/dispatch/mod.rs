@@ -32,11 +32,11 @@ impl LeaderCore {
                 self.meta = *meta;
                 self.refresh_fencing_term();
             }
-            LeaderEvent::Full(is_full) => self.leadership.set_log_full(is_full, now),
+            LeaderEvent::LogFull(is_full) => self.leadership.set_log_full(is_full, now),
             LeaderEvent::Applied { id, command } => self.apply_committed_command(id, command, now),
-            LeaderEvent::Leader { term } => self.become_leader(term, now),
-            LeaderEvent::Follower if CLUSTER => self.become_follower(now),
-            LeaderEvent::Follower => {}
+            LeaderEvent::BecameLeader { term } => self.become_leader(term, now),
+            LeaderEvent::BecameFollower if CLUSTER => self.become_follower(now),
+            LeaderEvent::BecameFollower => {}
 
             // A follower disconnects workers so that they reconnect, and returns an error to callers.
             LeaderEvent::Tick if !is_leader => {}
@@ -60,8 +60,8 @@ impl LeaderCore {
             // The results of work that a request has started.
             LeaderEvent::Planned { .. }
             | LeaderEvent::Replanned { .. }
-            | LeaderEvent::Copied { .. }
-            | LeaderEvent::Disposed { .. }
+            | LeaderEvent::SavepointCopied { .. }
+            | LeaderEvent::SavepointDeleted { .. }
                 if !Feature::Site.is_built() =>
             {
                 unreachable!("this build has no site support, so no request can cause this event")
@@ -77,28 +77,28 @@ impl LeaderCore {
                     .and_then(|()| self.propose_new_plan(id, &job, *change, response, dry_run, now));
                 self.outbox.reply_if_error(id, result);
             }
-            LeaderEvent::Copied { savepoint, result } => self.handle_savepoint_copied(&savepoint, result, now),
-            LeaderEvent::Disposed { id, savepoint, result } => match result {
+            LeaderEvent::SavepointCopied { savepoint, result } => self.handle_savepoint_copied(&savepoint, result, now),
+            LeaderEvent::SavepointDeleted { id, savepoint, result } => match result {
                 Ok(()) => self.request_handler(id, now).record_savepoint_disposed(savepoint),
                 Err(error) => self.outbox.reply(id, Err(error)),
             },
 
             // Events of the checkpoint store.
-            LeaderEvent::Moved { job, state } => {
+            LeaderEvent::StateRootMoved { job, state_root: state } => {
                 self.outbox.propose(MetaCommand::Relocate { job, at_ms: now, state });
             }
-            LeaderEvent::Stored { job, epoch, result } => {
+            LeaderEvent::ManifestWritten { job, epoch, result } => {
                 let Some(mut controller) = self.job_controller(&job, now) else { return };
                 match result {
                     Ok(()) => controller.handle_manifest_stored(epoch),
                     Err(error) => controller.handle_manifest_write_failure(epoch, error),
                 }
             }
-            LeaderEvent::Loaded { job, epoch, result } => self.handle_manifest_loaded(&job, epoch, result, now),
-            LeaderEvent::Abandoned { job, upto, result } if CLUSTER => {
+            LeaderEvent::ManifestLoaded { job, epoch, result } => self.handle_manifest_loaded(&job, epoch, result, now),
+            LeaderEvent::ManifestsAbandoned { job, upto, result } if CLUSTER => {
                 self.handle_manifests_abandoned(&job, upto, result, now)
             }
-            LeaderEvent::Abandoned { .. } => {}
+            LeaderEvent::ManifestsAbandoned { .. } => {}
             LeaderEvent::Swept { job, result } => {
                 let schedule = self.executions.get_mut(&job).map(|execution| &mut execution.sweep);
                 self.garbage_collector.handle_sweep_result(job, &result, schedule, &self.meta, now);

@@ -198,7 +198,7 @@ impl JobCheckpoints {
             checkpoint.phase = CheckpointPhase::Storing(manifest.clone());
         }
         self.restore_point.set_last_unrecorded_epoch(manifest.epoch);
-        context.outbox.push(LeaderEffect::Put { job: context.job_id(), manifest });
+        context.outbox.push(LeaderEffect::WriteManifest { job: context.job_id(), manifest });
     }
 
     /// Returns the checkpoint's record for the replicated log. None if the checkpoint is no longer in flight.

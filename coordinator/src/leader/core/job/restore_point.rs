@@ -56,9 +56,9 @@ impl RestorePoint {
         let request = if let Some(epoch) = last_completed
             && loaded != Some(epoch)
         {
-            LeaderEffect::Load { job: context.job_id(), epoch }
+            LeaderEffect::LoadManifest { job: context.job_id(), epoch }
         } else if CLUSTER && self.last_unrecorded_epoch > recorded {
-            LeaderEffect::Abandon { job: context.job_id(), recorded, upto: self.last_unrecorded_epoch }
+            LeaderEffect::AbandonManifests { job: context.job_id(), recorded, upto: self.last_unrecorded_epoch }
         } else {
             return true;
         };

@@ -56,7 +56,7 @@ impl RequestHandler<'_> {
         // The id is empty for a savepoint that is known only by its path.
         let savepoint_id = record.map(|record| record.id.clone()).unwrap_or_default();
         let path = record.map_or(request.savepoint, |record| record.path.clone());
-        let deletion = LeaderEffect::Dispose { id: self.request_id, savepoint: savepoint_id.clone(), path };
+        let deletion = LeaderEffect::DeleteSavepoint { id: self.request_id, savepoint: savepoint_id.clone(), path };
 
         if is_feature_level_supported(self.view.meta, RECORDED_DISPOSAL_FEATURE_LEVEL) && !savepoint_id.is_empty() {
             // Record first: this process may be deposed at any moment, and its successor must not offer the savepoint.

@@ -41,7 +41,7 @@ impl RegisteredSite {
         let job_list = self.build_job_list(name, meta);
         if self.sent_job_list.as_ref() != Some(&job_list) {
             self.sent_job_list = Some(job_list.clone());
-            outbox.push(LeaderEffect::Tell { link, told: Ok(job_list) });
+            outbox.push(LeaderEffect::SendToSite { link, told: Ok(job_list) });
         }
     }
 

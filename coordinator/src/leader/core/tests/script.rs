@@ -128,7 +128,7 @@ impl ScriptedCluster {
             sessions: 0,
             requests: 0,
         };
-        cluster.step(LeaderEvent::Leader { term: 1 });
+        cluster.step(LeaderEvent::BecameLeader { term: 1 });
         cluster
     }
 
@@ -176,25 +176,29 @@ impl ScriptedCluster {
         match effect {
             LeaderEffect::Propose { id, command } if self.log_is_paused => self.proposed.push_back((id, command)),
             LeaderEffect::Propose { id, command } => self.decide(id, command, events),
-            LeaderEffect::Send { worker, session, order } => self.order(worker, session, order, events),
-            LeaderEffect::Close { session } => {
+            LeaderEffect::SendToWorker { worker, session, message: order } => {
+                self.order(worker, session, order, events)
+            }
+            LeaderEffect::CloseSession { session } => {
                 self.transcript.push(format!("close {}", session.0));
                 for worker in self.workers.values_mut().filter(|worker| worker.session == Some(session)) {
                     worker.session = None;
                 }
             }
             LeaderEffect::Reply { id, result } => drop(self.replies.insert(id, result)),
-            LeaderEffect::Put { job, manifest } if self.store_is_paused => self.puts.push_back((job, manifest)),
-            LeaderEffect::Put { job, manifest } => events.push_back(self.put(job, manifest)),
-            LeaderEffect::Load { job, epoch } => {
+            LeaderEffect::WriteManifest { job, manifest } if self.store_is_paused => {
+                self.puts.push_back((job, manifest))
+            }
+            LeaderEffect::WriteManifest { job, manifest } => events.push_back(self.put(job, manifest)),
+            LeaderEffect::LoadManifest { job, epoch } => {
                 let found = self.store.get(&(job.clone(), epoch)).cloned();
                 let result = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "no such manifest"));
-                events.push_back(LeaderEvent::Loaded { job, epoch, result });
+                events.push_back(LeaderEvent::ManifestLoaded { job, epoch, result });
             }
-            LeaderEffect::Abandon { job, upto, .. } => {
-                events.push_back(LeaderEvent::Abandoned { job, upto, result: Ok(()) })
+            LeaderEffect::AbandonManifests { job, upto, .. } => {
+                events.push_back(LeaderEvent::ManifestsAbandoned { job, upto, result: Ok(()) })
             }
-            LeaderEffect::Sweep { job, kept, last_completed } => {
+            LeaderEffect::Sweep { job, retained: kept, last_completed } => {
                 let kept: Vec<u64> = kept.iter().map(|epoch| epoch.0).collect();
                 let last = last_completed.map_or("the end".to_string(), |epoch| epoch.to_string());
                 self.transcript.push(format!("sweep all but {kept:?} up to {last}"));
@@ -202,13 +206,13 @@ impl ScriptedCluster {
                 let result = self.sweeps.pop_front().unwrap_or(Some(0)).map_or_else(away, Ok);
                 events.push_back(LeaderEvent::Swept { job, result });
             }
-            LeaderEffect::Copy { savepoint, epoch, .. } => {
+            LeaderEffect::CopySavepoint { savepoint, epoch, .. } => {
                 self.copies.push((savepoint.clone(), epoch));
                 let result = self.copy_error.clone().map_or(Ok(7), Err);
-                events.push_back(LeaderEvent::Copied { savepoint, result });
+                events.push_back(LeaderEvent::SavepointCopied { savepoint, result });
             }
-            LeaderEffect::Dispose { id, savepoint, .. } => {
-                events.push_back(LeaderEvent::Disposed { id, savepoint, result: Ok(()) })
+            LeaderEffect::DeleteSavepoint { id, savepoint, .. } => {
+                events.push_back(LeaderEvent::SavepointDeleted { id, savepoint, result: Ok(()) })
             }
             LeaderEffect::Replan { id, job, request, .. } => {
                 let plan = self.replan.as_ref().expect("a test that rescales says to what").encode();
@@ -218,7 +222,7 @@ impl ScriptedCluster {
                 let basis = PlanBasis::from_job(self.job(&job.0));
                 events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response: None });
             }
-            LeaderEffect::Replace { id, job, request, cut, .. } => {
+            LeaderEffect::Replace { id, job, request, part_spec: cut, .. } => {
                 let part = cut.as_ref().map(part);
                 self.cut = cut;
                 let plan = self.replan.as_ref().expect("a test that replaces a text says by what").encode();
@@ -230,7 +234,7 @@ impl ScriptedCluster {
                 let basis = PlanBasis::from_job(self.job(&job.0));
                 events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response });
             }
-            LeaderEffect::Plan { id, request, job, cut, state, .. } => {
+            LeaderEffect::Plan { id, request, job, part_spec: cut, state_root: state, .. } => {
                 let Some(plan) = &self.replan else { return };
                 let part = cut.as_ref().map(part);
                 self.cut = cut;
@@ -255,7 +259,7 @@ impl ScriptedCluster {
                 let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
                 events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
             }
-            LeaderEffect::Tell { link, told } => link.send_job_list(told),
+            LeaderEffect::SendToSite { channel: link, update: told } => link.send_job_list(told),
             LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } => {}
         }
     }
@@ -280,7 +284,7 @@ impl ScriptedCluster {
         let epoch = manifest.epoch;
         self.transcript.push(format!("put {epoch}"));
         self.store.insert((job.clone(), epoch), manifest);
-        LeaderEvent::Stored { job, epoch, result: Ok(()) }
+        LeaderEvent::ManifestWritten { job, epoch, result: Ok(()) }
     }
 
     pub fn stop_log(&mut self) {
@@ -312,7 +316,7 @@ impl ScriptedCluster {
         for (job, manifest) in std::mem::take(&mut self.puts) {
             let event = match &result {
                 Ok(()) => self.put(job, manifest),
-                Err(error) => LeaderEvent::Stored { job, epoch: manifest.epoch, result: Err(error.clone()) },
+                Err(error) => LeaderEvent::ManifestWritten { job, epoch: manifest.epoch, result: Err(error.clone()) },
             };
             self.step(event);
         }
@@ -519,7 +523,7 @@ impl ScriptedCluster {
             assert!(effects.is_empty(), "a replay has no effects: {effects:?}");
         }
         self.term += 1;
-        self.step(LeaderEvent::Leader { term: self.term });
+        self.step(LeaderEvent::BecameLeader { term: self.term });
     }
 
     pub fn job(&self, id: &str) -> &JobRecord {

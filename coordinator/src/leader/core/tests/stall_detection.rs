@@ -183,7 +183,7 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     cluster.worker("w1").runs = false;
     cluster.submit("j", &plan(EVERY_SECOND, 1, &[]));
     cluster.stop_log();
-    cluster.step(LeaderEvent::Full(true));
+    cluster.step(LeaderEvent::LogFull(true));
     for region in [COUNTS, COPIES] {
         cluster.reports_event("w1", region, rpc::DeploymentReport::Running);
     }
@@ -191,7 +191,7 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     assert_eq!(job(&mut cluster).state, "DEPLOYING");
     let expected = "the disk of the data directory is full, since 1970-01-01 00:16:40";
     assert_eq!(reason(&mut cluster), ("disk".into(), expected.into()));
-    cluster.step(LeaderEvent::Full(false));
+    cluster.step(LeaderEvent::LogFull(false));
     cluster.start_log();
     assert_eq!(job(&mut cluster).state, "RUNNING");
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));

@@ -28,7 +28,7 @@ impl RunTransition {
 /// The variable of a run's last row, and that variable's row count. An empty run is at the first variable, with no
 /// rows.
 fn last_variable_and_count(path: &MatchPath) -> (usize, u32) {
-    path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count))
+    path.variable_counts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count))
 }
 
 /// Appends the transitions of one partial match on the newest row, like [`PatternAutomaton::append_successors`].

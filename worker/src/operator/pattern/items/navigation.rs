@@ -114,7 +114,7 @@ impl PatternExpressions {
     /// Returns the cached columns that conditions read, for all retained rows. Only new rows are decoded. Appending
     /// copies an array, so they go into the short `recent` columns, which are only rarely appended to the `older` ones.
     fn update_column_cache<'a>(&self, rows: &'a mut PatternRowBuffer) -> Result<&'a DecodedPatternColumns> {
-        let first = rows.first;
+        let first = rows.first_row_number;
         let end = rows.next_row_number();
         // Discard a cache that ends before the first retained row.
         let cache = rows.decoded_columns.take().filter(|cache| cache.end >= first);
