@@ -8,6 +8,7 @@ use super::listing::{FileCodec, ListedFile};
 use super::splits::FileChunk;
 use crate::check_version;
 use crate::error::{Error, ErrorContext, Result};
+use ef_proto::compact::CompactSort;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -108,6 +109,6 @@ pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosit
     }
 
     let mut files: Vec<_> = files.into_values().chain(followed).collect();
-    files.iter_mut().for_each(|file| file.chunks.sort_by_key(|chunk| chunk.start));
+    files.iter_mut().for_each(|file| file.chunks.compact_sort_by_key(|chunk| chunk.start));
     Ok(files)
 }

@@ -1,6 +1,7 @@
 //! Moves a job off the workers on which it keeps failing, whatever the cause. Not in the decision log.
 
 use crate::failure::FailureDetail;
+use ef_proto::compact::CompactSort;
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::WorkerId;
 use ef_proto::plan::{Plan, PlanOperator};
@@ -64,7 +65,7 @@ impl WorkerBlocklist {
             .iter()
             .filter(|(_, failures)| failures.count >= FAILURES_MAX && now < failures.last_ms + RETENTION_MS)
             .collect();
-        blocked.sort_by_key(|(_, failures)| std::cmp::Reverse(failures.last_ms));
+        blocked.compact_sort_by_key(|(_, failures)| std::cmp::Reverse(failures.last_ms));
         blocked
     }
 }

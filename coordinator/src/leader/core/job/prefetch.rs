@@ -11,6 +11,7 @@ use super::context::JobContext;
 use super::regions::{FailoverRegions, SubtaskPlacement};
 use crate::leader::SessionId;
 use ef_proto::checkpoint::{Manifest, StateFile};
+use ef_proto::compact::CompactCollect;
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::keys::range_of;
 use ef_proto::plan::Plan;
@@ -183,8 +184,8 @@ impl StatePrefetch {
         }
 
         // Compare the files: the large checkpoint may be an earlier one, which was uploading when the last round ended.
-        let needed: BTreeSet<&StateFile> = latest.files().collect();
-        let fetched: BTreeSet<&StateFile> = prefetched.files().collect();
+        let needed: BTreeSet<&StateFile> = latest.files().compact_collect();
+        let fetched: BTreeSet<&StateFile> = prefetched.files().compact_collect();
         needed.difference(&fetched).map(|file| file.bytes).sum::<u64>() > UNFETCHED_BYTES_MAX
     }
 
