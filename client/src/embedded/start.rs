@@ -50,7 +50,8 @@ impl Start {
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
         let manifests = ManifestStore::open(&state, id.clone())?;
-        // Claim a new incarnation (the job's fencing number) before reading any checkpoint manifest: see `ManifestStore::write_manifest`.
+        // Claim a new incarnation (the job's fencing number) before reading any checkpoint manifest: see
+        // `ManifestStore::write_manifest`.
         let incarnation = manifests.claim_next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,

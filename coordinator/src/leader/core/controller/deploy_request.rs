@@ -1,4 +1,4 @@
-//! Builds the request that tells a worker to run its tasks of a failover region: the plan, the placement, and the part
+//! Builds the request that makes a worker run its tasks of a failover region: the plan, the placement, and the part
 //! of a checkpoint to restore.
 
 use super::JobController;
