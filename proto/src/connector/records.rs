@@ -1,7 +1,4 @@
 //! Options of the message formats `raw`, `debezium-json`, `protobuf` and the Avro formats, with Flink's names.
-//!
-//! Column types are checked here, so that a table that cannot be read or written fails at planning time. `prefix` is
-//! the format's name, which prefixes its options.
 
 use super::charset::TextCharset;
 use super::{JsonOptions, OnError};
@@ -39,7 +36,7 @@ pub struct ProtobufOptions {
     pub on_error: OnError,
     /// `'protobuf.message-class-name'`: full name of the message, `package.Message`.
     pub message: String,
-    /// The protobuf descriptor of the message type and its dependencies ([`protobuf::prune`]). It is embedded so that
+    /// The protobuf descriptor of the message type and its dependencies. It is embedded so that
     /// workers need no descriptor file.
     pub descriptor: String,
     /// `'protobuf.read-default-values'`: an unset field has its default value instead of NULL.

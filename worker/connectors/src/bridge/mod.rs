@@ -100,7 +100,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// After this time without traffic a ping is sent, and the answer must arrive within the same time.
+/// After this time without traffic a ping is sent, and its response must arrive within [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -1,4 +1,7 @@
 //! Describes and parses the options of `raw`, Debezium, Protobuf and Avro.
+//!
+//! Column types are checked here, so that a table that cannot be read or written fails at planning time. `prefix` is
+//! the format's name, which prefixes its options.
 
 use super::charset::CHARSET;
 use super::common::{FORMAT, IGNORE_ERRORS, on_error};
