@@ -81,5 +81,5 @@ pub fn start_garbage_collection(
         schedule.mark_started();
     }
     let retained_epochs = meta.kept(job_id).into_iter().collect();
-    outbox.push(LeaderEffect::Sweep { job: job_id.clone(), kept: retained_epochs, last_completed });
+    outbox.push(LeaderEffect::Sweep { job: job_id.clone(), retained: retained_epochs, last_completed });
 }

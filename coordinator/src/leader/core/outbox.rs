@@ -61,7 +61,7 @@ impl Outbox {
         self.push(LeaderEffect::SendToWorker {
             worker: worker.clone(),
             session,
-            order: CoordinatorMessage { term, body },
+            message: CoordinatorMessage { term, body },
         });
     }
 

@@ -107,7 +107,7 @@ impl LeaderLoop {
         self.detect_moved_checkpoints();
         self.step(LeaderEvent::BecameLeader { term });
         for (job, state) in self.moved_state_roots.clone() {
-            self.step(LeaderEvent::StateRootMoved { job, state });
+            self.step(LeaderEvent::StateRootMoved { job, state_root: state });
         }
     }
 

@@ -54,7 +54,7 @@ impl<'a> RequestHandler<'a> {
             job: job.id.clone(),
             request,
             manifest,
-            cut: split,
+            part_spec: split,
         });
         Ok(())
     }

@@ -42,7 +42,7 @@ impl RequestHandler<'_> {
         }
 
         let split = current_tier_split(job, self.view.config);
-        self.outbox.push(LeaderEffect::Replan { id: self.request_id, job: job.id.clone(), request, cut: split });
+        self.outbox.push(LeaderEffect::Replan { id: self.request_id, job: job.id.clone(), request, part_spec: split });
         Ok(())
     }
 

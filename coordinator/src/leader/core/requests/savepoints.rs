@@ -86,7 +86,7 @@ impl RequestHandler<'_> {
     pub fn describe_savepoint(&mut self, request: SavepointRequest) -> Result<(), Error> {
         let path = self.view.resolve_savepoint_path(&request.savepoint)?;
         let target = DescribeTarget::Savepoint(request, path);
-        self.outbox.push(LeaderEffect::Describe { id: self.request_id, place: target });
+        self.outbox.push(LeaderEffect::Describe { id: self.request_id, target });
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl RequestHandler<'_> {
         }
 
         let target = DescribeTarget::Checkpoint(request, job.id.clone());
-        self.outbox.push(LeaderEffect::Describe { id: self.request_id, place: target });
+        self.outbox.push(LeaderEffect::Describe { id: self.request_id, target });
         Ok(())
     }
 }

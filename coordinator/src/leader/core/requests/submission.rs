@@ -115,7 +115,7 @@ impl RequestHandler<'_> {
         let placeholder_id = JobId("JOB".into());
         let restored_job = None;
         let split = choose_tier_split(&placeholder_id, restored_job, self.view.meta, self.view.config);
-        self.outbox.push(LeaderEffect::Explain { id: self.request_id, request, cut: split });
+        self.outbox.push(LeaderEffect::Explain { id: self.request_id, request, part_spec: split });
         Ok(())
     }
 
@@ -143,10 +143,10 @@ impl RequestHandler<'_> {
             id: self.request_id,
             request,
             job: job_id,
-            from: restore_path,
-            state: view.config.state.clone(),
-            cut: split,
-            owned,
+            savepoint_path: restore_path,
+            state_root: view.config.state.clone(),
+            part_spec: split,
+            ownership: owned,
         });
         Ok(())
     }

@@ -41,7 +41,7 @@ impl RegisteredSite {
         let job_list = self.build_job_list(name, meta);
         if self.sent_job_list.as_ref() != Some(&job_list) {
             self.sent_job_list = Some(job_list.clone());
-            outbox.push(LeaderEffect::SendToSite { link, told: Ok(job_list) });
+            outbox.push(LeaderEffect::SendToSite { channel: link, update: Ok(job_list) });
         }
     }
 
@@ -127,7 +127,7 @@ pub fn replan_pending_jobs_for_new_sites(meta: &ClusterMetadata, config: &Leader
                 job: job.id.clone(),
                 request: SubmitRequest { parallelism: job.parallelism, ..request },
                 manifest: None,
-                cut: Some(split),
+                part_spec: Some(split),
             });
         }
     }

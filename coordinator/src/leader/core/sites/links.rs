@@ -213,7 +213,7 @@ impl RegisteredSite {
 
     fn close_link(&mut self, code: ErrorCode, reason: &str, outbox: &mut Outbox) {
         if let Some(link) = self.link.take() {
-            outbox.push(LeaderEffect::SendToSite { link, told: Err(Error::new(code, reason)) });
+            outbox.push(LeaderEffect::SendToSite { channel: link, update: Err(Error::new(code, reason)) });
         }
     }
 }
