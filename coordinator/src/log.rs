@@ -23,7 +23,8 @@ pub enum LogOutput<Entry = Bytes, State = Bytes> {
     Restored { index: u64, data: State },
     /// True if the disk is full and entries wait for free space; false when there is space again.
     Full(bool),
-    /// A majority has confirmed that this process was the leader after it called `ReplicatedLog::request_leadership_confirmation` with this round.
+    /// A majority has confirmed that this process was the leader after it called
+    /// `ReplicatedLog::request_leadership_confirmation` with this round.
     /// All entries that were committed by then have been delivered.
     Confirmed { round: u64 },
     /// The consumer must compact the log at `index`, up to which all entries have been delivered. A new member can only

@@ -16,7 +16,8 @@ const AGAIN_WITHIN_MS: u64 = 5_000;
 /// reconnect, and silent source tables take time to detect.
 const FOUND_WITHIN_MS: u64 = 90_000;
 
-/// The prefix of the event that reports the end of a stall. `JobStallTracker::resume_from_last_event` looks for it in stored events.
+/// The prefix of the event that reports the end of a stall. `JobStallTracker::resume_from_last_event`
+/// looks for it in stored events.
 const RESUMED: &str = "resumed after ";
 
 /// The prefix of the end-of-stall event as release 0.1.0 stored it.

@@ -158,7 +158,7 @@ pub struct DecoderColumn {
     /// Whether it is an error if a record lacks this column's field.
     pub needed: bool,
     pub len: usize,
-    /// See [`measure_width`].
+    /// See `measure_width`.
     pub width: usize,
     /// Whether a finished batch had a value other than NULL.
     pub had_values: bool,

@@ -71,7 +71,7 @@ impl PublishedTable {
         self.bytes
     }
 
-    /// Sets the row of a key. `site`: the site that gets the row, or [`ALL_SITES`].
+    /// Sets the row of a key. `site`: the site that gets the row, or `ALL_SITES`.
     pub fn upsert(&mut self, site: &str, key: Bytes, row: Bytes, now_ms: i64) {
         if self.partitions.get(site).and_then(|partition| partition.get_row(&key)) == Some(&row) {
             return;
