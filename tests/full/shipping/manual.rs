@@ -341,6 +341,8 @@ fn sources() -> String {
         "worker",
         "worker/columns",
         "worker/connectors",
+        "worker/formats",
+        "worker/models",
         "worker/vision",
     ];
     let mut folders: Vec<_> = packages.map(|name| root().join(name).join("src")).into();
