@@ -259,7 +259,7 @@ impl IndividualPartialMatches {
             }
         }
 
-        // Of two matches that start at the same row, the shorter replaces the longer.
+        // A shorter match replaces a longer one that starts at the same row.
         if !ended_before_row.is_empty() {
             completed.append(&mut ended_before_row);
         }

@@ -54,7 +54,7 @@ impl ResampleKeyState {
             return;
         }
 
-        // Of two rows with the same time, the later arrival replaces the earlier.
+        // A row replaces an earlier arrival with the same time.
         let is_first_replaced = self.rows[first].time_ms == self.rows[second].time_ms;
         if is_first_replaced || !keeps_first {
             self.remove_row(first);

@@ -235,7 +235,7 @@ impl RankedRows {
 
     /// Removes a row that [`RankedRows::first`] or [`RankedRows::last`] has returned, and returns its size.
     pub fn remove(&mut self, row: RankedRow, order: RowOrder) -> usize {
-        // Of several rows with equal data, the index removes the first, so remove that same one from the tree.
+        // The index removes the first of several rows with equal data, so remove that same one from the tree.
         let row = self.index.as_mut().and_then(|index| index.remove(row.row_data())).unwrap_or(row);
         self.remove_from_sorted_rows(row, order)
     }

@@ -24,7 +24,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     above.read(|above| above.times.last() == Some(&Some(300))).expect("it comes");
     let wait = |above: &mut Above, ms: i64| {
         let until = above.clock.load(Ordering::Relaxed) + ms;
-        above.read(|above| above.clock.fetch_add(1000, Ordering::Relaxed) >= until).expect("the job goes on");
+        above.read(|above| above.clock.fetch_add(1000, Ordering::Relaxed) >= until).expect("the job is live");
     };
     wait(&mut above, HOLD_MS / 2);
     assert_eq!(above.times.last(), Some(&Some(300)), "it is waited for");
@@ -43,7 +43,7 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     let position = above.checkpoint();
     drop(above);
     // Site `a` reconnects, with a backlog of rows from two checkpoints.
-    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it goes on");
+    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it resumes");
     for (epoch, watermark) in [(2, 200), (3, 250)] {
         a.on_watermark(watermark);
         write(&mut a, epoch, watermark..watermark + 1);
@@ -106,7 +106,7 @@ fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
     above.read(|above| above.epoch > 4).expect("they have heard");
     at.bridges.hear_of_sites(vec!["a".into()], true);
     let tick = |above: &Above| above.clock.fetch_add(100, Ordering::Relaxed);
-    above.read(|above| tick(above) > 2000).expect("the job goes on");
+    above.read(|above| tick(above) > 2000).expect("the job is live");
     assert!(!above.closed, "it is connected");
     drop(a);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
@@ -114,7 +114,7 @@ fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
     drop(above);
     let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[before]);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
-    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it goes on");
+    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it resumes");
     a.on_watermark(400);
     write(&mut a, 2, 5..7);
     above.read(|above| above.rows == [5, 6]).expect("none is lost or doubled");
