@@ -33,6 +33,11 @@ pub trait KeyedStateEntry: Default {
     fn buffered_row_count(&self) -> usize {
         0
     }
+
+    /// See [`KeyedValues::has_children`]. An entry with children must have a timer, so that it never expires.
+    fn has_children(&self) -> bool {
+        false
+    }
 }
 
 /// Keyed state with one entry of type `E` per key, and event-time timers.
@@ -87,6 +92,10 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
 
     fn may_expire(&self, slot: u32) -> bool {
         self.slots[slot as usize].due_ms.is_none()
+    }
+
+    fn has_children(&self, slot: u32) -> bool {
+        self.slots[slot as usize].entry.has_children()
     }
 
     /// Called on restore for each stored entry. Records when its timer is due and returns false, because no entry needs

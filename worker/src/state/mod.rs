@@ -38,6 +38,17 @@ pub enum StateStoreKind {
     Disk,
 }
 
+/// Whether this binary can have a disk store: RocksDB, or the job simulator's. Without one, the compiler removes the
+/// code that spills.
+pub const HAS_DISK_STORES: bool = cfg!(feature = "rocksdb") || ef_proto::features::CLUSTER;
+
+impl StateStoreKind {
+    #[inline(always)]
+    pub fn is_disk(self) -> bool {
+        HAS_DISK_STORES && self == StateStoreKind::Disk
+    }
+}
+
 /// A callback that gets the key and value of each entry in a state store scan; it returns false to stop the scan.
 pub type StoreVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 

@@ -3,10 +3,11 @@
 //!
 //! A store key is the key group (u16 BE), the operator's prefix and the key's bytes.
 
+use super::children;
 use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection, hash_rows};
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::schema::DataType;
@@ -81,6 +82,12 @@ impl KeySlots {
         self.table.encode(slot, out);
     }
 
+    /// Appends the start of the store keys of this key's child entries; see [`children`].
+    pub fn encode_child_key_prefix(&self, slot: u32, out: &mut Vec<u8>) {
+        let key_group = key_group(self.table.key_hash(slot), self.max_parallelism);
+        children::encode_prefix(key_group, |out| self.table.encode(slot, out), out);
+    }
+
     /// Extracts the grouping key from a state store key. None if its prefix shows that the entry is of another kind.
     pub fn strip_store_key_prefix<'a>(&self, key: &'a [u8]) -> Result<Option<&'a [u8]>> {
         const KEY_GROUP_BYTES: usize = 2;
@@ -92,7 +99,7 @@ impl KeySlots {
 
     /// Returns whether the store may have values for the newly added keys. If so, makes the store ready to be read.
     pub fn prepare_store_lookup(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
-        if !self.has_keys_only_on_disk || self.table.newly_added_keys().is_empty() {
+        if !self.may_have_keys_only_on_disk() || self.table.newly_added_keys().is_empty() {
             return Ok(false);
         }
         // Apply pending deletes first, so that removed keys are not read back.
@@ -123,7 +130,7 @@ impl KeySlots {
         store: &mut dyn KeyedStateStore,
         is_expired: &dyn Fn(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        if !self.has_keys_only_on_disk {
+        if !self.may_have_keys_only_on_disk() {
             return Ok(());
         }
         self.apply_pending_deletes(store)?;
@@ -132,7 +139,7 @@ impl KeySlots {
 
     /// Initializes the key table before the first row. `is_fresh_start` means that the job has no state yet.
     pub fn init_for_store(&mut self, store: &dyn KeyedStateStore, is_fresh_start: bool) {
-        self.is_on_disk = store.kind() == StateStoreKind::Disk;
+        self.is_on_disk = store.kind().is_disk();
         self.has_keys_only_on_disk = self.is_on_disk && !is_fresh_start;
     }
 
@@ -146,13 +153,15 @@ impl KeySlots {
     }
 
     /// Whether the store is on disk and retains its entries. A memory store gets all state again at each checkpoint.
+    #[inline(always)]
     pub fn is_on_disk(&self) -> bool {
-        self.is_on_disk
+        HAS_DISK_STORES && self.is_on_disk
     }
 
     /// Whether the state store may hold keys that are not in memory.
+    #[inline(always)]
     pub fn may_have_keys_only_on_disk(&self) -> bool {
-        self.has_keys_only_on_disk
+        HAS_DISK_STORES && self.has_keys_only_on_disk
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -7,6 +7,7 @@
 //! An operator looks up the indexes ("slots") of a batch's keys, updates their values and calls `remove_empty_keys`. If
 //! a value spans several store entries, as in joins, the operator manages its values itself and uses only [`KeySlots`].
 
+pub mod children;
 mod keys;
 mod scan;
 mod sweep;
@@ -25,6 +26,7 @@ use crate::state::KeyedStateStore;
 use arrow_array::ArrayRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::schema::DataType;
+use std::cell::RefCell;
 
 /// The operations on an operator's keyed state that do not depend on its value type: expiry, checkpoints and spilling
 /// to disk.
@@ -71,6 +73,8 @@ pub struct KeyedState<V> {
     changed_ms: Vec<i64>,
     /// The slots to check for removal after the batch: their keys are new, or their values may have become empty.
     maybe_empty_slots: Vec<u32>,
+    /// The store key prefixes of the child entries of removed keys, to delete before a key is added again.
+    orphaned_prefixes: Vec<Vec<u8>>,
     ttl: StateTtl,
     next_expiry_ms: i64,
 }
@@ -94,6 +98,7 @@ impl<V: KeyedValues> KeyedState<V> {
             flags: Vec::new(),
             changed_ms: Vec::new(),
             maybe_empty_slots: Vec::new(),
+            orphaned_prefixes: Vec::new(),
             ttl: StateTtl { ttl_ms, started_ms: 0, now_ms: 0 },
             next_expiry_ms: 0,
         })
@@ -141,6 +146,7 @@ impl<V: KeyedValues> KeyedState<V> {
     /// Loads from the state store the values of the keys that the last lookup added in memory.
     fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.allocate_slots();
+        self.delete_orphaned_children(store)?;
         if self.values.are_all_keys_in_memory() || !self.keys.prepare_store_lookup(store)? {
             return Ok(());
         }
@@ -155,7 +161,23 @@ impl<V: KeyedValues> KeyedState<V> {
         store.get_many(&keys, &mut |index, value| match value {
             Some(value) => self.load_stored_value(slots[index], value),
             None => Ok(()),
-        })
+        })?;
+        self.delete_orphaned_children(store)
+    }
+
+    fn orphan_children(&mut self, slot: u32) {
+        let mut prefix = Vec::new();
+        self.keys.encode_child_key_prefix(slot, &mut prefix);
+        self.orphaned_prefixes.push(prefix);
+    }
+
+    fn delete_orphaned_children(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        while self.keys.is_on_disk()
+            && let Some(prefix) = self.orphaned_prefixes.pop()
+        {
+            children::delete_all(&prefix, store)?;
+        }
+        Ok(())
     }
 
     /// Allocates storage for the values of the keys that the last lookup added.
@@ -185,6 +207,9 @@ impl<V: KeyedValues> KeyedState<V> {
         }
         // An expired value is not loaded. Unless the key gets a new one, `remove_empty_keys` deletes it.
         if self.values.is_stored_value_expired(value, &self.ttl)? {
+            if self.keys.is_on_disk() && self.values.stored_value_has_children(value)? {
+                self.orphan_children(slot);
+            }
             return Ok(());
         }
 
@@ -212,7 +237,10 @@ impl<V: KeyedValues> KeyedState<V> {
     /// Forgets a key.
     pub fn remove(&mut self, slot: u32) {
         let old_flags = std::mem::take(&mut self.flags[slot as usize]);
-        if old_flags & STORED != 0 {
+        if self.keys.is_on_disk() && self.values.has_children(slot) {
+            self.orphan_children(slot);
+        }
+        if self.keys.is_on_disk() && old_flags & STORED != 0 {
             let mut key = Vec::new();
             self.keys.encode_store_key(slot, &mut key);
             self.keys.schedule_delete(key);
@@ -244,15 +272,47 @@ impl<V: KeyedValues> KeyedState<V> {
 
     /// Runs one step of the scan that deletes expired keys from the store.
     pub fn sweep_expired_entries(&mut self, ttl_ms: u64, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let values = &self.values;
-        let ttl = &self.ttl;
-        self.keys
-            .sweep_expired_entries(ttl.now_ms, ttl_ms, store, &|_, value| values.is_stored_value_expired(value, ttl))
+        if !self.keys.may_have_keys_only_on_disk() {
+            return Ok(());
+        }
+
+        let expired_parents = RefCell::new(Vec::new());
+        self.keys.sweep_expired_entries(self.ttl.now_ms, ttl_ms, store, &|store_key, value| {
+            if children::is_child_key(store_key) || !self.values.is_stored_value_expired(value, &self.ttl)? {
+                return Ok(false);
+            }
+
+            let has_children = self.values.stored_value_has_children(value)?;
+            if has_children {
+                expired_parents.borrow_mut().push(store_key.to_vec());
+            }
+            Ok(!has_children)
+        })?;
+
+        // Such a key may be in memory with a newer value that still needs the children. A lookup finds that out, and
+        // deletes the children otherwise.
+        for store_key in expired_parents.into_inner() {
+            if let Some(key) = self.keys.strip_store_key_prefix(&store_key)? {
+                self.find_or_load_encoded_keys(&[key], store)?;
+                self.remove_empty_keys();
+            }
+        }
+        Ok(())
     }
 
     #[inline]
     pub fn has_value(&self, slot: u32) -> bool {
         self.flags[slot as usize] & HAS_VALUE != 0
+    }
+
+    /// Whether the value has changed since it was last written to the store.
+    pub fn is_dirty(&self, slot: u32) -> bool {
+        self.flags[slot as usize] & DIRTY != 0
+    }
+
+    /// Marks a value whose stored form has changed, without restarting its TTL.
+    pub fn mark_dirty(&mut self, slot: u32) {
+        self.flags[slot as usize] |= DIRTY;
     }
 
     fn encode_stored_value(&self, slot: u32, out: &mut Vec<u8>) {
@@ -321,7 +381,27 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
+    /// The first step of [`AnyKeyedState::restore`]. After it, an operator with a memory store loads its child entries,
+    /// and calls [`KeyedStateStore::forget_restored`].
+    pub fn restore_main_values(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()> {
+        self.keys.init_for_store(store, is_fresh_start);
+        // From a disk store, a key is normally loaded only when a row arrives for it.
+        if self.keys.is_on_disk() && (is_fresh_start || !V::SCANS_ON_RESTORE) {
+            return Ok(());
+        }
+
+        let mut scan = ChunkedStoreScan::over_all_keys();
+        while let Some(entries) = scan.next_chunk(store, |key, value| self.should_restore_entry(key, value))? {
+            self.load_store_entries(&entries)?;
+        }
+        Ok(())
+    }
+
     fn should_restore_entry(&mut self, store_key: &[u8], value: &[u8]) -> Result<bool> {
+        if children::is_child_key(store_key) {
+            return Ok(false);
+        }
+
         let Some(key) = self.keys.strip_store_key_prefix(store_key)? else { return Ok(false) };
         Ok(!self.keys.is_on_disk() || self.values.must_load_on_restore(key, value)?)
     }
@@ -357,22 +437,17 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if !self.keys.is_on_disk() {
+            return self.write_all_values(store);
+        }
+
+        self.delete_orphaned_children(store)?;
         self.keys.apply_pending_deletes(store)?;
-        if self.keys.is_on_disk() { self.write_changed_values(store) } else { self.write_all_values(store) }
+        self.write_changed_values(store)
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()> {
-        self.keys.init_for_store(store, is_fresh_start);
-        // From a disk store, a key is normally loaded only when a row arrives for it.
-        if self.keys.is_on_disk() && (is_fresh_start || !V::SCANS_ON_RESTORE) {
-            return Ok(());
-        }
-
-        let mut scan = ChunkedStoreScan::over_all_keys();
-        while let Some(entries) = scan.next_chunk(store, |key, value| self.should_restore_entry(key, value))? {
-            self.load_store_entries(&entries)?;
-        }
-
+        self.restore_main_values(store, is_fresh_start)?;
         store.forget_restored();
         Ok(())
     }

@@ -49,6 +49,16 @@ pub trait KeyedValues {
         true
     }
 
+    /// Whether the key in `slot` may have [child entries](super::children). They are deleted when the key is removed.
+    fn has_children(&self, _slot: u32) -> bool {
+        false
+    }
+
+    /// Whether the key of this stored value may have child entries. They are deleted when the value expires.
+    fn stored_value_has_children(&self, _value: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Whether this value must be loaded when the job is restored with a disk store.
     fn must_load_on_restore(&mut self, _key: &[u8], _value: &[u8]) -> Result<bool> {
         Ok(false)
