@@ -1,18 +1,18 @@
 //! Keyed state with one entry and at most one event-time timer per key, like Flink's ValueState with a timer service.
 //!
 //! Operators do not register timers: after each update, the entry is asked when it is next due. A slot is the small
-//! integer that identifies a key while its state is in memory. When entries are spilled to disk, their timers stay in
-//! memory.
+//! integer that identifies a key while its state is in memory. When entries are spilled to disk, so are their
+//! timers.
 //!
 //! Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64, or `NEVER`), the entry.
 
-use super::state::{KeySlots, KeyedState, KeyedValues, StateTtl};
+use super::state::{KeySlots, KeyedState, KeyedValues, SpilledTimers, StateTtl};
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::prefetch;
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use bytes::Buf;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The state that an operator keeps for one key, which may be due at an event time like a timer.
 pub trait KeyedStateEntry: Default {
@@ -57,9 +57,8 @@ pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
     /// The (due time, slot) of each key in memory that has a timer.
     timers: BTreeSet<(i64, u32)>,
-    /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
-    /// may have been reloaded since.
-    spilled_timers: BTreeMap<i64, Vec<Box<[u8]>>>,
+    /// The timers of the entries that were spilled to disk. An entry may have been reloaded since.
+    spilled_timers: SpilledTimers,
     heap_bytes: usize,
 }
 
@@ -103,7 +102,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     fn must_load_on_restore(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
         let due_ms = decode_due_ms(value)?;
         if due_ms != NEVER {
-            self.spilled_timers.entry(due_ms).or_default().push(key.into());
+            self.spilled_timers.push(due_ms, |out| out.extend_from_slice(key));
         }
         Ok(false)
     }
@@ -117,13 +116,19 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
         self.refresh_size_and_timer(slot);
     }
 
-    /// Drops all entries from memory after a spill. Their slots become invalid, so their timers are kept by key.
-    fn clear(&mut self, keys: &KeySlots) -> Result<()> {
+    fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
         for (due_ms, slot) in std::mem::take(&mut self.timers) {
-            let mut key = Vec::new();
-            keys.encode_key(slot, &mut key);
-            self.spilled_timers.entry(due_ms).or_default().push(key.into());
+            self.spilled_timers.push(due_ms, |out| keys.encode_key(slot, out));
+            self.spilled_timers.flush_if_full(store)?;
         }
+        self.spilled_timers.flush(store)
+    }
+
+    fn flush_restored_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if HAS_DISK_STORES { self.spilled_timers.flush(store) } else { Ok(()) }
+    }
+
+    fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.slots = Vec::new();
         self.heap_bytes = 0;
         Ok(())
@@ -134,7 +139,8 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.heap_bytes + self.slots.capacity() * size_of::<EntrySlot<E>>()
+        let timer_bytes = self.timers.len() * TIMER_BYTES + self.spilled_timers.memory_bytes();
+        self.heap_bytes + self.slots.capacity() * size_of::<EntrySlot<E>>() + timer_bytes
     }
 }
 
@@ -164,25 +170,9 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
         }
     }
 
-    /// Removes and returns up to one batch of keys that were spilled to disk with a timer due by `until_ms`.
-    fn take_spilled_due_keys(&mut self, until_ms: i64) -> Vec<Box<[u8]>> {
-        let mut keys = Vec::new();
-        while keys.len() < BATCH_ROWS
-            && let Some(mut earliest) = self.spilled_timers.first_entry()
-            && *earliest.key() <= until_ms
-        {
-            // Take as many keys as still fit, from the end of the list so that the others need not move.
-            let start = earliest.get().len().saturating_sub(BATCH_ROWS - keys.len());
-            keys.extend(earliest.get_mut().drain(start..));
-            if earliest.get().is_empty() {
-                earliest.remove();
-            }
-        }
-
-        // A key that was spilled several times is listed several times.
-        keys.sort_unstable();
-        keys.dedup();
-        keys
+    /// Whether a key that was spilled to disk may be due by `until_ms`.
+    fn is_spilled_timer_due(&self, until_ms: i64) -> bool {
+        HAS_DISK_STORES && self.spilled_timers.earliest_ms().is_some_and(|due_ms| due_ms <= until_ms)
     }
 }
 
@@ -209,9 +199,8 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// The event time of the earliest timer of any key.
     pub fn earliest_timer_ms(&self) -> Option<i64> {
-        let in_memory_ms = self.values.timers.first().map(|(due_ms, _)| due_ms);
-        let spilled_ms = self.values.spilled_timers.keys().next();
-        in_memory_ms.into_iter().chain(spilled_ms).copied().min()
+        let in_memory_ms = self.values.timers.first().map(|(due_ms, _)| *due_ms);
+        in_memory_ms.into_iter().chain(self.values.spilled_timers.earliest_ms()).min()
     }
 
     /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
@@ -259,7 +248,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
             // If the chunk is full, more keys may be due from its last timer on, so it covers only the time until then.
             let until_ms = times.get(BATCH_ROWS - 1).copied().unwrap_or(until_ms);
             let is_spilled_key_earlier =
-                self.values.spilled_timers.keys().next().is_some_and(|spilled_ms| *spilled_ms < until_ms);
+                self.values.spilled_timers.earliest_ms().is_some_and(|spilled_ms| spilled_ms < until_ms);
             if !slots.is_empty() && !is_spilled_key_earlier {
                 return Ok(Some((slots, until_ms)));
             }
@@ -275,11 +264,11 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// Loads up to one batch of spilled keys whose timers are due by `until_ms`. Returns false if there are none.
     fn load_spilled_due_keys(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<bool> {
-        let due_keys = self.values.take_spilled_due_keys(until_ms);
-        if due_keys.is_empty() {
+        if !self.values.is_spilled_timer_due(until_ms) {
             return Ok(false);
         }
 
+        let due_keys = self.values.spilled_timers.take_due_keys(until_ms, BATCH_ROWS)?;
         let keys: Vec<&[u8]> = due_keys.iter().map(|key| &**key).collect();
         self.find_or_load_encoded_keys(&keys, store)?;
         Ok(true)
@@ -289,6 +278,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 /// The size of a stored value's header, which holds the time of the last change and the time of the key's timer.
 const HEADER_BYTES: usize = 16;
 const DUE_TIME_OFFSET: usize = 8;
+
+/// The memory of one timer in a B-tree whose nodes are half full, as ascending times leave them.
+const TIMER_BYTES: usize = 32;
 
 /// How many keys ahead an entry is prefetched.
 const PREFETCH_DISTANCE: usize = 16;

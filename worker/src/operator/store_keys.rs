@@ -53,6 +53,16 @@ impl SortedStoreKeys {
         });
     }
 
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.entries.clear();
+    }
+
+    /// The memory that the keys take, without spare capacity.
+    pub fn used_bytes(&self) -> usize {
+        self.bytes.len() + self.entries.len() * size_of::<StoreKeyEntry>()
+    }
+
     /// Iterates over the store keys, each with the id that it was added with.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
         self.entries.iter().map(|entry| (key_bytes(&self.bytes, entry), entry.id))

@@ -27,6 +27,7 @@ pub use unchanged::UnchangedFiles;
 pub use upload::{UploadOrigin, upload};
 
 use crate::error::Result;
+use std::io;
 
 /// Whether a state store holds the operator's state on disk, or only writes snapshots of state kept in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +56,11 @@ pub type StoreVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 /// What a [`StoreVisitor`] returns to get the next entry.
 pub const CONTINUE_SCAN: bool = true;
 
+/// A temporary file that is deleted when it is dropped.
+pub trait ScratchFile: io::Read + io::Write + io::Seek + Send {}
+
+impl<F: io::Read + io::Write + io::Seek + Send> ScratchFile for F {}
+
 /// The store for one subtask's keyed state: a sorted map from bytes to bytes.
 pub trait KeyedStateStore: Send {
     fn kind(&self) -> StateStoreKind;
@@ -72,6 +78,11 @@ pub trait KeyedStateStore: Send {
 
     /// Visits the entries in `from..to` in key order.
     fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()>;
+
+    /// Creates a file for data that a restore can rebuild. No checkpoint contains it.
+    fn create_scratch_file(&mut self) -> io::Result<Box<dyn ScratchFile>> {
+        if HAS_DISK_STORES { Ok(Box::new(io::Cursor::new(Vec::new()))) } else { Err(io::ErrorKind::Unsupported.into()) }
+    }
 
     /// Lets a memory store free the restored entries once the operator has loaded them.
     fn forget_restored(&mut self) {}

@@ -7,8 +7,8 @@
 //! A snapshot is *confirmed* when its checkpoint has completed.
 
 use super::{
-    DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
-    StoreVisitor, tempdir,
+    DiskSyncStatus, DownloadedState, KeyedStateStore, ScratchFile, StagedContent, StagedFile, StagedSnapshot,
+    StateStoreKind, StoreVisitor, tempdir,
 };
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
@@ -151,6 +151,14 @@ impl KeyedStateStore for RocksStore {
         }
         self.flush_batch()?;
         scan_range(&self.db, from, to, visit)
+    }
+
+    fn create_scratch_file(&mut self) -> std::io::Result<Box<dyn ScratchFile>> {
+        let path = self.directory.path().join("scratch");
+        let file = std::fs::File::create_new(&path)?;
+        // Without a name, the file takes space only while it is open.
+        std::fs::remove_file(&path)?;
+        Ok(Box::new(file))
     }
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {

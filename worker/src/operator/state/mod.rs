@@ -13,10 +13,12 @@ mod scan;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod values;
 
 pub use keys::KeySlots;
 pub use scan::ChunkedStoreScan;
+pub use timers::SpilledTimers;
 pub use values::{KeyedValues, StateTtl};
 
 use super::store_keys::SortedStoreKeys;
@@ -393,8 +395,9 @@ impl<V: KeyedValues> KeyedState<V> {
         let mut scan = ChunkedStoreScan::over_all_keys();
         while let Some(entries) = scan.next_chunk(store, |key, value| self.should_restore_entry(key, value))? {
             self.load_store_entries(&entries)?;
+            self.values.flush_restored_timers(store)?;
         }
-        Ok(())
+        self.values.flush_restored_timers(store)
     }
 
     fn should_restore_entry(&mut self, store_key: &[u8], value: &[u8]) -> Result<bool> {
@@ -454,6 +457,7 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.write_to_store(store)?;
+        self.values.spill_timers(&self.keys, store)?;
         self.values.clear(&self.keys)?;
         self.keys.clear()?;
         self.flags = Vec::new();

@@ -2,6 +2,7 @@
 
 use super::keys::KeySlots;
 use crate::error::{Error, Result};
+use crate::state::KeyedStateStore;
 
 /// An operator's in-memory state values, one per key. A key is identified by its slot, a small integer index.
 pub trait KeyedValues {
@@ -76,6 +77,16 @@ pub trait KeyedValues {
 
     /// Clears the value of the key in `slot`, so that another key can reuse the slot.
     fn reset_slot(&mut self, slot: u32);
+
+    /// Moves the timers of all keys in memory to disk, before [`KeyedValues::clear`].
+    fn spill_timers(&mut self, _keys: &KeySlots, _store: &mut dyn KeyedStateStore) -> Result<()> {
+        Ok(())
+    }
+
+    /// Moves to disk the timers that [`KeyedValues::must_load_on_restore`] has collected so far.
+    fn flush_restored_timers(&mut self, _store: &mut dyn KeyedStateStore) -> Result<()> {
+        Ok(())
+    }
 
     /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' slots to
     /// their keys.
