@@ -238,7 +238,7 @@ pub trait StreamOperator: Send {
         self.keyed_state().is_some_and(|state| state.needs_clock_ticks())
     }
 
-    /// Passes the size above which the operator is asked to spill. Called once, before the first row.
+    /// Passes the size above which the operator may be asked to spill: before the first row, and when it changes.
     fn set_memory_share(&mut self, _bytes: usize) {}
 
     /// Whether results are due at exact processing times. Other operators get fewer ticks while their input is silent.
@@ -312,7 +312,7 @@ pub trait StreamOperator: Send {
     }
 
     /// Moves in-memory state to `store` to free memory. The task calls this between batches if
-    /// [`StreamOperator::memory_bytes`] exceeds the operator's share of `worker.memory` and the store is on disk.
+    /// [`StreamOperator::memory_bytes`] exceeds what the worker's memory pool grants and the store is on disk.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.keyed_state_mut().map_or(Ok(()), |state| state.spill(store))
     }

@@ -7,11 +7,12 @@
 //! Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64, or `NEVER`), the entry.
 
 use super::state::{KeySlots, KeyedState, KeyedValues, SpilledTimers, StateTtl};
-use crate::error::{Error, Result};
+use super::value_bytes::truncated_value_error;
+pub use super::value_bytes::{put_bytes, take_bytes, take_i64, take_slice, take_u32};
+use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::keys::prefetch;
 use crate::state::{HAS_DISK_STORES, KeyedStateStore};
-use bytes::Buf;
 use std::collections::BTreeSet;
 
 /// The state that an operator keeps for one key, which may be due at an event time like a timer.
@@ -205,8 +206,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
     /// in chunks. Before calling again, the operator must postpone each of these timers and call `remove_empty_keys`.
-    /// When no more are due, this removes the empty keys itself and returns None.
+    /// When no more are due, this removes the empty keys itself and returns None. Earlier slots become invalid.
     pub fn next_due_slots(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
+        self.spill_before_loading_due_keys(until_ms, store)?;
         loop {
             let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let slots: Vec<u32> = due.map(|(_, slot)| *slot).take(BATCH_ROWS).collect();
@@ -242,6 +244,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         until_ms: i64,
         store: &mut dyn KeyedStateStore,
     ) -> Result<Option<(Vec<u32>, i64)>> {
+        self.spill_before_loading_due_keys(until_ms, store)?;
         loop {
             let due = self.values.timers.range(..=(until_ms, u32::MAX));
             let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
@@ -260,6 +263,11 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
                 return Ok(None);
             }
         }
+    }
+
+    /// Keys may stay after their timers have fired, so one watermark could otherwise load the whole state.
+    fn spill_before_loading_due_keys(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if self.values.is_spilled_timer_due(until_ms) { self.spill_if_over_limit(store) } else { Ok(()) }
     }
 
     /// Loads up to one batch of spilled keys whose timers are due by `until_ms`. Returns false if there are none.
@@ -296,31 +304,4 @@ pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
 /// Reads the time of the key's timer from its stored value.
 fn decode_due_ms(value: &[u8]) -> Result<i64> {
     take_i64(&mut value.get(DUE_TIME_OFFSET..).ok_or_else(truncated_value_error)?)
-}
-
-/// Appends length-prefixed bytes.
-pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
-pub fn take_bytes(input: &mut &[u8]) -> Result<Box<[u8]>> {
-    take_slice(input).map(Box::from)
-}
-
-pub fn take_slice<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
-    let length = take_u32(input)? as usize;
-    input.split_off(..length).ok_or_else(truncated_value_error)
-}
-
-pub fn take_u32(input: &mut &[u8]) -> Result<u32> {
-    input.try_get_u32_le().map_err(|_| truncated_value_error())
-}
-
-pub fn take_i64(input: &mut &[u8]) -> Result<i64> {
-    input.try_get_i64_le().map_err(|_| truncated_value_error())
-}
-
-fn truncated_value_error() -> Error {
-    Error::corrupt("a value of an operator's state is cut short")
 }

@@ -65,6 +65,7 @@ pub mod top_n;
 mod track;
 mod unavailable_values;
 pub mod unnest;
+mod value_bytes;
 pub mod window_aggregate;
 pub mod window_assign;
 pub mod window_join;

@@ -12,6 +12,9 @@ use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::schema::DataType;
 
+/// The memory of a scheduled deletion with a typical key.
+const PENDING_DELETE_BYTES: usize = 64;
+
 /// An operator's key table, which gives each key in memory a slot: a small integer that indexes its value.
 pub struct KeySlots {
     types: Vec<DataType>,
@@ -82,6 +85,15 @@ impl KeySlots {
         self.table.encode(slot, out);
     }
 
+    /// Returns the slots of each key group, in the order of the groups.
+    pub fn partition_by_key_group(&self, slots: impl Iterator<Item = u32>) -> Vec<Vec<u32>> {
+        let mut key_groups = vec![Vec::new(); usize::from(self.max_parallelism)];
+        for slot in slots {
+            key_groups[usize::from(key_group(self.table.key_hash(slot), self.max_parallelism))].push(slot);
+        }
+        key_groups
+    }
+
     /// Appends the start of the store keys of this key's child entries; see [`children`].
     pub fn encode_child_key_prefix(&self, slot: u32, out: &mut Vec<u8>) {
         let key_group = key_group(self.table.key_hash(slot), self.max_parallelism);
@@ -119,7 +131,7 @@ impl KeySlots {
 
     /// Applies the scheduled deletions. Must be called before writing to the store.
     pub fn apply_pending_deletes(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.pending_deletes.drain(..).try_for_each(|key| store.delete(&key))
+        std::mem::take(&mut self.pending_deletes).into_iter().try_for_each(|key| store.delete(&key))
     }
 
     /// Runs one step of the scan that deletes expired entries from a disk store. See [`StoreSweep`] for its pace.
@@ -165,6 +177,6 @@ impl KeySlots {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.table.memory_bytes()
+        self.table.memory_bytes() + self.pending_deletes.len() * PENDING_DELETE_BYTES
     }
 }

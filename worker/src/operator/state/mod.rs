@@ -1,7 +1,7 @@
 //! An operator's keyed state: one value per key, in memory and in a state store that may hold more.
 //!
 //! With a memory store all values are in memory, and each checkpoint writes all of them. With a disk store the values
-//! in memory are a write-back cache: a checkpoint writes the changed ones, a spill moves all to the store, and keys
+//! in memory are a write-back cache: a checkpoint writes the changed ones, a spill evicts the cold ones, and keys
 //! that are not in memory are read from it.
 //!
 //! An operator looks up the indexes ("slots") of a batch's keys, updates their values and calls `remove_empty_keys`. If
@@ -10,6 +10,7 @@
 pub mod children;
 mod keys;
 mod scan;
+mod spill;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ pub use values::{KeyedValues, StateTtl};
 use super::store_keys::SortedStoreKeys;
 use crate::error::{Error, Result};
 use crate::keys::RowSelection;
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::schema::DataType;
@@ -45,8 +46,11 @@ pub trait AnyKeyedState {
     /// Restores the state before the first row. `is_fresh_start` means that the job has no state yet.
     fn restore(&mut self, store: &mut dyn KeyedStateStore, is_fresh_start: bool) -> Result<()>;
 
-    /// Moves all values to the store.
+    /// Writes all values to the store, and evicts all but the most used. The slots of the remaining keys change.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()>;
+
+    /// Sets the size above which [`KeyedState::spill_if_over_limit`] spills.
+    fn set_memory_limit(&mut self, bytes: usize);
 
     fn state_summary(&self) -> StateSummary;
 
@@ -64,6 +68,8 @@ const HAS_VALUE: u8 = 2;
 const DIRTY: u8 = 4;
 /// Slot flag: the disk store has an entry for the key, which must be deleted with the key.
 const STORED: u8 = 8;
+/// The upper bits of the flags count how often the key was looked up, once some keys are only on disk.
+const ONE_USE: u8 = 16;
 
 /// An operator's keyed state: one value per key, held in memory and backed by a state store.
 pub struct KeyedState<V> {
@@ -79,6 +85,7 @@ pub struct KeyedState<V> {
     orphaned_prefixes: Vec<Vec<u8>>,
     ttl: StateTtl,
     next_expiry_ms: i64,
+    memory_limit: usize,
 }
 
 impl<V: KeyedValues + Default> KeyedState<V> {
@@ -103,6 +110,7 @@ impl<V: KeyedValues> KeyedState<V> {
             orphaned_prefixes: Vec::new(),
             ttl: StateTtl { ttl_ms, started_ms: 0, now_ms: 0 },
             next_expiry_ms: 0,
+            memory_limit: usize::MAX,
         })
     }
 
@@ -135,7 +143,11 @@ impl<V: KeyedValues> KeyedState<V> {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         self.keys.assign_slots(keys, rows, slots)?;
-        self.load_new_keys_from_store(store)
+        self.load_new_keys_from_store(store)?;
+        if self.keys.may_have_keys_only_on_disk() {
+            self.count_uses(slots);
+        }
+        Ok(())
     }
 
     /// Like [`Self::find_or_load_slots`], for keys that were encoded by [`KeySlots::encode_key`].
@@ -332,25 +344,6 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
-    /// Spills all values to the store, but keeps the keys in `slots` in memory as well.
-    pub fn spill_and_retain(
-        &mut self,
-        slots: impl IntoIterator<Item = u32>,
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        let mut retained_entries = Vec::new();
-        for slot in slots {
-            let mut key = Vec::new();
-            let mut value = Vec::new();
-            self.keys.encode_store_key(slot, &mut key);
-            self.encode_stored_value(slot, &mut value);
-            retained_entries.push((key, value));
-        }
-
-        self.spill(store)?;
-        self.load_store_entries(&retained_entries)
-    }
-
     fn write_all_values(&self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut key = Vec::new();
         let mut value = Vec::new();
@@ -360,25 +353,6 @@ impl<V: KeyedValues> KeyedState<V> {
             self.keys.encode_store_key(slot, &mut key);
             self.encode_stored_value(slot, &mut value);
             store.put(&key, &value)?;
-        }
-        Ok(())
-    }
-
-    fn write_changed_values(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let mut sorted = SortedStoreKeys::default();
-        for slot in 0..self.flags.len() as u32 {
-            if self.flags[slot as usize] & (HAS_VALUE | DIRTY) == HAS_VALUE | DIRTY {
-                sorted.push(slot, |out| self.keys.encode_store_key(slot, out));
-            }
-        }
-        sorted.sort();
-
-        let mut value = Vec::new();
-        for (key, slot) in sorted.iter() {
-            value.clear();
-            self.encode_stored_value(slot, &mut value);
-            store.put(key, &value)?;
-            self.flags[slot as usize] = HAS_KEY | HAS_VALUE | STORED;
         }
         Ok(())
     }
@@ -456,14 +430,11 @@ impl<V: KeyedValues> AnyKeyedState for KeyedState<V> {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.write_to_store(store)?;
-        self.values.spill_timers(&self.keys, store)?;
-        self.values.clear(&self.keys)?;
-        self.keys.clear()?;
-        self.flags = Vec::new();
-        self.changed_ms = Vec::new();
-        self.maybe_empty_slots = Vec::new();
-        Ok(())
+        if HAS_DISK_STORES { self.spill_cold_keys(store) } else { Ok(()) }
+    }
+
+    fn set_memory_limit(&mut self, bytes: usize) {
+        self.memory_limit = bytes;
     }
 
     fn state_summary(&self) -> StateSummary {

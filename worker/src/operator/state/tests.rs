@@ -118,3 +118,27 @@ fn keys_expire_wherever_they_are() {
         assert!(here.state_summary().keys == 0 && store.map.is_empty(), "{spills}");
     }
 }
+
+#[test]
+fn spill_keeps_hot_keys_until_they_cool_down() {
+    let mut numbers = state(None);
+    let mut store = MapStore::new(StateStoreKind::Disk);
+    numbers.restore(&mut store, false).expect("restored");
+
+    let mut kept_counts = Vec::new();
+    for round in 1..=5 {
+        let hot_keys = if round <= 2 { [-1, -2, -3].repeat(4) } else { Vec::new() };
+        let keys: Vec<i64> = (round * 1_000..round * 1_000 + 500).chain(hot_keys).collect();
+        for slot in find(&mut numbers, &keys, &mut store) {
+            numbers.values.0[slot as usize] += 1;
+            numbers.mark_changed(slot);
+        }
+        numbers.remove_empty_keys();
+        numbers.spill(&mut store).expect("spilled");
+        kept_counts.push(numbers.keys.len());
+    }
+
+    assert_eq!(kept_counts, [3, 3, 3, 0, 0]);
+    let slot = find(&mut numbers, &[-2], &mut store)[0];
+    assert_eq!(numbers.values.0[slot as usize], 8);
+}
