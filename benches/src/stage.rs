@@ -15,7 +15,7 @@ use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
 use ef_worker::module::LoadedModules;
 use ef_worker::operator::{self, OperatorContext, OutputCollector, StreamOperator};
-use ef_worker::state::{KeyedStateStore, StateStoreFactory};
+use ef_worker::state::{KeyedStateStore, StateStoreFactory, WorkerMemory};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -151,10 +151,10 @@ pub fn deliver(source: &plan::Source) -> Vec<RecordBatch> {
     }
 }
 
-/// Opens a state store in `folder`, with 256 MB for RocksDB.
+/// Opens a state store in `folder`, on a worker with 512 MB.
 pub fn store(backend: StateBackendKind, folder: &Path) -> Box<dyn KeyedStateStore> {
     let subtask = SubtaskId { operator: ef_proto::ids::OperatorId(1), index: 0 };
-    let stores = StateStoreFactory::open(backend, folder, 512 << 20, Incarnation(1));
+    let stores = StateStoreFactory::open(backend, folder, &WorkerMemory::new(512 << 20), Incarnation(1));
     stores.create_store(subtask, 0..128, Vec::new()).unwrap_or_else(|e| panic!("{e}"))
 }
 

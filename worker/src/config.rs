@@ -24,7 +24,7 @@ pub struct WorkerConfig {
     /// Memory budget for state: the operators' in-memory tables, and RocksDB's caches and memtables. Excludes code,
     /// Arrow batches in flight and libraries.
     pub memory_bytes: u64,
-    /// The number of task slots. Memory is divided equally among them, and a job gets the share of its slots.
+    /// The number of task slots. Memory is divided equally among them, and a job is guaranteed its slots' share.
     pub slots: u32,
     /// Scratch directory private to this process: live RocksDB directories and staged snapshots. Wiped at startup.
     pub work_dir: PathBuf,

@@ -10,6 +10,7 @@ pub mod config;
 pub mod exchange;
 #[cfg(feature = "program")]
 mod faults;
+pub mod memory_pool;
 pub mod operator;
 #[cfg(feature = "program")]
 mod probes;

@@ -22,10 +22,11 @@ use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::{GateRegistration, NetworkExchange, RemoteSendQueue};
+use crate::memory_pool::MemoryPool;
 use crate::metrics::{LabelledMetrics, OperatorMetrics, StallReasons};
 use crate::module::LoadedModules;
 use crate::operator::BatchBudget;
-use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, tempdir};
+use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, WorkerMemory, tempdir};
 use crate::task::{InputGateTask, ProcessingTimeClock, SourceTask, SteppedTask, TaskEventSender};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::features::Feature;
@@ -43,6 +44,7 @@ use std::sync::atomic::AtomicBool;
 pub(super) struct DeploymentContext {
     pub id: DeploymentId,
     pub config: WorkerConfig,
+    pub memory: WorkerMemory,
     pub clock: ProcessingTimeClock,
     /// Replaces connectors and state stores in a simulation.
     pub stand_ins: Option<Arc<dyn StandIns>>,
@@ -171,7 +173,8 @@ struct TaskBuilder<'a> {
     /// How operators inherit state if the job's SQL has changed since the checkpoint.
     state_transfer: StateTransfer,
     stores: StateStoreFactory,
-    /// The memory limit of each stateful subtask, in bytes.
+    memory_pool: MemoryPool,
+    /// The bytes of the pool that are guaranteed to each stateful subtask.
     memory_share: usize,
     batch_budget: BatchBudget,
     in_flight: crate::task::InFlightBatches,
@@ -212,7 +215,8 @@ impl<'a> TaskBuilder<'a> {
     ) -> std::result::Result<TaskBuilder<'a>, OperatorFailure> {
         let backend = config::backend(&plan.config).map_err(failure_without_operator)?;
         let memory_bytes = compute_memory_share(context.config.memory_bytes, request.slots, context.config.slots);
-        let stores = StateStoreFactory::open(backend, resources.scratch.path(), memory_bytes, context.id.incarnation);
+        let stores =
+            StateStoreFactory::open(backend, resources.scratch.path(), &context.memory, context.id.incarnation);
         let stateful_subtasks = count_local_stateful_subtasks(plan, |subtask| wiring.is_on_this_worker(subtask));
         let memory_share = stores.operator_memory_bytes(memory_bytes) as usize / stateful_subtasks.max(1);
 
@@ -231,6 +235,7 @@ impl<'a> TaskBuilder<'a> {
             downloaded_states: restored,
             state_transfer: transfer,
             stores,
+            memory_pool: context.memory.pool.clone(),
             memory_share,
             batch_budget: BatchBudget::from_job_memory(memory_bytes),
             in_flight: Default::default(),

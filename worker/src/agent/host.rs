@@ -251,6 +251,7 @@ impl<'a> HostLoop<'a> {
             ),
             data_dir: Arc::new(host.data_dir),
             agent_context: AgentContext {
+                memory: crate::state::WorkerMemory::new(config.memory_bytes),
                 config,
                 clock: host.task_clock,
                 exchange: host.exchange,

@@ -51,6 +51,7 @@ pub struct AgentHandle {
 #[derive(Clone)]
 pub struct AgentContext {
     pub config: WorkerConfig,
+    pub memory: crate::state::WorkerMemory,
     pub clock: ProcessingTimeClock,
     /// The network exchange with other workers, shared by all jobs. None if there are no other workers.
     pub exchange: Option<Arc<NetworkExchange>>,
@@ -288,7 +289,7 @@ impl DeploymentAgent {
         let Some(task_events) = self.task_event_sender.take() else { return };
         let id = self.id.clone();
         let is_final_run = self.is_final_run.clone();
-        let AgentContext { config, clock, exchange, bridges, .. } = self.agent_context.clone();
+        let AgentContext { config, memory, clock, exchange, bridges, .. } = self.agent_context.clone();
         let copies = self.local_state_copies();
 
         self.stage = AgentStage::Starting(tokio::spawn(async move {
@@ -298,6 +299,7 @@ impl DeploymentAgent {
             let context = DeploymentContext {
                 id,
                 config,
+                memory,
                 clock,
                 stand_ins: None,
                 exchange,

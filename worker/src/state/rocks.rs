@@ -13,24 +13,31 @@ use super::{
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, Options, ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::{DB, Options, ReadOptions};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+mod memory;
 mod options;
 mod recovery;
 #[cfg(test)]
 mod tests;
+mod writes;
 
-pub use options::RocksSharedMemory;
-use options::build_database_options;
+use memory::MetadataReservation;
+pub use memory::RocksSharedMemory;
+use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes};
+use writes::PendingWrites;
 
-/// The size at which a write batch is passed to RocksDB.
-const BATCH_BYTES: usize = 1 << 20;
+/// The bytes of writes after which the database's files are counted again.
+const RECOUNT_BYTES: usize = 1 << 20;
+/// One in this many lookups of a large batch adds its blocks to the cache. If all did, one batch's data blocks would
+/// evict the filters that the next batch needs. The number is prime, so that all key ranges get their turn.
+const CACHED_LOOKUP_PERIOD: u64 = 31;
 /// The number of keys per multi-get, which bounds the number of pinned blocks.
-const KEYS_PER_LOOKUP: usize = 512;
+const KEYS_PER_LOOKUP: usize = 128;
 
 /// One subtask's keyed state in its own RocksDB database.
 pub struct RocksStore {
@@ -41,8 +48,9 @@ pub struct RocksStore {
     db_uid: String,
     key_groups: Range<u16>,
     shared_memory: Arc<RocksSharedMemory>,
-    batch: WriteBatch,
-    write_options: WriteOptions,
+    cached_metadata: MetadataReservation,
+    writes: PendingWrites,
+    lookup_count: u64,
     snapshot_count: u64,
     /// The SST files of the last snapshot whose checkpoint completed, by name. Later snapshots reuse them.
     confirmed_ssts: HashMap<String, StateFile>,
@@ -66,25 +74,22 @@ impl RocksStore {
         let directory = tempdir::OwnedTempDir::new(directory);
         let error_context = || format!("cannot open RocksDB in `{}`", directory.path().display());
 
-        // A store that is dropped is never read again: closing it need not flush.
-        let options = build_database_options(&shared_memory)
-            .get_options_from_string("avoid_flush_during_shutdown=true")
-            .internal(error_context)?;
+        let options = build_database_options(&shared_memory).internal(error_context)?;
         // Open the default column family by name, which is the only way to get its handle for batched lookups.
         let column_family = [(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
         let db =
             DB::open_cf_with_opts(&options, directory.path().join("db"), column_family).unavailable(error_context)?;
-        let mut write_options = WriteOptions::default();
-        write_options.disable_wal(true);
 
         Ok(RocksStore {
             db: Arc::new(db),
+            cached_metadata: MetadataReservation::new(shared_memory.clone()),
+            writes: PendingWrites::new(directory.path(), &FILE_OPTIONS, shared_memory.memtable_bytes),
+            lookup_count: 0,
             directory,
             db_uid,
             key_groups,
             shared_memory,
-            batch: WriteBatch::default(),
-            write_options,
+
             snapshot_count: 0,
             confirmed_ssts: HashMap::new(),
             unconfirmed_files: BTreeMap::new(),
@@ -92,16 +97,19 @@ impl RocksStore {
         })
     }
 
-    fn flush_batch(&mut self) -> Result<()> {
-        if self.batch.is_empty() {
-            return Ok(());
+    fn flush_writes(&mut self) -> Result<()> {
+        self.writes.flush(&self.db)?;
+        if self.writes.written_bytes >= RECOUNT_BYTES {
+            self.writes.written_bytes = 0;
+            self.reserve_cache_for_metadata()?;
         }
-        let batch = std::mem::take(&mut self.batch);
-        self.db.write_opt(batch, &self.write_options).unavailable(|| "cannot write state to RocksDB".into())
+        Ok(())
     }
 
-    fn flush_batch_if_full(&mut self) -> Result<()> {
-        if self.batch.size_in_bytes() >= BATCH_BYTES { self.flush_batch() } else { Ok(()) }
+    fn reserve_cache_for_metadata(&mut self) -> Result<()> {
+        let files = self.db.live_files().unavailable(|| "cannot list RocksDB's files".into())?;
+        self.cached_metadata.resize(files.iter().map(estimate_metadata_bytes).sum());
+        Ok(())
     }
 }
 
@@ -111,30 +119,31 @@ impl KeyedStateStore for RocksStore {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.batch.put(key, value);
-        self.flush_batch_if_full()
+        self.writes.push(&self.db, key, Some(value))
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.batch.delete(key);
-        self.flush_batch_if_full()
+        self.writes.push(&self.db, key, None)
     }
 
     fn delete_range(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
-        if from < to {
-            self.batch.delete_range(from, to);
-        }
-        self.flush_batch_if_full()
+        if from < to { self.writes.delete_range(&self.db, from, to) } else { Ok(()) }
     }
 
     fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
-        self.flush_batch()?;
+        self.flush_writes()?;
         let Some(column_family) = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME) else {
             return Err(Error::new(crate::error::ErrorCode::Internal, "RocksDB lacks the column family for the state"));
         };
 
-        let options = ReadOptions::default();
+        let mut options = ReadOptions::default();
         for (chunk_index, chunk) in keys.chunks(KEYS_PER_LOOKUP).enumerate() {
+            self.lookup_count += 1;
+            let is_sampled = self.lookup_count.is_multiple_of(CACHED_LOOKUP_PERIOD);
+            options.fill_cache(is_sampled || keys.len() < KEYS_PER_LOOKUP);
+            if is_sampled {
+                self.shared_memory.report_cache_usage();
+            }
             let results =
                 self.db.batched_multi_get_cf_opt(&column_family, chunk.iter().copied(), chunk.is_sorted(), &options);
             for (offset, result) in results.into_iter().enumerate() {
@@ -149,7 +158,7 @@ impl KeyedStateStore for RocksStore {
         if from >= to {
             return Ok(());
         }
-        self.flush_batch()?;
+        self.flush_writes()?;
         scan_range(&self.db, from, to, visit)
     }
 
@@ -163,7 +172,7 @@ impl KeyedStateStore for RocksStore {
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {
         self.sync_status.check()?;
-        self.flush_batch()?;
+        self.flush_writes()?;
 
         self.snapshot_count += 1;
         let sequence = self.snapshot_count;

@@ -1,15 +1,43 @@
-//! Opens the stores of a job's subtasks in the worker's scratch directory, and divides `worker.memory` between them.
+//! Opens the stores of a job's subtasks in the worker's scratch directory.
 
 #[cfg(feature = "rocksdb")]
 use super::rocks::{RocksSharedMemory, RocksStore};
 use super::{DownloadedState, KeyedStateStore, MemoryStore};
 use crate::config::StateBackendKind;
 use crate::error::Result;
+use crate::memory_pool::MemoryPool;
 use ef_proto::ids::{Incarnation, SubtaskId};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 #[cfg(feature = "rocksdb")]
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+/// The memory that all jobs of a worker share.
+#[derive(Clone)]
+pub struct WorkerMemory {
+    pub pool: MemoryPool,
+    /// RocksDB's cache, for as long as a job uses it.
+    #[cfg(feature = "rocksdb")]
+    rocks: Arc<Mutex<Weak<RocksSharedMemory>>>,
+}
+
+impl WorkerMemory {
+    pub fn new(memory_bytes: u64) -> WorkerMemory {
+        WorkerMemory {
+            pool: MemoryPool::new(usize::try_from(memory_bytes).unwrap_or(usize::MAX)),
+            #[cfg(feature = "rocksdb")]
+            rocks: Arc::default(),
+        }
+    }
+
+    #[cfg(feature = "rocksdb")]
+    fn open_rocks_memory(&self) -> Arc<RocksSharedMemory> {
+        let mut rocks = self.rocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = rocks.upgrade().unwrap_or_else(|| Arc::new(RocksSharedMemory::new(&self.pool)));
+        *rocks = Arc::downgrade(&shared);
+        shared
+    }
+}
 
 /// Opens the state stores of a job's subtasks on this worker, with the job's state backend.
 pub struct StateStoreFactory {
@@ -23,18 +51,16 @@ pub struct StateStoreFactory {
 }
 
 impl StateStoreFactory {
-    /// Creates the store factory. `memory_bytes` is the whole state memory budget (`worker.memory`).
     pub fn open(
         backend: StateBackendKind,
         work_dir: &Path,
-        memory_bytes: u64,
+        memory: &WorkerMemory,
         incarnation: Incarnation,
     ) -> StateStoreFactory {
         #[cfg(feature = "rocksdb")]
-        let shared = (backend == StateBackendKind::RocksDb)
-            .then(|| Arc::new(RocksSharedMemory::new((memory_bytes / 2) as usize)));
+        let shared = (backend == StateBackendKind::RocksDb).then(|| memory.open_rocks_memory());
         #[cfg(not(feature = "rocksdb"))]
-        let _ = memory_bytes;
+        let _ = memory;
         StateStoreFactory {
             backend,
             work_dir: work_dir.to_path_buf(),
@@ -44,12 +70,11 @@ impl StateStoreFactory {
         }
     }
 
-    /// The memory budget for all operators' in-memory tables; the rest is for RocksDB.
+    /// The part of a job's share of the memory that is guaranteed to its operators' in-memory tables.
     pub fn operator_memory_bytes(&self, memory_bytes: u64) -> u64 {
         match self.backend {
             StateBackendKind::Memory => memory_bytes,
-            // The operators' in-memory state gets a third of the memory. RocksDB gets half, and a sixth is reserved for
-            // sorting during spills and for growing hash tables.
+            // RocksDB may take half of the memory, and channels an eighth.
             StateBackendKind::RocksDb => memory_bytes / 3,
         }
     }

@@ -6,6 +6,7 @@
 
 mod checkpoint;
 mod end;
+mod memory;
 #[cfg(test)]
 mod tests;
 mod watermarks;
@@ -15,16 +16,17 @@ use super::idle_release::IdleRelease;
 use super::outputs::{DownstreamCollector, OperatorOutputs};
 use super::{TaskControlMessage, TaskExit, TaskResult};
 use crate::connector::{RejectedRows, Sink};
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, Result};
 use crate::exchange::InputGate;
 use crate::metrics::OperatorMetrics;
 use crate::operator::{BatchBudget, OperatorContext, StreamOperator, UntimelyRowCounts};
-use crate::state::{KeyedStateStore, StateStoreKind};
+use crate::state::KeyedStateStore;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::EdgeOutput;
 use ef_proto::rpc::LateRow;
+use memory::StateMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +45,7 @@ pub struct TaskNode {
     pub body: OperatorOrSink,
     pub store: Box<dyn KeyedStateStore>,
     pub outputs: OperatorOutputs,
-    /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
+    /// The bytes of `worker.memory` that are guaranteed to the operator.
     pub memory_share: usize,
     /// The size limit of one emitted batch.
     pub batch_budget: BatchBudget,
@@ -54,8 +56,7 @@ pub struct TaskNode {
     /// Whether to send the time of the newest result as a watermark just before the final one. An operator downstream
     /// fills gaps in a time series up to that time.
     pub announces_newest_result: bool,
-    /// Bytes that new rows may add to the state before it is measured again.
-    growth_allowance: usize,
+    state_memory: Option<StateMemory>,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     has_keyed_state: bool,
     /// Whether the operator has not been called yet.
@@ -102,7 +103,7 @@ impl TaskNode {
             in_flight: Default::default(),
             idle_release: None,
             announces_newest_result: false,
-            growth_allowance: 0,
+            state_memory: None,
             has_keyed_state: false,
             needs_start_call: true,
             is_input_complete: false,
@@ -141,7 +142,9 @@ impl TaskNode {
             }
             OperatorOrSink::Operator(operator) => {
                 operator.set_cancellation_flag(self.cancelled.clone());
-                operator.set_memory_share(self.memory_share);
+                if self.state_memory.is_none() {
+                    operator.set_memory_share(self.memory_share);
+                }
             }
         }
     }
@@ -229,6 +232,9 @@ impl TaskNode {
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
     pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
         self.release_rows_while_idle(now_ms)?;
+        if !self.needs_start_call {
+            self.enforce_memory_limit(0)?;
+        }
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let result = sink.on_clock(now_ms);
@@ -290,44 +296,6 @@ impl TaskNode {
     pub fn visit_subtree(&mut self, visitor: &mut dyn FnMut(&mut TaskNode) -> TaskResult) -> TaskResult {
         visitor(self)?;
         self.outputs.visit_downstream_nodes(visitor)
-    }
-
-    /// Enforces the operator's memory limit. Measuring the state is too slow to do after every batch if many windows
-    /// are open. So it is measured only when new rows may have doubled it or, near the limit, added a sixteenth of the
-    /// limit.
-    fn enforce_memory_limit(&mut self, growth_bytes: usize) -> TaskResult {
-        let OperatorOrSink::Operator(operator) = &mut self.body else { return Ok(()) };
-        if !self.has_keyed_state {
-            return Ok(());
-        }
-
-        self.growth_allowance = self.growth_allowance.saturating_sub(growth_bytes);
-        if self.growth_allowance > 0 {
-            return Ok(());
-        }
-
-        let bytes = operator.memory_bytes();
-        let free_bytes = self.memory_share.saturating_sub(bytes);
-        let min_allowance = self.memory_share / 16;
-        self.growth_allowance = bytes.min(free_bytes).max(min_allowance);
-        self.outputs.metrics.set(Counter::MemoryBytes, bytes as u64);
-        if bytes <= self.memory_share {
-            return Ok(());
-        }
-
-        let result = match self.store.kind() {
-            StateStoreKind::Disk => operator.spill(self.store.as_mut()),
-            StateStoreKind::Memory => Err(Error::new(
-                ErrorCode::Unavailable,
-                format!(
-                    "the operator's state of {} MB is more than its share of worker.memory ({} MB); SET \
-                     'state.backend' = 'rocksdb' or give the worker more memory",
-                    bytes >> 20,
-                    self.memory_share >> 20
-                ),
-            )),
-        };
-        result.map_err(|e| error_to_task_exit(self.subtask, &self.name, e))
     }
 }
 

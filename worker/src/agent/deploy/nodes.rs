@@ -62,6 +62,9 @@ impl<'a> TaskBuilder<'a> {
 
         let outputs = self.build_outputs(op, subtask, subtasks)?;
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
+        if op.kind.has_state() {
+            node.charge_state_to(&self.memory_pool);
+        }
         node.batch_budget = self.batch_budget;
         node.in_flight = self.in_flight.clone();
         node.idle_release = idle_release;

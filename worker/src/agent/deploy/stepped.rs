@@ -74,6 +74,7 @@ impl SteppedDeployment {
         let (sender, events) = mpsc::channel(EVENTS_PER_OPERATOR * (plan.operators.len() + 1));
         let context = DeploymentContext {
             id,
+            memory: crate::state::WorkerMemory::new(config.memory_bytes),
             config,
             clock: clock.clone(),
             stand_ins: Some(stand_ins),
@@ -103,7 +104,11 @@ impl SteppedDeployment {
         let mut builder =
             TaskBuilder::new(&context, &request, plan, wiring, resources.clone(), restored, state_transfer)
                 .map_err(|(_, error)| error)?;
-        builder.memory_share = memory_share.unwrap_or(builder.memory_share);
+        if let Some(memory_share) = memory_share {
+            // Little is left to borrow, so that limits change and operators must give memory back.
+            builder.memory_pool = crate::memory_pool::MemoryPool::new(2 * memory_share);
+            builder.memory_share = memory_share;
+        }
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
         tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(error_from_exit)?;
 

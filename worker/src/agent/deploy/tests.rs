@@ -122,7 +122,14 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<NetworkExchange>>) -> 
     };
     DeploymentAgent::start(
         id(),
-        AgentContext { config, clock: Arc::new(|| 0), exchange, bridges: Default::default(), copies: None },
+        AgentContext {
+            memory: crate::state::WorkerMemory::new(config.memory_bytes),
+            config,
+            clock: Arc::new(|| 0),
+            exchange,
+            bridges: Default::default(),
+            copies: None,
+        },
     )
 }
 

@@ -34,7 +34,14 @@ fn start(scratch: &Path) -> AgentHandle {
     };
     DeploymentAgent::start(
         id,
-        AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default(), copies: None },
+        AgentContext {
+            memory: crate::state::WorkerMemory::new(config.memory_bytes),
+            config,
+            clock: Arc::new(|| NOW_MS),
+            exchange: None,
+            bridges: Default::default(),
+            copies: None,
+        },
     )
 }
 

@@ -1,9 +1,11 @@
-//! RocksDB's settings: memory, table format, and a compaction style that keeps checkpoints incremental.
+//! RocksDB's settings: table format, threads, and a compaction style that keeps checkpoints incremental.
 
+use super::memory::RocksSharedMemory;
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, LogLevel, Options, UniversalCompactOptions,
-    WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, DBCompactionStyle, DBCompressionType, Env, LiveFile, LogLevel, Options,
+    UniversalCompactOptions,
 };
+use std::sync::LazyLock;
 
 /// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
 pub(super) const SST_BYTES: u64 = 32 << 20;
@@ -16,36 +18,50 @@ const SORTED_RUNS: i32 = 8;
 /// obsolete entries take, on disk and in checkpoints.
 const CHANGED_PERCENT_MAX: i32 = 50;
 
-/// The memory shared by all RocksDB databases of a worker: one block cache, to which the memtables are also charged.
-pub struct RocksSharedMemory {
-    cache: Cache,
-    buffers: WriteBufferManager,
-    memtable_bytes: usize,
+const BLOCK_BYTES: usize = 4 << 10;
+const FILTER_BITS_PER_KEY: usize = 10;
+/// A typical entry of a file's index, which has one for each block.
+const INDEX_ENTRY_BYTES: usize = 24;
+
+/// The options of files that are written outside a database.
+pub(super) static FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| {
+    let mut tables = build_table_options();
+    tables.disable_cache();
+
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&tables);
+    options.set_compression_type(COMPRESSION);
+    options
+});
+
+/// Keys and counters compress poorly, and each point lookup would have to decompress a block.
+const COMPRESSION: DBCompressionType = DBCompressionType::None;
+
+/// The size of a file's filter and index.
+pub(super) fn estimate_metadata_bytes(file: &LiveFile) -> usize {
+    file.num_entries as usize * FILTER_BITS_PER_KEY / 8 + file.size / BLOCK_BYTES * INDEX_ENTRY_BYTES
 }
 
-impl RocksSharedMemory {
-    /// `memory_bytes` bounds memtables, blocks, indexes and filters together.
-    pub fn new(memory_bytes: usize) -> RocksSharedMemory {
-        let cache = Cache::new_lru_cache(memory_bytes);
-        let allow_stall = false;
-        let buffers =
-            WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, allow_stall, cache.clone());
-        RocksSharedMemory { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
-    }
-}
-
-pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Options {
+fn build_table_options() -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
-    tables.set_block_cache(&shared.cache);
     // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.
-    tables.set_block_size(4 << 10);
+    tables.set_block_size(BLOCK_BYTES);
     tables.set_format_version(6);
-    tables.set_bloom_filter(10.0, false);
+    tables.set_bloom_filter(FILTER_BITS_PER_KEY as f64, false);
     tables.set_optimize_filters_for_memory(true);
-    // Count indexes and filters against the block cache's capacity, and pin those of the newest files.
+
+    // A lookup that misses the cache then reads a part of a file's filter and index, instead of megabytes.
+    tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    tables.set_partition_filters(true);
+    tables.set_metadata_block_size(32 << 10);
+    tables
+}
+
+pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Result<Options, rocksdb::Error> {
+    let mut tables = build_table_options();
+    tables.set_block_cache(&shared.cache);
     tables.set_cache_index_and_filter_blocks(true);
     tables.set_cache_index_and_filter_blocks_with_high_priority(true);
-    tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
 
     let mut options = Options::default();
     options.create_if_missing(true);
@@ -53,11 +69,20 @@ pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Options {
     options.set_write_buffer_manager(&shared.buffers);
     options.set_write_buffer_size(shared.memtable_bytes);
     options.set_max_write_buffer_number(4);
-    options.set_memtable_prefix_bloom_ratio(0.05);
+    options.set_memtable_prefix_bloom_ratio(0.02);
+    // A job may have hundreds of nearly empty memtables.
+    options.set_arena_block_size(64 << 10);
     options.set_memtable_whole_key_filtering(true);
     // Only one thread writes to each database.
     options.set_allow_concurrent_memtable_write(false);
-    options.set_max_background_jobs(2);
+
+    // One flush and two compactions, so that small runs are merged while the oldest is rewritten.
+    options.set_max_background_jobs(3);
+    // The threads serve all databases of the process.
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as i32);
+    let mut threads = Env::new()?;
+    threads.set_low_priority_background_threads((cores / 2).max(2));
+    threads.set_high_priority_background_threads((cores / 4).max(1));
 
     // Every SST that a compaction writes is uploaded with the next checkpoint. Leveled compaction rewrites a whole
     // level for a twentieth of its size in changes; universal compaction merges small runs among themselves first.
@@ -70,11 +95,13 @@ pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Options {
     // Every checkpoint uploads the whole MANIFEST, which grows with each flush until RocksDB starts a new one.
     options.set_max_manifest_file_size(32 << 10);
     options.set_target_file_size_base(SST_BYTES);
-    // Disable compression: keys and counters compress poorly, and each point lookup would have to decompress a block.
-    options.set_compression_type(DBCompressionType::None);
+    options.set_compression_type(COMPRESSION);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(1);
     options.set_log_level(LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
-    options
+
+    // A store that is dropped is never read again, so closing it need not flush. The metadata of deleted files leaves
+    // the cache at once.
+    options.get_options_from_string("avoid_flush_during_shutdown=true;uncache_aggressiveness=1000")
 }

@@ -5,8 +5,8 @@
 //! groups are deleted from it. After scaling out, several subtasks therefore refer to the same objects in the
 //! checkpoint store. After scaling in, the entries of the remaining subtasks are rewritten into new files.
 
-use super::options::{RocksSharedMemory, SST_BYTES, build_database_options};
-use super::{RocksStore, index_ssts_by_name};
+use super::options::{FILE_OPTIONS, SST_BYTES};
+use super::{RocksSharedMemory, RocksStore, index_ssts_by_name};
 use crate::error::{ErrorContext, Result};
 use crate::state::{CONTINUE_SCAN, DownloadedState, KeyedStateStore, restore};
 use ef_proto::checkpoint::KeyedStateLayout;
@@ -50,6 +50,7 @@ impl RocksStore {
 
         store.trim_key_groups(&base.state.key_groups, &key_groups)?;
         store.ingest_entries_as_ssts(&downloads, &key_groups)?;
+        store.reserve_cache_for_metadata()?;
         Ok(store)
     }
 
@@ -65,8 +66,7 @@ impl RocksStore {
     /// Deletes the key groups below and above the wanted range.
     fn trim_key_groups(&mut self, stored: &Range<u16>, wanted: &Range<u16>) -> Result<()> {
         self.delete_key_groups(stored.start..wanted.start)?;
-        self.delete_key_groups(wanted.end..stored.end)?;
-        self.flush_batch()
+        self.delete_key_groups(wanted.end..stored.end)
     }
 
     /// Drops the files that hold only these key groups, and hides their entries in the other files.
@@ -87,7 +87,6 @@ impl RocksStore {
 
     /// Writes sorted entries straight into SSTs: no memtable, no compaction.
     fn ingest_entries_as_ssts(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
-        let options = build_database_options(&self.shared_memory);
         let error_context = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();
         for downloaded in downloads {
@@ -100,7 +99,7 @@ impl RocksStore {
                 }
                 if writer.is_none() {
                     paths.push(self.directory.path().join(format!("{:06}.ingest", paths.len())));
-                    let next = SstFileWriter::create(&options);
+                    let next = SstFileWriter::create(&FILE_OPTIONS);
                     next.open(paths.last().expect("just pushed")).unavailable(error_context)?;
                     writer = Some(next);
                 }

@@ -1,6 +1,7 @@
 //! Compares the RocksDB store with a sorted map, across checkpoints and crashes.
 
 use super::*;
+use crate::memory_pool::MemoryPool;
 use crate::state::{StoreRoot, UploadOrigin, download, upload};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
@@ -31,7 +32,7 @@ impl World {
         World {
             root: StoreRoot::new(store, Default::default()).beside(local),
             runtime: tokio::runtime::Builder::new_current_thread().build().expect("a runtime"),
-            shared: Arc::new(RocksSharedMemory::new(8 << 20)),
+            shared: Arc::new(RocksSharedMemory::new(&MemoryPool::new(16 << 20))),
             opened: 0,
             scratch,
         }
@@ -244,7 +245,7 @@ fn no_checkpoint_is_made_of_files_that_could_not_be_synced() {
 
 /// Takes a checkpoint once compactions have finished. Returns its state, and the bytes that it has uploaded.
 fn checkpoint(world: &World, store: &mut RocksStore, subtask: u32, epoch: u64) -> (SubtaskState, u64) {
-    store.flush_batch().expect("writes");
+    store.flush_writes().expect("writes");
     store.db.flush().expect("flushes");
     store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacts");
     let staged = store.snapshot().expect("snapshots");
@@ -269,7 +270,7 @@ fn numbered_key(number: u32) -> Vec<u8> {
 fn filled(world: &mut World) -> (RocksStore, SubtaskState) {
     let mut store = world.open(0..GROUPS, &[]);
     (0..ENTRIES).for_each(|number| store.put(&numbered_key(number), &VALUE).expect("writes"));
-    store.flush_batch().expect("writes");
+    store.flush_writes().expect("writes");
     store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
     let (state, _) = checkpoint(world, &mut store, 0, 1);
     (store, state)
@@ -348,7 +349,7 @@ fn state_that_changes_between_rescales_matches_a_sorted_map() {
                     }
                 }
                 if random.random_bool(0.3) {
-                    store.flush_batch().expect("writes");
+                    store.flush_writes().expect("writes");
                     store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
                 }
                 next.push(checkpoint(&world, &mut store, index as u32, epoch).0);
@@ -356,4 +357,58 @@ fn state_that_changes_between_rescales_matches_a_sorted_map() {
             states = next;
         }
     }
+}
+
+/// Large writes become files and small ones go to the memtable; either way, the last write of a key wins.
+#[test]
+fn large_and_small_writes_in_any_order_match_a_sorted_map() {
+    let mut random = SmallRng::seed_from_u64(1);
+    let mut world = World::new();
+    let mut store = world.open(0..GROUPS, &[]);
+    let mut model = Model::new();
+    for round in 0..40u8 {
+        let count = if random.random_bool(0.4) { 20 } else { random.random_range(300..1_500) };
+        let mut keys: Vec<Vec<u8>> = (0..count).map(|_| key(&mut random)).collect();
+        if random.random_bool(0.6) {
+            keys.sort();
+            keys.dedup();
+        }
+
+        for key in keys {
+            if random.random_bool(0.2) {
+                store.delete(&key).expect("writes");
+                model.remove(&key);
+            } else {
+                let value = vec![random.random(); 2_000 * random.random_range(0..4)];
+                store.put(&key, &value).expect("writes");
+                model.insert(key, value);
+            }
+        }
+
+        match round % 8 {
+            1 | 4 => check_lookups(&mut store, &model, &mut random),
+            2 => {
+                store.delete_range(&[0, 2], &[0, 3]).expect("writes");
+                model.retain(|key, _| key[1] != 2);
+            }
+            7 => {
+                let state = world.upload(store.snapshot().expect("snapshots"), 0, round.into());
+                store = world.open(0..GROUPS, &[state]);
+                assert!(contents(&mut store) == model, "round {round}");
+            }
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn sorted_spill_becomes_one_file() {
+    let mut world = World::new();
+    let mut store = world.open(0..GROUPS, &[]);
+    (0..5_000u32).for_each(|number| store.put(&number.to_be_bytes(), &VALUE).expect("writes"));
+    store.flush_writes().expect("writes");
+
+    let files = store.db.live_files().expect("lists");
+    assert_eq!(files.len(), 1);
+    assert!(files[0].size > 5_000 * VALUE.len());
 }

@@ -26,6 +26,7 @@ impl TaskNode {
         self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.exit_for_sink_error(e))?;
         snapshots.push(snapshot);
+        self.schedule_memory_measurement();
 
         // The snapshot no longer covers the rows that a sink has rejected, so they must precede the barrier.
         self.emit_rejected_rows(now_ms)?;

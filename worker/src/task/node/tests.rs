@@ -6,6 +6,7 @@ use crate::exchange::{GateInput, OutputChannel, create_input_gate};
 use crate::frame::CheckpointBarrier;
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
+use crate::state::StateStoreKind;
 use crate::state::{StagedSnapshot, StoreVisitor};
 use arrow_array::RecordBatchOptions;
 use arrow_schema::Schema;
