@@ -33,10 +33,15 @@ SET 'table.exec.mini-batch.size' = '8192';
 
 
 class Flink:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, settings: dict[str, str] | None = None) -> None:
+        """`settings` override those of `flink/config.yaml`."""
         self.directory = directory
         directory.mkdir(parents=True, exist_ok=True)
-        environment = {"FLINK_CONF_DIR": str(HERE / "flink"), **os.environ}
+        lines = (HERE / "flink" / "config.yaml").read_text(encoding="utf-8").splitlines()
+        config = dict(line.split(": ", 1) for line in lines if not line.startswith("#")) | (settings or {})
+        (directory / "config.yaml").write_text("".join(f"{key}: {value}\n" for key, value in config.items()), encoding="utf-8")
+
+        environment = {"FLINK_CONF_DIR": str(directory), **os.environ}
         command = ["sh", str(HERE.parent / "flink" / "run.sh"), "-"]
         pipe = subprocess.PIPE
         self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environment, encoding="utf-8")
@@ -45,18 +50,19 @@ class Flink:
         file = self.directory / f"{job.name}.sql"
         sql = script(sources, job.sql, sink_options(job.output, self.directory / "output"))
         file.write_text((MINI_BATCH if mini_batch else "") + sql, encoding="utf-8")
-        return min(self._run(file) for _ in range(RUNS))
+        return min(float(self.run(file)["cpu_s"]) for _ in range(RUNS))
 
-    def _run(self, file: Path) -> float:
+    def run(self, file: Path, cpu_limit: float | None = None) -> dict[str, str]:
+        """Runs a file once, and returns the fields that `Main.java` prints."""
         assert self.process.stdin and self.process.stdout
         shutil.rmtree(self.directory / "output", ignore_errors=True)
         with contextlib.suppress(BrokenPipeError):
-            print(file, file=self.process.stdin, flush=True)
+            print(f"{file}\t{cpu_limit}" if cpu_limit else file, file=self.process.stdin, flush=True)
         for line in self.process.stdout:
             if line.startswith("error="):
                 raise JobFailed(f"Flink failed: {line.removeprefix('error=')}")
             if line.startswith("rows="):
-                return float(dict(field.split("=") for field in line.split())["cpu_s"])
+                return dict(field.split("=") for field in line.split())
         raise SystemExit("Flink has exited; it needs Java 17 and Maven")
 
     def close(self) -> None:

@@ -9,6 +9,9 @@ import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -31,6 +34,7 @@ import org.apache.kafka.common.TopicPartition;
  *
  * <p>Arguments: the folder of config.yaml, the file, and what its variables stand for, as NAME=VALUE. If the file is "-",
  * each line of standard input names a file. Each gets one line of output, which starts with "error=" if its job fails.
+ * A tab and a number may follow the name: the job is then cancelled after so many CPU seconds, and reports finished=0.
  */
 public final class Main {
     private static final Pattern SET = Pattern.compile("\\s*SET '([^']*)' = '([^']*)'\\s*");
@@ -50,7 +54,7 @@ public final class Main {
         FileSystem.initialize(config, null);
 
         if (!args[1].equals("-")) {
-            measure(config, Path.of(args[1]), variables);
+            measure(config, Path.of(args[1]), variables, Double.POSITIVE_INFINITY);
             return;
         }
         BufferedReader files = new BufferedReader(new InputStreamReader(System.in));
@@ -58,7 +62,9 @@ public final class Main {
             // A job must not pay for the garbage of the one before it.
             System.gc();
             try {
-                measure(config.clone(), Path.of(file), variables);
+                String[] fields = file.split("\t");
+                double cpuLimit = fields.length > 1 ? Double.parseDouble(fields[1]) : Double.POSITIVE_INFINITY;
+                measure(config.clone(), Path.of(fields[0]), variables, cpuLimit);
             } catch (Exception e) {
                 Throwable cause = ExceptionUtils.findThrowable(e, t -> t.getCause() == null).orElse(e);
                 System.out.println("error=" + cause.toString().replace('\n', ' '));
@@ -66,7 +72,9 @@ public final class Main {
         }
     }
 
-    private static void measure(Configuration config, Path file, Map<String, String> variables) throws Exception {
+    private static void measure(Configuration config, Path file, Map<String, String> variables, double cpuLimit)
+            throws Exception {
+        ChecksumSink.reset();
         String sql = Files.readString(file);
         for (Map.Entry<String, String> variable : variables.entrySet()) {
             sql = sql.replace("${" + variable.getKey() + "}", variable.getValue());
@@ -75,9 +83,14 @@ public final class Main {
         awaitRunning(job);
         long begin = System.nanoTime();
         double startup = cpuSeconds();
-        job.getJobExecutionResult().get();
+        CompletableFuture<?> result = job.getJobExecutionResult();
+        boolean finished = awaitResult(result, startup + cpuLimit);
         double wall = (System.nanoTime() - begin) / 1e9;
         double total = cpuSeconds();
+        if (!finished && !result.isDone()) {
+            job.cancel();
+            result.exceptionally(cancellation -> null).get();
+        }
 
         double cpu = total - startup;
         long rows = variables.containsKey("IN_TOPIC")
@@ -85,8 +98,23 @@ public final class Main {
                 : Long.parseLong(variables.getOrDefault("ROWS", "0"));
         System.out.printf(
                 "rows=%d wall_s=%.2f cpu_s=%.2f total_cpu_s=%.2f peak_rss_mb=%d rows_per_cpu_s=%.0f"
-                        + " rows_per_total_cpu_s=%.0f%n",
-                rows, wall, cpu, total, peakRssMb(), rows / cpu, rows / total);
+                        + " rows_per_total_cpu_s=%.0f finished=%d result_rows=%d checksum=%d%n",
+                rows, wall, cpu, total, peakRssMb(), rows / cpu, rows / total,
+                finished ? 1 : 0, ChecksumSink.rows, ChecksumSink.sum);
+    }
+
+    /** Returns false if the CPU time of the process reaches the deadline first. */
+    private static boolean awaitResult(CompletableFuture<?> result, double cpuDeadline) throws Exception {
+        while (true) {
+            try {
+                result.get(200, TimeUnit.MILLISECONDS);
+                return true;
+            } catch (TimeoutException e) {
+                if (cpuSeconds() >= cpuDeadline) {
+                    return false;
+                }
+            }
+        }
     }
 
     /** The job is that of the last statement. */
