@@ -27,8 +27,9 @@ class Usage:
 class Efctl:
     """One process at a time. The last SQL of each job stays in `directory`, ready for a profiler."""
 
-    def __init__(self, binary: Path, directory: Path) -> None:
+    def __init__(self, binary: Path, directory: Path, cpu_limit: int = CPU_LIMIT) -> None:
         self.binary = binary
+        self.cpu_limit = cpu_limit
         self.directory = directory
         self.summary = directory / "summary.json"
         self.log = directory / "efctl.log"
@@ -48,7 +49,7 @@ class Efctl:
         pinned = command if core is None else ["taskset", "-c", str(core), *command]
         with self.log.open("wb") as log:
             process = subprocess.Popen(pinned, stdout=log, stderr=log)
-        resource.prlimit(process.pid, resource.RLIMIT_CPU, (CPU_LIMIT, CPU_LIMIT))
+        resource.prlimit(process.pid, resource.RLIMIT_CPU, (self.cpu_limit, self.cpu_limit))
         return process
 
     def finish(self, process: "subprocess.Popen[bytes]") -> Usage:
@@ -56,7 +57,7 @@ class Efctl:
         process.returncode = os.waitstatus_to_exitcode(status)
         cpu_seconds = usage.ru_utime + usage.ru_stime
         if process.returncode:
-            log = self.log.read_text(encoding="utf-8", errors="replace")
+            log = self.log.read_text(encoding="utf-8", errors="replace")[-2000:]
             raise JobFailed(f"efctl exited with {process.returncode} after {cpu_seconds:.1f} CPU seconds: {log}")
         # The process reports its own peak: `ru_maxrss` would include this interpreter's memory at the time of the fork.
         summary = json.loads(self.summary.read_text(encoding="utf-8"))

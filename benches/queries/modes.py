@@ -79,7 +79,8 @@ def check_rows(bench: Bench, job: Job, ours: int, theirs: int) -> None:
         raise JobFailed(f"the result has {ours} rows in EdgeFlow and {theirs} in DuckDB")
 
 
-def compare(bench: Bench, jobs: list[Job], flink: Flink | None) -> None:
+def compare(bench: Bench, jobs: list[Job], flink: Flink | None) -> dict[str, float]:
+    """Returns the ratio of each job's CPU time to DuckDB's."""
     to_duckdb: dict[str, dict[str, float]] = {"append-only jobs in memory": {}, "updating jobs in memory": {}, "RocksDB jobs": {}}
     from_flink: dict[str, float] = {}
     from_best_flink: dict[str, float] = {}
@@ -111,9 +112,10 @@ def compare(bench: Bench, jobs: list[Job], flink: Flink | None) -> None:
         markdown.summary(f"EdgeFlow / DuckDB, {kind}", ratios)
     markdown.summary("Flink / EdgeFlow", from_flink, higher_is_better=True)
     markdown.summary("Flink / EdgeFlow, with mini-batches where they are faster", from_best_flink, higher_is_better=True)
+    return {name: ratio for ratios in to_duckdb.values() for name, ratio in ratios.items()}
 
 
-def compare_with_baseline(bench: Bench, jobs: list[Job], baseline: Efctl) -> None:
+def compare_with_baseline(bench: Bench, jobs: list[Job], baseline: Efctl) -> dict[str, float]:
     ratios: dict[str, float] = {}
 
     def run_pair(job: Job, sources: list[Input]) -> tuple[Usage, Usage]:
@@ -140,6 +142,7 @@ def compare_with_baseline(bench: Bench, jobs: list[Job], baseline: Efctl) -> Non
     markdown.header("job", "CPU s", "baseline, CPU s", "ratio")
     bench.each(jobs, measure)
     markdown.summary("CPU time / baseline", ratios)
+    return ratios
 
 
 def growth(bench: Bench, jobs: list[Job]) -> None:
@@ -165,7 +168,10 @@ def growth(bench: Bench, jobs: list[Job]) -> None:
     markdown.summary("Growth of CPU time", ratios)
 
 
-def scaling(bench: Bench, jobs: list[Job]) -> None:
+def scaling(bench: Bench, jobs: list[Job]) -> dict[str, float]:
+    """Returns the ratio of each job's speed-up with `-p 2` to that of two processes."""
+    ratios: dict[str, float] = {}
+    result_rows: dict[str, int] = {}
     engines = [Efctl(bench.efctl.binary, bench.directory / f"process-{number}") for number in range(2)]
 
     def wall_seconds(job: Job, sources: list[Input], parallelism: int) -> float:
@@ -174,7 +180,10 @@ def scaling(bench: Bench, jobs: list[Job]) -> None:
         begin = time.monotonic()
         processes = [engine.start(command) for engine, command in zip(engines, commands, strict=False)]
         for engine, process in zip(engines, processes, strict=False):
-            engine.finish(process)
+            rows = engine.finish(process).rows
+            # Two processes both emit the window in which the input was cut.
+            if len(sources) == 1 and not job.is_updating and result_rows.setdefault(job.name, rows) != rows:
+                raise JobFailed(f"the result has {rows} rows at -p {parallelism}, and {result_rows[job.name]} at -p 1")
         return time.monotonic() - begin
 
     def measure(job: Job) -> None:
@@ -187,9 +196,11 @@ def scaling(bench: Bench, jobs: list[Job]) -> None:
         setups = [([whole], 1), ([whole], 2), (halves, 1)]
         rounds = [[wall_seconds(job, *setup) for setup in setups] for _ in range(bench.repeat)]
         one, two, separate = (statistics.median(times) for times in zip(*rounds, strict=True))
+        ratios[job.name] = separate / two
         cells = (f"{value:.2f}" for value in (one, two, separate, one / two, one / separate))
         markdown.row(job.name, f"{rows:,}", *cells, f"{100 * separate / two:.0f} %")
 
     times = "`-p 1`, s", "`-p 2`, s", "two processes, s"
     markdown.header("job", "rows", *times, "speed-up of `-p 2`", "speed-up of two processes", "ratio of the speed-ups")
     bench.each(jobs, measure)
+    return ratios
