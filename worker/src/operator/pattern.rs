@@ -8,6 +8,7 @@
 //! runs are advanced in groups (`grouped_runs`), otherwise individually (`individual_runs`). `items` and `scalar`
 //! evaluate conditions, and `measures` the output.
 
+mod bounds_tree;
 mod grouped_runs;
 mod held_matches;
 mod individual_runs;

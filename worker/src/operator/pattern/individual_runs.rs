@@ -6,15 +6,22 @@
 //! transition is one variable to which a run can assign the newest row; a run with several is copied.
 //!
 //! Runs whose conditions read equal values behave identically from then on. When there are many runs, such runs are
-//! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
+//! merged and represented by the newest, so a row costs one step per distinct value rather than per run. Runs that
+//! only repeat their variable are parked, and cost no step until a row affects them (`parked`).
 
+mod evaluator;
+mod parked;
+mod parking_rule;
 mod transitions;
 
+pub use evaluator::ConditionEvaluator;
+pub use parking_rule::{ParkingRule, PatternDefinition};
 pub use transitions::RunTransition;
 
 use super::rows::{MatchPath, PatternRowBuffer};
 use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use crate::error::Result;
+use parked::ParkedRuns;
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -22,6 +29,12 @@ use transitions::{append_all_transitions, append_run_transitions, compute_aggreg
 
 /// The minimum number of partial matches for which merging equivalent ones pays off. Lower in tests.
 const MERGED_RUNS_MIN: usize = if cfg!(test) { 2 } else { 64 };
+
+/// The number of partial matches at which a key begins to park them. Lower in tests.
+const PARKED_RUNS_MIN: usize = if cfg!(test) { 3 } else { 12 };
+
+/// Parking and waking a path cost about as much as advancing a run by this many rows. Lower in tests.
+const PARKING_COST_ROWS: i32 = if cfg!(test) { 1 } else { 8 };
 
 /// The encoded accumulators of one partial match, for the aggregates that the pattern's DEFINE conditions read.
 pub type RunAggregateStates = Vec<Box<[u8]>>;
@@ -37,52 +50,29 @@ pub struct PartialMatch {
     /// The paths of older, equivalent runs that were merged into this one, by their first row. They end in the same
     /// variable as `path`, but their row counts for it are stale until `extended_to` updates them.
     merged_paths: BTreeMap<u64, MatchPath>,
-}
-
-/// Evaluates the pattern's conditions for the newest row, as an extension of each given partial match.
-pub trait ConditionEvaluator {
-    /// For each partial match in `runs`, whether the row satisfies this variable's condition.
-    fn evaluate_condition(
-        &mut self,
-        variable: usize,
-        rows: &mut PatternRowBuffer,
-        runs: &[&PartialMatch],
-    ) -> Result<Vec<bool>>;
-    /// Whether [`ConditionEvaluator::evaluate_condition_for_run`] can evaluate all conditions.
-    fn can_interpret_all_conditions(&self) -> bool;
-    /// Whether the row satisfies this variable's condition for one partial match.
-    fn evaluate_condition_for_run(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool;
-    /// A buffer that all keys share.
-    fn transition_buffer(&mut self) -> &mut Vec<RunTransition>;
-    /// Whether any DEFINE condition of the pattern reads an aggregate.
-    fn conditions_read_aggregates(&self) -> bool;
-    /// For each partial match, its aggregate states after the newest row is assigned to the given pattern variable.
-    fn advance_aggregate_states(
-        &mut self,
-        variable: usize,
-        rows: &PatternRowBuffer,
-        runs: &[&PartialMatch],
-    ) -> Result<Vec<RunAggregateStates>>;
-    /// For each partial match, an encoding of everything that conditions can ever read from its rows. Partial matches
-    /// with equal encodings behave identically.
-    fn encode_condition_inputs(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
+    /// The consecutive rows that only repeated the run's variable. Negative after a row that also copied the run.
+    repeated_rows: i32,
 }
 
 /// A key's partial matches, tracked one by one because a condition reads earlier rows of the match.
 #[derive(Default)]
 pub struct IndividualPartialMatches {
+    /// The partial matches that are not parked.
     runs: VecDeque<PartialMatch>,
+    parked: Option<Box<ParkedRuns>>,
     /// Whether any partial match will be complete unless the next row extends it.
     pub is_waiting: bool,
     /// The first row of the oldest partial match.
     oldest_start: Option<u64>,
     /// The number of partial matches at which equivalent ones are next merged.
-    merge_threshold: usize,
+    merge_threshold: u32,
+    /// The number of paths after parked ones were last merged.
+    distinct_path_count: u32,
 }
 
 impl PartialMatch {
     pub fn new(path: MatchPath, aggregate_states: RunAggregateStates, is_waiting: bool) -> PartialMatch {
-        PartialMatch { path, aggregate_states, is_waiting, merged_paths: BTreeMap::new() }
+        PartialMatch { path, aggregate_states, is_waiting, merged_paths: BTreeMap::new(), repeated_rows: 0 }
     }
 
     /// The row-to-variable assignments (paths) of this partial match and of all those merged into it.
@@ -98,6 +88,7 @@ impl PartialMatch {
     fn push_row(&mut self, variable: u8) {
         // Merged paths are updated only when the variable changes, so that a repetition costs nothing for them.
         if self.path.last_variable().is_some_and(|last| last != variable) {
+            self.repeated_rows = 0;
             let end = self.path.end_row();
             for path in self.merged_paths.values_mut() {
                 *path = std::mem::take(path).extended_to(end);
@@ -110,6 +101,7 @@ impl PartialMatch {
     /// Extends the partial match by the newest row.
     #[inline]
     fn advance_to(&mut self, position: PatternPosition, aggregate_states: RunAggregateStates) {
+        self.repeated_rows = self.repeated_rows.saturating_add(1);
         self.push_row(position.variable);
         self.aggregate_states = aggregate_states;
         self.is_waiting = position.stage == MatchStage::Waiting;
@@ -188,6 +180,14 @@ impl IndividualPartialMatches {
     fn refresh_cached_summary(&mut self) {
         self.is_waiting = self.runs.iter().any(|run| run.is_waiting);
         self.oldest_start = self.runs.iter().map(PartialMatch::oldest_start_row).min();
+
+        if let Some(parked) = &self.parked {
+            self.is_waiting |= parked.has_waiting_run();
+            self.oldest_start = self.oldest_start.into_iter().chain(parked.oldest_start_row()).min();
+            if parked.len() == 0 {
+                self.parked = None;
+            }
+        }
     }
 
     /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to
@@ -199,6 +199,14 @@ impl IndividualPartialMatches {
         evaluator: &mut dyn ConditionEvaluator,
         completed: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
+        if let Some(parked) = &mut self.parked {
+            let mut rules = std::mem::take(evaluator.parking_rules());
+            parked.wake_affected_runs(&mut rules, rows, evaluator, &mut self.runs);
+            *evaluator.parking_rules() = rules;
+        }
+        #[cfg(test)]
+        super::tests::count_steps(self.runs.len());
+
         // Any row may start a match, so add an empty run. It is removed below if it has no transition.
         let newest_row = rows.next_row_number() - 1;
         let is_waiting = false;
@@ -222,6 +230,10 @@ impl IndividualPartialMatches {
         let newly_completed = self.find_completed_matches(&transitions);
         self.apply_transitions(&transitions, aggregate_states, &newly_completed);
         *evaluator.transition_buffer() = transitions;
+        if self.parked.is_some() || self.runs.len() >= PARKED_RUNS_MIN {
+            self.update_parked_runs(automaton, rows, evaluator, &newly_completed)?;
+        }
+
         if completed.is_empty() {
             // Fast path: move the map instead of copying its entries.
             *completed = newly_completed;
@@ -229,11 +241,65 @@ impl IndividualPartialMatches {
             completed.extend(newly_completed);
         }
 
-        if self.runs.len() >= self.merge_threshold.max(MERGED_RUNS_MIN) {
+        if self.runs.len() >= MERGED_RUNS_MIN.max(self.merge_threshold as usize) {
             self.merge_equivalent_runs(automaton, rows, evaluator)?;
         }
         self.refresh_cached_summary();
         Ok(())
+    }
+
+    /// Removes the parked runs that start with a completed match, and parks the runs that are ready for it.
+    #[inline(never)]
+    fn update_parked_runs(
+        &mut self,
+        automaton: &PatternAutomaton,
+        rows: &mut PatternRowBuffer,
+        evaluator: &mut dyn ConditionEvaluator,
+        completed: &BTreeMap<u64, MatchPath>,
+    ) -> Result<()> {
+        if let Some(parked) = &mut self.parked {
+            completed.keys().for_each(|start| parked.remove_started_at(*start));
+        }
+
+        // Runs outnumber the rows only through copies. Merging drops the equivalent ones, which would otherwise pile up.
+        let parked_max = 2 * rows.len().max(self.distinct_path_count as usize);
+        if let Some(parked) = self.parked.take_if(|parked| parked.len() > parked_max) {
+            self.runs.extend(parked.copy_runs());
+            self.merge_equivalent_runs(automaton, rows, evaluator)?;
+            self.distinct_path_count = self.count_paths() as u32;
+        }
+
+        if !evaluator.parking_rules().is_empty() {
+            self.park_repeating_runs(rows, evaluator);
+        }
+        Ok(())
+    }
+
+    fn park_repeating_runs(&mut self, rows: &mut PatternRowBuffer, evaluator: &mut dyn ConditionEvaluator) {
+        let mut rules = std::mem::take(evaluator.parking_rules());
+        self.runs.retain_mut(|run| {
+            // Waiting until a run has cost as much as parking it limits the loss if rows keep affecting it.
+            let is_due = i64::from(run.repeated_rows) >= i64::from(PARKING_COST_ROWS) * run.merged_paths.len() as i64;
+            if is_due
+                && let Some(&(variable, row_count)) = run.path.variable_counts.last()
+                && let Some(rule) = &mut rules[usize::from(variable)]
+                && row_count >= rule.min_rows
+            {
+                if let Some(point) = rule.locate_run(run, row_count, rows, evaluator) {
+                    self.parked.get_or_insert_default().park_run(std::mem::take(run), variable, point);
+                    return false;
+                }
+                // A fixed term that has failed would fail again.
+                run.repeated_rows = i32::MIN;
+            }
+            true
+        });
+        *evaluator.parking_rules() = rules;
+
+        if self.runs.capacity() > 4 * self.runs.len().max(MERGED_RUNS_MIN) {
+            self.runs.shrink_to(2 * self.runs.len());
+            self.merge_threshold = self.merge_threshold.min((2 * self.runs.len()) as u32);
+        }
     }
 
     /// Returns the matches that the newest row completes, by their first row.
@@ -300,6 +366,8 @@ impl IndividualPartialMatches {
                     run.advance_to(transition.position, states);
                 } else {
                     let mut copy = run.clone();
+                    // A repetition is the first transition, so it is always taken by a copy.
+                    copy.repeated_rows = -PARKING_COST_ROWS;
                     copy.advance_to(transition.position, states);
                     copies.push(copy);
                 }
@@ -332,7 +400,7 @@ impl IndividualPartialMatches {
 
         self.runs = merged;
         // Merging reads all runs, so wait until their number has doubled.
-        self.merge_threshold = 2 * self.runs.len();
+        self.merge_threshold = (2 * self.runs.len()) as u32;
         Ok(())
     }
 
@@ -340,10 +408,17 @@ impl IndividualPartialMatches {
         self.oldest_start
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &PartialMatch> {
-        self.runs.iter()
+    pub fn count_paths(&self) -> usize {
+        let parked_count = self.parked.as_ref().map_or(0, |parked| parked.len());
+        parked_count + self.runs.iter().map(|run| 1 + run.merged_paths.len()).sum::<usize>()
     }
 
+    pub fn for_each_run(&self, mut visit: impl FnMut(&PartialMatch)) {
+        self.parked.iter().flat_map(|parked| parked.copy_runs()).for_each(|run| visit(&run));
+        self.runs.iter().for_each(visit);
+    }
+
+    /// The runs that are not parked. After a restore, these are all.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartialMatch> {
         self.runs.iter_mut()
     }
@@ -353,6 +428,12 @@ impl IndividualPartialMatches {
     pub fn remove_started_before(&mut self, until: u64, has_timed_out: bool, completed: &mut BTreeMap<u64, MatchPath>) {
         if self.oldest_start.is_none_or(|oldest| oldest >= until) {
             return;
+        }
+
+        while let Some(run) = self.parked.as_mut().and_then(|parked| parked.pop_started_before(until)) {
+            if has_timed_out && run.is_waiting {
+                keep_preferred_path(completed, run.path);
+            }
         }
 
         self.runs.retain_mut(|run| {
@@ -383,6 +464,8 @@ impl IndividualPartialMatches {
             .back()
             .map_or(0, PartialMatch::heap_bytes)
             .max(self.runs.front().map_or(0, PartialMatch::heap_bytes));
-        self.runs.len() * (size_of::<PartialMatch>() + bytes_per_run) + merged_count * (size_of::<MatchPath>() + 32)
+        self.runs.len() * (size_of::<PartialMatch>() + bytes_per_run)
+            + merged_count * (size_of::<MatchPath>() + 32)
+            + self.parked.as_ref().map_or(0, |parked| parked.heap_bytes())
     }
 }

@@ -11,7 +11,7 @@ mod navigation;
 
 pub use current_row::CurrentPatternRow;
 
-use super::individual_runs::{RunAggregateStates, RunTransition};
+use super::individual_runs::{ParkingRule, PatternDefinition, RunAggregateStates, RunTransition};
 use super::rows::{BufferedPatternRow, PatternRowBuffer};
 use super::scalar::ScalarExpr;
 use crate::error::{ErrorContext, Result};
@@ -45,6 +45,8 @@ pub struct PatternExpressions {
     /// By variable, a faster form of each `PerRun` condition that needs no arrays; None for other conditions. The whole
     /// list is None if any `PerRun` condition has no such form.
     scalar_conditions: Option<Vec<Option<ScalarExpr>>>,
+    /// By variable. Empty if no variable has a rule.
+    parking_rules: Vec<Option<ParkingRule>>,
     /// A reused buffer.
     transitions: Vec<RunTransition>,
 }
@@ -93,6 +95,18 @@ fn compile_scalar_conditions(
         }
     }
     Some(by_variable)
+}
+
+fn compile_parking_rules(conditions: &[Condition], plan: &Match, input: &Schema) -> Vec<Option<ParkingRule>> {
+    let per_run_conditions = conditions
+        .iter()
+        .zip(&plan.variables)
+        .map(|(condition, variable)| variable.condition.as_ref().filter(|_| matches!(condition, Condition::PerRun(..))))
+        .collect();
+    let pattern = PatternDefinition { plan, input, item_schema: &item_schema(plan, input), per_run_conditions };
+
+    let rules: Vec<_> = (0..conditions.len()).map(|variable| ParkingRule::compile(&pattern, variable)).collect();
+    if rules.iter().any(Option::is_some) { rules } else { Vec::new() }
 }
 
 /// Whether an item in the condition of `variable` is a column of the row that is being matched.
@@ -165,6 +179,7 @@ impl PatternExpressions {
                 .invalid(|| "rows with these columns cannot be stored in the state of MATCH_RECOGNIZE".into())?,
             aggregates,
             scalar_conditions: compile_scalar_conditions(&conditions, pattern, input),
+            parking_rules: compile_parking_rules(&conditions, pattern, input),
             conditions,
             navigated_columns: per_run_items
                 .iter()
@@ -172,6 +187,11 @@ impl PatternExpressions {
                 .collect(),
             transitions: Vec::new(),
         })
+    }
+
+    #[cfg(test)]
+    pub fn disable_parking(&mut self) {
+        self.parking_rules.clear();
     }
 
     /// Whether all conditions read only the current row, and their results fit into its variable mask.

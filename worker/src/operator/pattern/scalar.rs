@@ -4,7 +4,11 @@
 //! Building arrays for a few values costs many times more than comparing them. So the usual conditions (comparisons,
 //! logic and simple arithmetic) are interpreted here. All others go to [`CompiledExpr`]; both must give equal results.
 
+mod bounds;
 mod encoding;
+
+pub use bounds::ValueBounds;
+pub use encoding::FieldEncoding;
 
 use super::rows::{MatchPath, PatternRowBuffer};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -13,7 +17,6 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{PatternItem, PatternItemKind};
 use ef_proto::schema::{DataType, Field, Schema};
-use encoding::FieldEncoding;
 use std::cmp::Ordering;
 
 /// An expression over the values that FIRST and LAST read from a partial match. It cannot fail.
@@ -164,8 +167,18 @@ impl ScalarExpr {
 
     /// Whether the condition is TRUE if the newest row is added to `path` as a row of `variable`.
     pub fn is_satisfied(&self, rows: &PatternRowBuffer, path: &MatchPath, variable: usize) -> bool {
-        let result = self.evaluate(&|item| path.find_item_row(item, Some(variable)).map(|row| &*rows.get(row).bytes));
-        matches!(result, Int(TRUE))
+        matches!(self.evaluate_for_path(rows, path, variable), Int(TRUE))
+    }
+
+    /// The value if the newest row is added to `path` as a row of `variable`.
+    #[inline]
+    pub fn evaluate_for_path<'a>(
+        &'a self,
+        rows: &'a PatternRowBuffer,
+        path: &MatchPath,
+        variable: usize,
+    ) -> ScalarValue<'a> {
+        self.evaluate(&|item| path.find_item_row(item, Some(variable)).map(|row| &*rows.get(row).bytes))
     }
 
     fn evaluate<'a>(&'a self, read_row: &impl Fn(&PatternItem) -> Option<&'a [u8]>) -> ScalarValue<'a> {

@@ -103,20 +103,19 @@ impl KeyedStateEntry for PatternKeyState {
     }
 }
 
-/// Partial matches that were merged are written one by one.
+/// Partial matches that were merged or parked are written one by one, like the others.
 fn encode_runs(runs: &IndividualPartialMatches, out: &mut Vec<u8>) {
-    let paths: Vec<(&PartialMatch, MatchPath)> =
-        runs.iter().flat_map(|run| run.all_merged_paths().map(move |path| (run, path))).collect();
-
-    out.extend_from_slice(&(paths.len() as u32).to_le_bytes());
-    for (run, path) in paths {
-        out.push(u8::from(run.is_waiting));
-        encode_path(&path, out);
-        out.extend_from_slice(&(run.aggregate_states.len() as u32).to_le_bytes());
-        for state in &run.aggregate_states {
-            put_bytes(state, out);
+    out.extend_from_slice(&(runs.count_paths() as u32).to_le_bytes());
+    runs.for_each_run(|run| {
+        for path in run.all_merged_paths() {
+            out.push(u8::from(run.is_waiting));
+            encode_path(&path, out);
+            out.extend_from_slice(&(run.aggregate_states.len() as u32).to_le_bytes());
+            for state in &run.aggregate_states {
+                put_bytes(state, out);
+            }
         }
-    }
+    });
 }
 
 fn encode_rows(rows: &PatternRowBuffer, kind: u8, out: &mut Vec<u8>) {

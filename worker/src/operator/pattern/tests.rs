@@ -1,6 +1,7 @@
 //! Compares matches with a naive recomputation for random patterns, across restarts and spills, and tests restoring
 //! older state formats.
 
+mod parking;
 mod plain;
 mod version_1;
 
@@ -17,10 +18,20 @@ use ef_proto::schema::{DataType, Field, TimestampUnit};
 use plain::{NaiveCondition, NaivePattern, NaiveRunValue};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use std::cell::Cell;
 use std::sync::Arc;
 
 const INT: DataType = DataType::Int64;
 const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
+
+thread_local! {
+    /// The number of runs that were advanced, and of index nodes that were visited.
+    static STEPS: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(super) fn count_steps(count: usize) {
+    STEPS.set(STEPS.get() + count);
+}
 
 fn input() -> Schema {
     Schema::new(vec![Field::new("k", INT, true), Field::new("t", TIME, true), Field::new("v", INT, true)])

@@ -7,10 +7,12 @@
 
 use super::{CANNOT_READ_VALUES, Condition, PatternAggregate, PatternExpressions, RowConditionResults};
 use crate::error::Result;
-use crate::expr::EvalContext;
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::keys::RowSelection;
 use crate::operator::batches::gather_rows;
-use crate::operator::pattern::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates, RunTransition};
+use crate::operator::pattern::individual_runs::{
+    ConditionEvaluator, ParkingRule, PartialMatch, RunAggregateStates, RunTransition,
+};
 use crate::operator::pattern::rows::{MatchPath, PatternRowBuffer};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
@@ -41,14 +43,32 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
         let mut condition = std::mem::replace(&mut self.expressions.conditions[variable], Condition::Always);
         // The other kinds of condition have returned above.
         let Condition::PerRun(compiled, read_items) = &mut condition else { return Ok(vec![true; runs.len()]) };
-        let evaluated = self
-            .read_item_values(variable, rows, runs, read_items)
-            .and_then(|values| compiled.evaluate_columns(&values, runs.len(), &EvalContext::at(self.now_ms)));
+        let evaluated = self.evaluate_expression(compiled, read_items, variable, rows, runs);
         self.expressions.conditions[variable] = condition;
 
         let column = evaluated?;
         let results = column.as_boolean();
         Ok((0..runs.len()).map(|run| results.is_valid(run) && results.value(run)).collect())
+    }
+
+    fn evaluate_expression(
+        &mut self,
+        expression: &mut CompiledExpr,
+        read_items: &BTreeSet<usize>,
+        variable: usize,
+        rows: &mut PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<ArrayRef> {
+        let values = self.read_item_values(variable, rows, runs, read_items)?;
+        expression.evaluate_columns(&values, runs.len(), &EvalContext::at(self.now_ms))
+    }
+
+    fn row_condition_result(&self, variable: usize) -> Option<bool> {
+        self.row_results.is_satisfied(variable, self.row)
+    }
+
+    fn parking_rules(&mut self) -> &mut Vec<Option<ParkingRule>> {
+        &mut self.expressions.parking_rules
     }
 
     fn can_interpret_all_conditions(&self) -> bool {

@@ -31,7 +31,7 @@ pub enum FieldEncoding {
 }
 
 impl FieldEncoding {
-    pub(super) fn from_data_type(ty: &DataType) -> Option<FieldEncoding> {
+    pub fn from_data_type(ty: &DataType) -> Option<FieldEncoding> {
         Some(match ty {
             DataType::Boolean => FieldEncoding::Boolean,
             DataType::Int8 => FieldEncoding::Int(1),
@@ -68,7 +68,7 @@ impl FieldEncoding {
     }
 
     #[inline]
-    pub(super) fn decode_value(self, bytes: &[u8]) -> ScalarValue<'_> {
+    pub fn decode_value(self, bytes: &[u8]) -> ScalarValue<'_> {
         if bytes[0] == NULL_MARKER {
             return Null;
         }

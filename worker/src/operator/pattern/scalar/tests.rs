@@ -1,6 +1,7 @@
 //! Compares the interpreter with the vectorized evaluator, on random conditions over extreme values.
 
 use super::*;
+use crate::operator::pattern::bounds_tree::Coordinate;
 use arrow_array::cast::AsArray;
 use arrow_array::*;
 use ef_proto::plan::NavigationColumn;
@@ -107,4 +108,44 @@ fn conditions_equal_those_of_the_vectorized_evaluator() {
         let expected = vectorized.evaluate_columns(&columns, ROWS, &EvalContext::default()).unwrap();
         assert_eq!(&found.collect::<BooleanArray>(), expected.as_boolean(), "seed {seed}: {expr}");
     }
+}
+
+#[test]
+fn result_for_bounds_holds_for_each_row_within_them() {
+    let schema = Schema::new([TYPES, TYPES].concat().into_iter().map(|ty| Field::new("c", ty, true)).collect());
+    let items: Vec<PatternItem> = (0..schema.len())
+        .map(|column| PatternItem {
+            variable: None,
+            kind: PatternItemKind::Last(NavigationColumn { column, offset: 0 }),
+        })
+        .collect();
+    let rng = &mut SmallRng::seed_from_u64(0);
+    let columns: Vec<ArrayRef> = schema.fields.iter().map(|field| column(&field.ty, rng)).collect();
+    let rows = RowFormat::of(&schema.fields).unwrap().encode(&columns, "").unwrap();
+    let readers: Vec<_> = items.iter().map(|item| ScalarExpr::compile_item(item, &schema).unwrap()).collect();
+    let values: Vec<Vec<Coordinate>> = readers
+        .iter()
+        .map(|reader| rows.iter().map(|row| Coordinate::new(reader.evaluate(&|_| Some(row.data())))).collect())
+        .collect();
+
+    let mut decided_count = 0;
+    for _ in 0..3_000 {
+        let expr = random(&DataType::Boolean, rng.random_range(2..4), rng);
+        let scalar = ScalarExpr::compile(&expr, &items, &schema).unwrap();
+        for size in [1, 2, 2, 2, 3].repeat(6) {
+            let picked: Vec<usize> = (0..size).map(|_| rng.random_range(0..ROWS)).collect();
+            let result = scalar.is_satisfied_within(&|column| {
+                let values = picked.iter().map(|row| &values[column][*row]);
+                values.clone().min().unwrap().bounds_up_to(values.max().unwrap())
+            });
+            assert!(size > 1 || result.is_some(), "{expr}");
+
+            let Some(result) = result else { continue };
+            decided_count += usize::from(size > 1);
+            for row in picked {
+                assert_eq!(matches!(scalar.evaluate(&|_| Some(rows.row(row).data())), Int(TRUE)), result, "{expr}");
+            }
+        }
+    }
+    assert!(decided_count > 10_000, "{decided_count}");
 }
