@@ -20,7 +20,7 @@ use arena::{KeyArena, same_bytes};
 pub use columns::{as_i64, build_column_from_i64, normalize_floats};
 use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
-use index::KeyHashIndex;
+pub use index::KeyHashIndex;
 
 /// The group number (a key's dense index) that stands for a key that is not in the `KeyTable`.
 pub const NO_GROUP: u32 = u32::MAX;
