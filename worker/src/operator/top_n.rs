@@ -12,7 +12,10 @@
 //! format.
 
 mod best_row;
+mod changes;
+mod ranked_row;
 mod rising;
+mod row_set;
 mod rows;
 
 pub use best_row::BestRowOperator;
@@ -24,20 +27,20 @@ use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
-use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
-use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use bytes::Buf;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, TimeDomain};
-use ef_proto::schema::{RowKind, Schema};
+use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
-use rows::{BY_ARRIVAL, BY_SORT_KEY, RankedRow, RankedRows, RowOrder};
+use ranked_row::{RankedRow, RowOrder};
+use row_set::hash_row_data;
+use rows::RankedRows;
 use std::collections::HashSet;
-use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
 const ROW_OVERHEAD_BYTES: usize = 112;
@@ -50,8 +53,8 @@ const FIRST_ARRIVAL: i64 = 1 << 40;
 /// The size of the time of the last change, with which a stored value begins.
 const HEADER_BYTES: usize = 8;
 
-/// The position given for a change if the output has no rank column.
-const UNUSED_POSITION: usize = 0;
+/// The number of rows whose cache misses overlap.
+const PREFETCHED_ROWS: usize = 32;
 
 /// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival
 /// order.
@@ -72,7 +75,7 @@ impl KeyedValues for TopNValues {
 
     fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        self.rows[slot as usize].for_each(self.order, &mut |row| encode_stored_row(&row.bytes, row.sort_key_len, out));
+        self.rows[slot as usize].for_each(self.order, &mut |row| encode_stored_row(row.bytes, row.sort_key_len, out));
     }
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
@@ -81,7 +84,7 @@ impl KeyedValues for TopNValues {
             let (bytes, sort_key_len) = decode_stored_row(&mut value)?;
             self.bytes += bytes.len() + ROW_OVERHEAD_BYTES;
             let rows = &mut self.rows[slot as usize];
-            rows.insert(RankedRow::new(bytes.into(), sort_key_len, rows.len() as i64), self.order);
+            rows.insert(RankedRow::new(bytes, sort_key_len, rows.len() as i64), self.order);
         }
         Ok(())
     }
@@ -103,25 +106,6 @@ impl KeyedValues for TopNValues {
 
     fn memory_bytes(&self) -> usize {
         self.bytes + self.rows.capacity() * size_of::<RankedRows>()
-    }
-}
-
-/// A row of the output changelog.
-struct TopNOutputChange {
-    kind: RowKind,
-    row: RankedRow,
-    rank: i64,
-}
-
-impl TopNOutputChange {
-    #[inline]
-    fn new(kind: RowKind, row: &RankedRow, position: usize) -> TopNOutputChange {
-        TopNOutputChange { kind, row: row.clone(), rank: position as i64 + 1 }
-    }
-
-    #[inline]
-    fn update_pair(old: &RankedRow, new: &RankedRow, position: usize) -> [TopNOutputChange; 2] {
-        [Self::new(RowKind::UpdateBefore, old, position), Self::new(RowKind::UpdateAfter, new, position)]
     }
 }
 
@@ -161,7 +145,7 @@ impl TopNOperator {
         let data_columns = input.len() - usize::from(plan.retracting);
         // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped
         // back.
-        let order = if plan.time == Some(TimeDomain::Processing) { BY_ARRIVAL } else { BY_SORT_KEY };
+        let order = if plan.time == Some(TimeDomain::Processing) { RowOrder::ByArrival } else { RowOrder::BySortKey };
         let values = TopNValues { rows: Vec::new(), order, loaded_rows_max: usize::MAX, bytes: 0 };
 
         Ok(TopNOperator {
@@ -207,6 +191,11 @@ impl TopNOperator {
         let mut changed_slots: HashSet<u32, RandomState> = HashSet::default();
         let mut buffer = Vec::new();
         for (row, encoded) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
+            // If all rows are retained, all are candidates, so `row` is an index into the encoded rows too.
+            if !self.keeps_only_top_rows && row.is_multiple_of(PREFETCHED_ROWS) {
+                self.prefetch_indexed_rows(row, slots, &encoded_rows, is_retraction);
+            }
+
             let slot = slots[row];
             let sort_key = sort_keys.row(row).data();
             if !is_retraction[row] && !self.should_insert_row(slot, sort_key)? {
@@ -229,6 +218,22 @@ impl TopNOperator {
             }
         }
         Ok(ChangedKeys { slots: changed_slots, previous_tops })
+    }
+
+    /// Prefetches what the next rows from `first_row` on will read in the indexes of their keys.
+    fn prefetch_indexed_rows(&self, first_row: usize, slots: &[u32], encoded_rows: &Rows, is_retraction: &[bool]) {
+        let mut retractions = [None; PREFETCHED_ROWS];
+        for (row, retraction) in (first_row..slots.len()).zip(&mut retractions) {
+            if let Some(indexed_rows) = self.state.values.rows[slots[row] as usize].indexed_rows() {
+                let hash = hash_row_data(encoded_rows.row(row).data());
+                indexed_rows.prefetch_address(hash);
+                *retraction = is_retraction[row].then_some((indexed_rows, hash));
+            }
+        }
+
+        for (indexed_rows, hash) in retractions.iter().flatten() {
+            indexed_rows.prefetch_record(*hash);
+        }
     }
 
     /// Treats these keys as changed, so that they do not expire while their new rows stay outside the top N.
@@ -294,7 +299,7 @@ impl TopNOperator {
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
         values.bytes += buffer.len() + ROW_OVERHEAD_BYTES;
-        key_rows.insert(RankedRow::new(buffer.as_slice().into(), sort_key.len() as u32, tie_breaker), values.order);
+        key_rows.insert(RankedRow::new(buffer.as_slice(), sort_key.len() as u32, tie_breaker), values.order);
 
         if (self.keeps_only_top_rows || self.input_may_repeat)
             && key_rows.len() > self.limit
@@ -325,92 +330,12 @@ impl TopNOperator {
         removed_bytes.is_some()
     }
 
-    /// Emits how the top N of these keys differ from their previous ones.
-    fn emit_top_differences(
-        &mut self,
-        previous_tops: &[(u32, Vec<RankedRow>)],
-        context: &mut OperatorContext<'_>,
-    ) -> Result<()> {
-        let rows = &self.state.values.rows;
-        if self.fails_on_extra_rows && previous_tops.iter().any(|(slot, _)| rows[*slot as usize].len() > self.limit) {
-            return Err(self.too_many_rows_error());
-        }
-
-        let mut changes = Vec::new();
-        for (slot, old_top) in previous_tops {
-            let new_top = self.top_rows(*slot);
-            if self.emits_rank {
-                self.diff_by_rank(old_top, &new_top, &mut changes);
-            } else {
-                self.diff_by_membership(old_top, &new_top, &mut changes);
-            }
-        }
-        self.emit_changes(&changes, context)
-    }
-
-    /// Appends a change for each rank whose row differs. Used if the output includes the rank.
-    fn diff_by_rank(&self, old_top: &[RankedRow], new_top: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
-        for position in 0..old_top.len().max(new_top.len()) {
-            match (old_top.get(position), new_top.get(position)) {
-                (Some(old), Some(new)) if old.row_data() == new.row_data() && !self.repeats_results => {}
-                (Some(old), Some(new)) => changes.extend(TopNOutputChange::update_pair(old, new, position)),
-                (Some(old), None) => changes.push(TopNOutputChange::new(RowKind::Delete, old, position)),
-                (None, Some(new)) => changes.push(TopNOutputChange::new(RowKind::Insert, new, position)),
-                (None, None) => {}
-            }
-        }
-    }
-
-    /// Appends changes for the rows that have entered or left the top N. Used if the output does not include the rank.
-    fn diff_by_membership(&self, old_top: &[RankedRow], new_top: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
-        if self.repeats_results {
-            for unchanged in old_top.iter().filter(|old| self.contains_row(new_top, old)) {
-                changes.extend(TopNOutputChange::update_pair(unchanged, unchanged, UNUSED_POSITION));
-            }
-        }
-
-        // An update to an equal row is suppressed, unless there is a TTL: then it must refresh downstream state.
-        let suppresses_duplicates = self.plan.ttl_ms.is_none() && !self.repeats_results;
-
-        // Pair each row that has entered with one that has left, as an update. The rest are inserts or deletes.
-        let mut removed = old_top.iter().filter(|old| !self.contains_row(new_top, old));
-        for new in new_top.iter().filter(|new| !self.contains_row(old_top, new)) {
-            match removed.next() {
-                Some(old) if suppresses_duplicates && old.row_data() == new.row_data() => {}
-                Some(old) => changes.extend(TopNOutputChange::update_pair(old, new, UNUSED_POSITION)),
-                None => changes.push(TopNOutputChange::new(RowKind::Insert, new, UNUSED_POSITION)),
-            }
-        }
-        for old in removed {
-            changes.push(TopNOutputChange::new(RowKind::Delete, old, UNUSED_POSITION));
-        }
-    }
-
-    #[inline]
-    fn contains_row(&self, sorted_rows: &[RankedRow], row: &RankedRow) -> bool {
-        sorted_rows.binary_search_by(|other| (self.state.values.order)(other, row)).is_ok()
-    }
-
     fn too_many_rows_error(&self) -> Error {
         let message = match self.limit {
             1 => "a scalar subquery gives more than one row".to_string(),
             limit => format!("a subquery gives more than {limit} rows"),
         };
         Error::invalid(message)
-    }
-
-    fn emit_changes(&self, changes: &[TopNOutputChange], context: &mut OperatorContext<'_>) -> Result<()> {
-        for chunk in changes.chunks(BATCH_ROWS) {
-            let mut columns = self
-                .row_format
-                .decode(chunk.iter().map(|change| change.row.row_data()), "cannot read the rows of a Top-N")?;
-            if self.emits_rank {
-                columns.push(Arc::new(Int64Array::from_iter_values(chunk.iter().map(|change| change.rank))));
-            }
-            columns.push(Arc::new(Int8Array::from_iter_values(chunk.iter().map(|change| change.kind as i8))));
-            context.emit(&self.output, columns, "cannot build the output of a Top-N")?;
-        }
-        Ok(())
     }
 }
 

@@ -3,10 +3,12 @@
 use super::*;
 use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
-use ef_proto::schema::{DataType, Field};
+use arrow_array::{Int8Array, Int64Array};
+use ef_proto::schema::{DataType, Field, RowKind};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 fn input(retracting: bool) -> Schema {
     let schema = Schema::new(vec![Field::new("k", DataType::Int64, true), Field::new("v", DataType::Int64, true)]);
