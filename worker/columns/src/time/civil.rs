@@ -54,13 +54,20 @@ pub const fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
 pub const fn civil_from_days(days: i64) -> (i64, u32, u32) {
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u32;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 } as u32;
-    let year = year_of_era + era * 400 + if month <= 2 { 1 } else { 0 };
+    let day_of_era = shifted.rem_euclid(146_097) as u32;
+
+    // Counted in quarters of days, all centuries of an era are equally long, and so are all years of a century.
+    let quarter_of_era = 4 * day_of_era + 3;
+    let quarter_of_century = (quarter_of_era % 146_097) | 3;
+    let year_of_era = quarter_of_era / 146_097 * 100 + quarter_of_century / 1461;
+    let day_of_year = quarter_of_century % 1461 / 4;
+
+    // The months from March (3) to February (14), with 16 fractional bits. A day is about 2141 / 2^16 months.
+    let months = 2141 * day_of_year + 197_913;
+    let day = (months & 0xffff) / 2141 + 1;
+    let is_next_year = months >> 16 > 12;
+    let month = (months >> 16) - if is_next_year { 12 } else { 0 };
+    let year = era * 400 + year_of_era as i64 + is_next_year as i64;
     (year, month, day)
 }
 
@@ -311,10 +318,13 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
 }
 
 fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: TimestampUnit, fraction: FractionDigits) {
-    let mut text = *b"00:00:00.000000000";
-    put_two_digits(&mut text, 0, second_of_day / 3600);
-    put_two_digits(&mut text, 3, second_of_day / 60 % 60);
-    put_two_digits(&mut text, 6, second_of_day % 60);
+    // Filling in a template in place and cutting it is faster than a copy of variable length.
+    let start = out.len();
+    out.extend_from_slice(b"00:00:00.000000000");
+    let text = &mut out[start..start + 18];
+    put_two_digits(text, 0, second_of_day / 3600);
+    put_two_digits(text, 3, second_of_day / 60 % 60);
+    put_two_digits(text, 6, second_of_day % 60);
 
     let wanted = match fraction {
         FractionDigits::Digits(n) => n.min(9) as usize,
@@ -322,7 +332,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
         FractionDigits::Short | FractionDigits::Full => fraction_digit_count(unit) as usize,
     };
     if wanted == 0 {
-        return out.extend_from_slice(&text[..8]);
+        return out.truncate(start + 8);
     }
 
     let mut rest = if wanted <= 3 { nanos / 1_000_000 } else { nanos };
@@ -335,7 +345,7 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
     while fraction == FractionDigits::Short && text[end - 1] == b'0' {
         end -= 1;
     }
-    out.extend_from_slice(&text[..end]);
+    out.truncate(start + end);
 }
 
 /// Splits a timestamp that is counted in `unit` into seconds since the epoch (rounded down) and the remaining nanoseconds.

@@ -14,22 +14,28 @@ use ef_proto::schema::Schema;
 pub(super) struct CsvEncoder {
     options: CsvOptions,
     schema: Schema,
+    /// For each byte, whether it is the delimiter, the quote, the escape or a line break.
+    is_special: [bool; 256],
 }
 
 impl CsvEncoder {
     pub fn new(options: &CsvOptions, schema: &Schema) -> CsvEncoder {
-        CsvEncoder { options: options.clone(), schema: schema.clone() }
+        let mut is_special = [false; 256];
+        for byte in [options.delimiter, b'\n', b'\r', options.quote.unwrap_or(b'\n'), options.escape.unwrap_or(b'\n')] {
+            is_special[usize::from(byte)] = true;
+        }
+        CsvEncoder { options: options.clone(), schema: schema.clone(), is_special }
     }
 
     /// Writes a string, quoted if needed. None: it needs quotes, but quoting is disabled.
     fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let CsvOptions { delimiter, quote, escape, .. } = self.options;
+        let CsvOptions { quote, escape, .. } = self.options;
         if self.options.escapes_formulas && text.trim_ascii_start().first().is_some_and(|first| b"=+-@".contains(first))
         {
             return self.write_text(&[b"'", text].concat(), out);
         }
 
-        let special = |b: &u8| *b == delimiter || *b == b'\n' || *b == b'\r' || Some(*b) == quote || Some(*b) == escape;
+        let special = |b: &u8| self.is_special[usize::from(*b)];
         let edge = |b: Option<&u8>| b.is_none_or(|b| *b == b' ' || *b == b'#');
         let null = self.options.null_literal.as_deref().is_some_and(|null| null.as_bytes() == text);
         let holds_special = text.iter().any(special);
