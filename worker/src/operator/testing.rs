@@ -22,11 +22,14 @@ pub struct MapStore {
     /// The number of scans and of range deletions so far.
     pub scans: usize,
     pub range_deletes: usize,
+    pub looked_up_keys: usize,
+    /// The bytes of the values that were put or looked up.
+    pub transferred_bytes: usize,
 }
 
 impl MapStore {
     pub fn new(kind: StateStoreKind) -> MapStore {
-        MapStore { kind, map: BTreeMap::new(), scans: 0, range_deletes: 0 }
+        MapStore { kind, map: BTreeMap::new(), scans: 0, range_deletes: 0, looked_up_keys: 0, transferred_bytes: 0 }
     }
 }
 
@@ -36,6 +39,7 @@ impl KeyedStateStore for MapStore {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.transferred_bytes += value.len();
         self.map.insert(key.to_vec(), value.to_vec());
         Ok(())
     }
@@ -52,6 +56,8 @@ impl KeyedStateStore for MapStore {
     }
 
     fn get_many(&mut self, keys: &[&[u8]], each: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
+        self.looked_up_keys += keys.len();
+        self.transferred_bytes += keys.iter().filter_map(|key| self.map.get(*key)).map(Vec::len).sum::<usize>();
         keys.iter().enumerate().try_for_each(|(i, key)| each(i, self.map.get(*key).map(Vec::as_slice)))
     }
 
