@@ -4,7 +4,7 @@
 //! A stored value is a header followed by rows. Each row has its length, some attached bytes that depend on the
 //! operator, and its columns in Arrow's row format. The header and the attached bytes are copied unchanged.
 
-use super::join::side;
+use super::join::segments::{JoinSegment, SegmentKey};
 use super::keyed::take_u32;
 use super::row_format::RowFormat;
 use crate::error::{Error, ErrorContext, Result};
@@ -15,7 +15,7 @@ use ef_proto::state_transfer::RowProjection;
 /// The kind of operator whose stored values are migrated. The operators' modules describe the bytes.
 #[derive(Clone, Copy, PartialEq)]
 enum RowLayout {
-    /// Header: a segment count (u32). Attached: the row's arrival time and match count (u32 each).
+    /// Header: depends on the segment. Attached: the row's arrival time and match count (u32 each).
     Join,
     /// Header: the time of the last change (i64). Attached: the sort key, whose length precedes the row's length.
     TopN,
@@ -32,12 +32,12 @@ struct MigratedRow<'a> {
 }
 
 impl RowLayout {
-    fn header_bytes(self) -> u32 {
-        match self {
-            RowLayout::Join => U32_BYTES,
+    fn header_bytes(self, value: &[u8]) -> Result<u32> {
+        Ok(match self {
+            RowLayout::Join => JoinSegment::parse(value)?.header.len() as u32,
             RowLayout::TopN => I64_BYTES,
             RowLayout::Normalizer => 2 * I64_BYTES,
-        }
+        })
     }
 
     #[inline]
@@ -96,10 +96,11 @@ impl RowMigration {
     }
 
     pub fn migrate_value(&self, key: &[u8], mut value: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        let input = if self.layout == RowLayout::Join { side::parse_input_number(key)? } else { 0 };
+        let input = if self.layout == RowLayout::Join { SegmentKey::parse(key)?.input } else { 0 };
         let InputProjection { old_format, kept_columns, new_format } = &self.inputs[input];
 
-        out.extend_from_slice(take_prefix(&mut value, self.layout.header_bytes())?);
+        let header_bytes = self.layout.header_bytes(value)?;
+        out.extend_from_slice(take_prefix(&mut value, header_bytes)?);
 
         // A normalizer marks a deleted key with a row of length 0, which has no columns to migrate.
         let is_deleted_key = self.layout == RowLayout::Normalizer && value == 0u32.to_le_bytes();

@@ -2,7 +2,8 @@
 //! retracted when one of its input rows is retracted, or when a null-padded row finds a match.
 //!
 //! Inputs are numbered 0 (left) and 1 (right). A slot is the small integer that identifies a key while its state is in
-//! memory. In the state store, a key's rows are split into entries called segments.
+//! memory. A list is the rows of one key and one input. When the state exceeds memory, a row loads only the list that
+//! it probes, and is appended to its own list without loading that.
 //!
 //! Once one input has ended, no row of this run will probe the other input's state. A job that resumes from a savepoint
 //! might, so for a minute new batches are kept whole ("deferred"), and stored only if a checkpoint comes. After that
@@ -11,14 +12,20 @@
 //! All rows of a batch probe the other input together, because they change only the match counts of its rows, not the
 //! rows themselves.
 
+mod evicted;
+mod loading;
 mod pairs;
-pub(super) mod side;
+mod residency;
+mod retractions;
+pub(super) mod segments;
+mod side;
+mod stored_list;
 #[cfg(test)]
 mod tests;
+mod writing;
 
 use super::batches::{combine_null_masks, select_columns, take_retraction_flags};
-use super::state::{ChunkedStoreScan, KeySlots};
-use super::store_keys::SortedStoreKeys;
+use super::state::KeySlots;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
@@ -32,10 +39,15 @@ use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
-use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_stored_value_expired};
+use evicted::EvictedListFilter;
+use residency::{ListResidency, ListStatus};
+use side::{JoinRowPosition, JoinSideState, StoredJoinRow};
+use std::ops::Range;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
+/// The version of state that may have lists in the log layout; see [`segments`].
+const VERSION_WITH_LOGS: u8 = 2;
 
 const LEFT: usize = 0;
 const RIGHT: usize = 1;
@@ -52,6 +64,12 @@ pub struct RegularJoinOperator {
     key_columns: [Vec<usize>; 2],
     keys: KeySlots,
     sides: [JoinSideState; 2],
+    residency: [ListResidency; 2],
+    evicted: EvictedListFilter,
+    memory_share: usize,
+    /// Whether the state has exceeded memory in this run. Until then, no row is pending.
+    is_short_of_memory: bool,
+    may_have_logs: bool,
     is_changelog_input: [bool; 2],
     /// Whether a NULL key equals another NULL key.
     matches_nulls: bool,
@@ -105,13 +123,6 @@ struct ProbedBatch {
     match_counts: Vec<u32>,
 }
 
-/// A segment to read from the store.
-struct SegmentRequest {
-    slot: u32,
-    side: usize,
-    segment: u32,
-}
-
 impl RegularJoinOperator {
     pub fn new(
         plan: &plan::Join,
@@ -135,6 +146,11 @@ impl RegularJoinOperator {
                 JoinSideState::new(LEFT as u8, &left, retracting[LEFT])?,
                 JoinSideState::new(RIGHT as u8, &right, retracting[RIGHT])?,
             ],
+            residency: Default::default(),
+            evicted: EvictedListFilter::default(),
+            memory_share: usize::MAX,
+            is_short_of_memory: false,
+            may_have_logs: false,
             is_changelog_input: retracting,
             matches_nulls: plan.matches_nulls,
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &pair_schema)).transpose()?,
@@ -168,8 +184,17 @@ impl RegularJoinOperator {
         let keys = select_columns(&rows, &self.key_columns[input]);
         let slots = self.assign_key_slots(&keys, rows.num_rows())?;
 
-        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
+        self.allocate_slots();
         Ok(JoinInputBatch { input, rows, slots, is_retraction })
+    }
+
+    fn allocate_slots(&mut self) {
+        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
+        if self.keys.may_have_keys_only_on_disk() {
+            for residency in &mut self.residency {
+                residency.status_by_slot.resize(self.keys.slot_bound(), ListStatus::default());
+            }
+        }
     }
 
     /// Returns the slot of each row's key, or [`NO_GROUP`] if a NULL keeps it from matching.
@@ -192,69 +217,26 @@ impl RegularJoinOperator {
         Ok(slots)
     }
 
-    /// Loads from the store the rows of keys that are not in memory yet.
-    fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let needs_lookup = self.keys.prepare_store_lookup(store)?;
-        if !needs_lookup {
-            return Ok(());
-        }
-
-        // Segment 0 records the number of segments, so it is read first. A second round reads the rest.
-        let mut requests: Vec<SegmentRequest> = self
-            .keys
-            .newly_added_slots()
-            .flat_map(|slot| [LEFT, RIGHT].map(|side| SegmentRequest { slot, side, segment: 0 }))
-            .collect();
-        while !requests.is_empty() {
-            requests = self.load_segments(&requests, store)?;
-        }
-        Ok(())
-    }
-
-    /// Loads these segments, and returns requests for the further ones that they announce.
-    fn load_segments(
+    /// Joins these rows of a batch with the other input's rows in memory, emits the result, and sets their match
+    /// counts.
+    fn probe_loaded_lists(
         &mut self,
-        requests: &[SegmentRequest],
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<Vec<SegmentRequest>> {
-        let mut sorted = SortedStoreKeys::default();
-        for (request, SegmentRequest { slot, side, segment }) in requests.iter().enumerate() {
-            sorted.push(request as u32, |out| {
-                self.keys.encode_store_key(*slot, out);
-                self.sides[*side].append_store_key_suffix(*segment, out);
-            });
-        }
-
-        sorted.sort();
-        let (keys, request_indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
-        let mut next_requests = Vec::new();
-        store.get_many(&keys, &mut |index, value| {
-            let SegmentRequest { slot, side, segment } = requests[request_indexes[index] as usize];
-            let Some(value) = value else { return Ok(()) };
-            let segment_count = self.sides[side].load_segment(slot, value)?;
-            if segment == 0 {
-                next_requests.extend((1..segment_count).map(|segment| SegmentRequest { slot, side, segment }));
-            }
-            Ok(())
-        })?;
-        Ok(next_requests)
-    }
-
-    /// Joins a batch with the stored rows of the other input and emits the result. Returns each row's number of
-    /// matches.
-    fn probe_other_side(&mut self, batch: &JoinInputBatch, context: &mut OperatorContext<'_>) -> Result<Vec<u32>> {
+        batch: &JoinInputBatch,
+        rows: Range<usize>,
+        match_counts: &mut [u32],
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let other_input = opposite_input(batch.input);
         let cutoff_s = self.ttl_cutoffs_s()[other_input];
-        let row_count = batch.rows.num_rows() as u32;
-        let mut match_counts = vec![0; batch.rows.num_rows()];
+        let end_row = rows.end as u32;
         let mut changes = Vec::new();
 
-        let mut next_row = 0;
-        while next_row < row_count {
+        let mut next_row = rows.start as u32;
+        while next_row < end_row {
             // Take rows until their candidates fill a batch.
             let first_row = next_row;
             let mut candidates = JoinCandidates::new();
-            while candidates.len() < BATCH_ROWS && next_row < row_count {
+            while candidates.len() < BATCH_ROWS && next_row < end_row {
                 self.append_candidates(batch, next_row, cutoff_s, &mut candidates);
                 next_row += 1;
             }
@@ -266,12 +248,13 @@ impl RegularJoinOperator {
                 let match_count = remaining.iter().take_while(|(batch_row, _)| *batch_row <= row).count();
                 let (row_matches, later_matches) = remaining.split_at(match_count);
                 match_counts[row as usize] = match_count as u32;
-                self.append_output_changes(batch, row, row_matches, &mut changes);
+                self.append_change_of_batch_row(batch, row, match_count > 0, &mut changes);
+                self.append_changes_of_matches(batch, row, row_matches, &mut changes);
                 remaining = later_matches;
             }
             self.flush_output_changes(batch, &mut changes, context)?;
         }
-        Ok(match_counts)
+        Ok(())
     }
 
     /// Pairs a batch row with the other input's unexpired rows of the same key.
@@ -328,6 +311,15 @@ impl RegularJoinOperator {
         let skips_storing = self.can_skip_storing(batch.input);
         for (row, slot) in batch.slots.iter().enumerate().filter(|(_, slot)| **slot != NO_GROUP) {
             let bytes = encoded.row(row);
+            if self.is_short_of_memory
+                && !self.residency[batch.input].is_loaded(*slot)
+                && (batch.is_retraction[row] || !skips_storing)
+            {
+                let match_count = if batch.is_retraction[row] { segments::RETRACTION } else { match_counts[row] };
+                self.residency[batch.input].add_pending_row(*slot, bytes.as_ref(), arrival_s, match_count);
+                continue;
+            }
+
             let side = &mut self.sides[batch.input];
             if !batch.is_retraction[row] && !skips_storing {
                 side.add_row(
@@ -339,9 +331,7 @@ impl RegularJoinOperator {
 
             if batch.is_retraction[row] {
                 let was_stored = side.remove_row(*slot, bytes.as_ref());
-                // If the other input has ended, storing the row may have been skipped on purpose.
-                let is_missing = !was_stored && !self.may_have_ended[opposite_input(batch.input)];
-                self.unmatched_retractions += u64::from(is_missing);
+                self.count_unmatched_retractions(batch.input, u64::from(!was_stored));
             }
 
             if self.is_key_empty(*slot) {
@@ -349,6 +339,13 @@ impl RegularJoinOperator {
             }
         }
         Ok(())
+    }
+
+    fn count_unmatched_retractions(&mut self, input: usize, count: u64) {
+        // If the other input has ended, storing the rows may have been skipped on purpose.
+        if !self.may_have_ended[opposite_input(input)] {
+            self.unmatched_retractions += count;
+        }
     }
 
     fn remove_expired_rows_from_memory(&mut self, cutoffs_s: [u32; 2]) {
@@ -363,46 +360,23 @@ impl RegularJoinOperator {
 
     fn is_key_empty(&self, slot: u32) -> bool {
         self.sides.iter().all(|side| side.rows_for_key(slot).is_empty())
+            && !self.residency.iter().any(|residency| residency.has_pending_rows(slot))
     }
 
-    /// Forgets keys that have no rows.
+    /// Forgets keys that have no rows in memory.
     fn remove_empty_keys(&mut self, mut slots: Vec<u32>) {
         slots.sort_unstable();
         slots.dedup();
         slots.retain(|slot| self.is_key_empty(*slot));
         for slot in slots {
-            let mut key_prefix = Vec::new();
-            self.keys.encode_store_key(slot, &mut key_prefix);
-            for side in &mut self.sides {
-                for segment in side.take_dirty_segments(slot) {
-                    let mut key = key_prefix.clone();
-                    side.append_store_key_suffix(segment, &mut key);
-                    self.keys.schedule_delete(key);
+            for input in [LEFT, RIGHT] {
+                for segment in self.sides[input].take_dirty_segments(slot) {
+                    self.keys.schedule_delete(self.build_store_key(input, slot, segment));
                 }
+                self.residency[input].reset_slot(slot);
             }
             self.keys.remove(slot);
         }
-    }
-
-    fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.store_deferred_batches()?;
-        self.keys.apply_pending_deletes(store)?;
-        for side in &mut self.sides {
-            side.write_segments(&self.keys, store)?;
-        }
-        Ok(())
-    }
-
-    fn load_store_entries(&mut self, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
-        let keys: Vec<&[u8]> =
-            entries.iter().map(|(store_key, _)| extract_join_key(store_key)).collect::<Result<_>>()?;
-        let slots = self.keys.assign_slots_to_encoded(&keys)?;
-        self.sides.iter_mut().for_each(|side| side.resize(self.keys.slot_bound()));
-
-        for (slot, (store_key, value)) in slots.iter().zip(entries) {
-            self.sides[side::parse_input_number(store_key)?].load_segment(*slot, value)?;
-        }
-        Ok(())
     }
 }
 
@@ -418,9 +392,18 @@ impl StreamOperator for RegularJoinOperator {
             self.store_deferred_batches()?;
         }
 
+        // The task measures the state only after enough input, but a single row can load a long list.
+        if self.keys.may_have_keys_only_on_disk() && self.memory_bytes() / 9 * 8 > self.memory_share {
+            self.evict_cold_lists(context.store)?;
+        }
+
         let input_batch = self.prepare_input_batch(input, &batch)?;
-        self.load_new_keys_from_store(context.store)?;
-        let match_counts = self.probe_other_side(&input_batch, context)?;
+        let mut match_counts = vec![0; batch.num_rows()];
+        if self.keys.may_have_keys_only_on_disk() {
+            self.load_and_probe_lists(&input_batch, &mut match_counts, context)?;
+        } else {
+            self.probe_loaded_lists(&input_batch, 0..batch.num_rows(), &mut match_counts, context)?;
+        }
 
         // Every batch is queued in `deferred`, but most are stored at once below. Until then it counts with the
         // estimated size of its stored rows, so that a spill stays within the budget.
@@ -439,13 +422,18 @@ impl StreamOperator for RegularJoinOperator {
         let cutoffs_s = self.ttl_cutoffs_s();
         // This visits all rows in memory, so it runs only four times per TTL, and at most once a second.
         if self.now_ms >= self.next_expiry_ms {
+            // Pending rows expire in the store.
+            let emptied_slots = self.append_all_pending_rows(context.store)?;
+            self.remove_empty_keys(emptied_slots);
             self.remove_expired_rows_from_memory(cutoffs_s);
             self.next_expiry_ms = self.now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));
         }
 
-        self.keys.sweep_expired_entries(self.now_ms, ttl_ms, context.store, &|key, value| {
-            is_stored_value_expired(value, cutoffs_s[side::parse_input_number(key)?])
-        })
+        self.sweep_stored_lists(ttl_ms, context.store)
+    }
+
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
     }
 
     fn needs_clock_ticks(&self) -> bool {
@@ -462,12 +450,13 @@ impl StreamOperator for RegularJoinOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        self.write_to_store(store)?;
-        Ok(vec![VERSION])
+        let emptied_slots = self.write_to_store(store)?;
+        self.remove_empty_keys(emptied_slots);
+        Ok(vec![if self.may_have_logs { VERSION_WITH_LOGS } else { VERSION }])
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
-        if blobs.iter().any(|blob| blob != &[VERSION]) {
+        if blobs.iter().any(|blob| !matches!(blob[..], [VERSION | VERSION_WITH_LOGS])) {
             return Err(Error::corrupt("the state of a join has an unknown format"));
         }
 
@@ -475,23 +464,18 @@ impl StreamOperator for RegularJoinOperator {
         self.keys.init_for_store(store, is_fresh_start);
         // From a disk store, a key is loaded only when a row arrives for it.
         if self.keys.is_on_disk() {
+            self.may_have_logs = blobs.iter().any(|blob| blob == &[VERSION_WITH_LOGS]);
             self.sides.iter_mut().for_each(JoinSideState::track_dirty_segments);
             return Ok(());
         }
 
-        let mut scan = ChunkedStoreScan::over_all_keys();
-        while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
-            self.load_store_entries(&entries)?;
-        }
-
+        self.load_all_lists(store)?;
         store.forget_restored();
         Ok(())
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.write_to_store(store)?;
-        self.sides.iter_mut().for_each(JoinSideState::clear);
-        self.keys.clear()
+        self.evict_cold_lists(store)
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {
@@ -507,6 +491,8 @@ impl StreamOperator for RegularJoinOperator {
     fn memory_bytes(&self) -> usize {
         self.deferred_bytes
             + self.keys.memory_bytes()
+            + self.evicted.memory_bytes()
+            + self.residency.iter().map(ListResidency::memory_bytes).sum::<usize>()
             + self.sides.iter().map(JoinSideState::memory_bytes).sum::<usize>()
     }
 }
@@ -524,12 +510,4 @@ fn estimate_stored_bytes(batch: &RecordBatch) -> usize {
     let data_bytes: usize =
         batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok()).sum();
     data_bytes * 5 / 4 + side::ROW_OVERHEAD_BYTES * batch.num_rows()
-}
-
-/// Returns the part of a store key between the key group and the input number.
-fn extract_join_key(store_key: &[u8]) -> Result<&[u8]> {
-    const KEY_GROUP_BYTES: usize = 2;
-
-    let end = store_key.len().saturating_sub(side::KEY_SUFFIX_BYTES);
-    store_key.get(KEY_GROUP_BYTES..end).ok_or_else(|| Error::corrupt("a key of a join's state is cut short"))
 }

@@ -68,8 +68,29 @@ impl RegularJoinOperator {
         Ok(matches)
     }
 
-    /// Appends the output changes for one batch row and its matches, and updates the match counts of those.
-    pub(super) fn append_output_changes(
+    /// Appends the result that a batch row has by itself, if any. Such a row is in no output pair.
+    #[inline]
+    pub(super) fn append_change_of_batch_row(
+        &self,
+        batch: &JoinInputBatch,
+        row: u32,
+        has_match: bool,
+        changes: &mut Vec<JoinOutputChange>,
+    ) {
+        let is_emitted = match self.kind {
+            JoinKind::Semi => has_match && batch.input == LEFT,
+            JoinKind::Anti => !has_match && batch.input == LEFT,
+            _ => !has_match && self.emits_unmatched_rows(batch.input),
+        };
+        if is_emitted {
+            let kind = if batch.is_retraction[row as usize] { RowKind::Delete } else { RowKind::Insert };
+            changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
+        }
+    }
+
+    /// Appends the output changes for matches of one batch row, and updates their match counts.
+    #[inline]
+    pub(super) fn append_changes_of_matches(
         &mut self,
         batch: &JoinInputBatch,
         row: u32,
@@ -82,15 +103,7 @@ impl RegularJoinOperator {
 
         // Semi and anti joins emit a left row by itself, and at most once.
         if self.is_semi_or_anti() && input == LEFT {
-            let is_emitted = if self.kind == JoinKind::Anti { matches.is_empty() } else { !matches.is_empty() };
-            if is_emitted {
-                changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
-            }
             return;
-        }
-
-        if matches.is_empty() && self.emits_unmatched_rows(input) {
-            changes.push(JoinOutputChange { kind, batch_row: Some(row), stored_row: None });
         }
 
         let counts_matches = self.is_semi_or_anti() || self.emits_unmatched_rows(opposite_input(input));

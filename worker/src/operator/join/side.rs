@@ -1,12 +1,12 @@
-//! The rows of one input of a regular join by key, in memory and in the state store. A slot is the small integer that
+//! The loaded lists of one input of a regular join. A list is the rows of one key, and a slot is the small integer that
 //! identifies a key while its state is in memory.
 //!
-//! A key's rows are split into segments, so that a key with many rows is not rewritten completely each time. Store key
-//! (big endian): key group u16, the key's bytes, input u8, segment u32. Value (little endian): the key's segment count
-//! (u32, read from the first segment), then for each row its length, arrival second and match count (u32 each), and the
-//! row in Arrow's row format.
+//! Loaded lists are written in the packed layout of `segments`, where a row's index determines its segment. A disk
+//! store gets only the segments that have changed.
 
-use crate::error::{Error, ErrorContext, Result};
+use super::segments::{EncodedJoinRow, FIRST_LOG_SEGMENT, JoinSegment, SEGMENT_ROWS, encode_row};
+use super::stored_list::SegmentEntry;
+use crate::error::{ErrorContext, Result};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::KeySlots;
 use crate::operator::store_keys::SortedStoreKeys;
@@ -14,21 +14,13 @@ use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
-use bytes::Buf;
 use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
-use hashbrown::{HashSet, HashTable};
+use hashbrown::{HashMap, HashSet, HashTable};
 use std::hash::BuildHasher;
-use std::ops::Range;
-
-/// The maximum number of one key's rows that are stored together in one state store entry (a segment).
-pub const SEGMENT_ROWS: usize = 64;
 
 /// The estimated memory per row in addition to its data.
 pub const ROW_OVERHEAD_BYTES: usize = 48;
-
-/// The size of the input number and the segment number at the end of a store key.
-pub const KEY_SUFFIX_BYTES: usize = 5;
 
 /// An input row in a regular join's state.
 #[derive(Debug)]
@@ -38,6 +30,22 @@ pub struct StoredJoinRow {
     pub match_count: u32,
     /// The row's arrival, in seconds of processing time.
     pub arrival_s: u32,
+}
+
+impl From<EncodedJoinRow<'_>> for StoredJoinRow {
+    fn from(row: EncodedJoinRow<'_>) -> StoredJoinRow {
+        StoredJoinRow { bytes: row.columns().into(), match_count: row.match_count(), arrival_s: row.arrival_s() }
+    }
+}
+
+/// (slot, segment) pairs.
+type SegmentSet = HashSet<(u32, u32), RandomState>;
+
+/// Some rows of a list that is too large to load, which stand in for the list while they are probed.
+pub struct ListPiece {
+    slot: u32,
+    /// The input's dirty segments, set aside because the indexes of a piece's rows do not determine their segments.
+    dirty_segments: Option<SegmentSet>,
 }
 
 /// The position of a stored row: its key's slot, and its index among that key's rows.
@@ -54,7 +62,9 @@ pub struct JoinSideState {
     hasher: RandomState,
     /// The (slot, segment) pairs that have changed since the last write. None for the memory backend, which writes all
     /// state at every snapshot.
-    dirty_segments: Option<HashSet<(u32, u32), RandomState>>,
+    dirty_segments: Option<SegmentSet>,
+    /// The segment counts of the loaded lists that are stored as logs, by slot. Their first change packs them.
+    loaded_logs: HashMap<u32, u32, RandomState>,
     bytes: usize,
 }
 
@@ -69,6 +79,7 @@ impl JoinSideState {
             positions_by_content: retracting.then(HashTable::new),
             hasher: RandomState::default(),
             dirty_segments: None,
+            loaded_logs: HashMap::default(),
             bytes: 0,
         })
     }
@@ -84,6 +95,7 @@ impl JoinSideState {
     /// Forgets all rows.
     pub fn clear(&mut self) {
         self.rows_by_slot = Vec::new();
+        self.loaded_logs = HashMap::default();
         self.bytes = 0;
         if let Some(positions) = &mut self.positions_by_content {
             *positions = HashTable::new();
@@ -185,6 +197,19 @@ impl JoinSideState {
             // The row may start a new segment, so also rewrite the key's first, which records how many there are.
             dirty_segments.insert((slot, 0));
         }
+        if !self.loaded_logs.is_empty() {
+            self.mark_log_dirty(slot);
+        }
+    }
+
+    /// If the list is stored as a log, marks all its segments, so that each is overwritten or deleted.
+    #[inline(never)]
+    fn mark_log_dirty(&mut self, slot: u32) {
+        if let Some(segment_count) = self.loaded_logs.remove(&slot)
+            && let Some(dirty_segments) = &mut self.dirty_segments
+        {
+            dirty_segments.extend((0..segment_count).chain([FIRST_LOG_SEGMENT]).map(|segment| (slot, segment)));
+        }
     }
 
     /// Removes the rows that arrived before second `before_s`, and returns the slots that have no rows left.
@@ -218,11 +243,12 @@ impl JoinSideState {
     pub fn memory_bytes(&self) -> usize {
         let dirty_segments = self.dirty_segments.as_ref().map_or(0, HashSet::allocation_size);
         let positions = self.positions_by_content.as_ref().map_or(0, HashTable::allocation_size);
-        self.bytes + self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty_segments + positions
+        let slots = self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>();
+        self.bytes + slots + dirty_segments + positions + self.loaded_logs.allocation_size()
     }
 
-    /// Appends the end of a store key: the input number and the segment number.
-    pub fn append_store_key_suffix(&self, segment: u32, out: &mut Vec<u8>) {
+    pub fn encode_store_key(&self, keys: &KeySlots, slot: u32, segment: u32, out: &mut Vec<u8>) {
+        keys.encode_store_key(slot, out);
         out.push(self.input);
         out.extend_from_slice(&segment.to_be_bytes());
     }
@@ -238,10 +264,7 @@ impl JoinSideState {
 
         let mut sorted = SortedStoreKeys::default();
         for (index, (slot, segment)) in segments.iter().enumerate() {
-            sorted.push(index as u32, |out| {
-                keys.encode_store_key(*slot, out);
-                self.append_store_key_suffix(*segment, out);
-            });
+            sorted.push(index as u32, |out| self.encode_store_key(keys, *slot, *segment, out));
         }
         sorted.sort();
 
@@ -264,8 +287,7 @@ impl JoinSideState {
         for slot in 0..self.rows_by_slot.len() as u32 {
             for segment in 0..self.segment_count(slot) {
                 store_key.clear();
-                keys.encode_store_key(slot, &mut store_key);
-                self.append_store_key_suffix(segment, &mut store_key);
+                self.encode_store_key(keys, slot, segment, &mut store_key);
                 self.encode_segment(slot, segment, &mut value);
                 store.put(&store_key, &value)?;
             }
@@ -274,15 +296,17 @@ impl JoinSideState {
     }
 
     /// For a key that has no rows left, returns the segments that the caller must delete from the store.
-    pub fn take_dirty_segments(&mut self, slot: u32) -> Range<u32> {
-        let Some(dirty_segments) = &mut self.dirty_segments else { return 0..0 };
-
-        // A key's rows are removed one by one from the end, so by now all its segments, from number 0 up, are dirty.
+    pub fn take_dirty_segments(&mut self, slot: u32) -> impl Iterator<Item = u32> + use<> {
         let mut count = 0;
-        while dirty_segments.remove(&(slot, count)) {
-            count += 1;
+        let mut was_log = false;
+        if let Some(dirty_segments) = &mut self.dirty_segments {
+            // A key's rows are removed one by one from the end, so by now all its segments are dirty.
+            while dirty_segments.remove(&(slot, count)) {
+                count += 1;
+            }
+            was_log = count > 1 && dirty_segments.remove(&(slot, FIRST_LOG_SEGMENT));
         }
-        0..count
+        (0..count).chain(was_log.then_some(FIRST_LOG_SEGMENT))
     }
 
     fn encode_segment(&self, slot: u32, segment: u32, out: &mut Vec<u8>) {
@@ -290,60 +314,94 @@ impl JoinSideState {
         out.extend_from_slice(&self.segment_count(slot).to_le_bytes());
         let first_row = segment as usize * SEGMENT_ROWS;
         for row in self.rows_for_key(slot).iter().skip(first_row).take(SEGMENT_ROWS) {
-            for number in [row.bytes.len() as u32, row.arrival_s, row.match_count] {
-                out.extend_from_slice(&number.to_le_bytes());
+            encode_row(&row.bytes, row.arrival_s, row.match_count, out);
+        }
+    }
+
+    /// Puts rows that the store already has into an empty slot.
+    pub fn load_list(&mut self, slot: u32, rows: Vec<StoredJoinRow>) {
+        self.bytes += measure_row_bytes(&rows);
+        self.rows_by_slot[slot as usize] = rows;
+
+        let Some(positions) = &mut self.positions_by_content else { return };
+        for (row, row_index) in self.rows_by_slot[slot as usize].iter().zip(0..) {
+            positions.insert_unique(
+                self.hasher.hash_one((slot, &row.bytes)),
+                (slot, row_index),
+                |(slot, row_index)| {
+                    self.hasher.hash_one((*slot, &self.rows_by_slot[*slot as usize][*row_index as usize].bytes))
+                },
+            );
+        }
+    }
+
+    /// Records that a loaded list is stored as a log. One that had retractions is packed by the next write.
+    pub fn note_loaded_log(&mut self, slot: u32, segment_count: u32, had_retractions: bool) {
+        if self.dirty_segments.is_some() {
+            self.loaded_logs.insert(slot, segment_count);
+        }
+        if had_retractions {
+            self.mark_log_dirty(slot);
+        }
+    }
+
+    /// Removes a list that has no unwritten changes. Returns its rows, and its segment count if it is stored as a log.
+    pub fn unload_list(&mut self, slot: u32) -> (Vec<StoredJoinRow>, Option<u32>) {
+        let rows = std::mem::take(&mut self.rows_by_slot[slot as usize]);
+        self.bytes -= measure_row_bytes(&rows);
+
+        if let Some(positions) = &mut self.positions_by_content {
+            for (row, row_index) in rows.iter().zip(0..) {
+                let hash = self.hasher.hash_one((slot, &row.bytes));
+                if let Ok(found) = positions.find_entry(hash, |position| *position == (slot, row_index)) {
+                    found.remove();
+                }
             }
-            out.extend_from_slice(&row.bytes);
         }
+        (rows, self.loaded_logs.remove(&slot))
     }
 
-    /// Loads one store entry (segment) of a key's rows, and returns how many segments the key has. Segments must be
-    /// loaded in order.
-    pub fn load_segment(&mut self, slot: u32, mut value: &[u8]) -> Result<u32> {
-        let segment_count = read_u32(&mut value)?;
-        while !value.is_empty() {
-            let length = read_u32(&mut value)?;
-            let arrival_s = read_u32(&mut value)?;
-            let match_count = read_u32(&mut value)?;
-            let bytes = value.split_off(..length as usize).ok_or_else(truncated_value_error)?.into();
+    pub fn measure_list_bytes(&self, slot: u32) -> usize {
+        const POSITION_ENTRY_BYTES: usize = 20;
 
-            // The store already has this row, so adding it must not make its segment dirty.
-            let dirty_segments = self.dirty_segments.take();
-            self.add_row(slot, StoredJoinRow { bytes, match_count, arrival_s });
-            self.dirty_segments = dirty_segments;
+        let rows = self.rows_for_key(slot);
+        measure_row_bytes(rows) + self.positions_by_content.as_ref().map_or(0, |_| rows.len() * POSITION_ENTRY_BYTES)
+    }
+
+    /// Puts a piece into the slot of a list that is not loaded. Until it ends, only its match counts may change.
+    pub fn begin_piece(&mut self, slot: u32, rows: &[EncodedJoinRow<'_>]) -> ListPiece {
+        self.rows_by_slot[slot as usize] = rows.iter().map(|row| (*row).into()).collect();
+        ListPiece { slot, dirty_segments: self.dirty_segments.take() }
+    }
+
+    /// Removes the piece that was read from `segments`, and writes those in which a match count has changed.
+    pub fn end_piece(
+        &mut self,
+        piece: ListPiece,
+        segments: &[SegmentEntry],
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        self.dirty_segments = piece.dirty_segments;
+        let mut rows = std::mem::take(&mut self.rows_by_slot[piece.slot as usize]).into_iter();
+
+        let mut value = Vec::new();
+        for segment in segments {
+            value.clear();
+            value.extend_from_slice(JoinSegment::parse(&segment.value)?.header);
+            while value.len() < segment.value.len()
+                && let Some(row) = rows.next()
+            {
+                encode_row(&row.bytes, row.arrival_s, row.match_count, &mut value);
+            }
+
+            if value != segment.value {
+                store.put(&segment.key, &value)?;
+            }
         }
-        Ok(segment_count)
+        Ok(())
     }
 }
 
-/// Whether a stored value holds all rows of its key, and they all arrived before second `before_s`.
-pub fn is_stored_value_expired(mut value: &[u8], before_s: u32) -> Result<bool> {
-    let segment_count = read_u32(&mut value)?;
-    while !value.is_empty() {
-        let length = read_u32(&mut value)?;
-        let arrival_s = read_u32(&mut value)?;
-        let _match_count = read_u32(&mut value)?;
-        if arrival_s >= before_s {
-            return Ok(false);
-        }
-        value = value.get(length as usize..).ok_or_else(truncated_value_error)?;
-    }
-    Ok(segment_count <= 1)
-}
-
-#[inline]
-fn read_u32(value: &mut &[u8]) -> Result<u32> {
-    value.try_get_u32_le().map_err(|_| truncated_value_error())
-}
-
-/// Returns the input number that is encoded in a store key.
-pub fn parse_input_number(store_key: &[u8]) -> Result<usize> {
-    match store_key.len().checked_sub(KEY_SUFFIX_BYTES).map(|offset| store_key[offset]) {
-        Some(input @ (0 | 1)) => Ok(usize::from(input)),
-        _ => Err(truncated_value_error()),
-    }
-}
-
-fn truncated_value_error() -> Error {
-    Error::corrupt("a value of a join's state is cut short")
+fn measure_row_bytes(rows: &[StoredJoinRow]) -> usize {
+    rows.iter().map(|row| row.bytes.len() + ROW_OVERHEAD_BYTES).sum()
 }

@@ -11,6 +11,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
+mod spilled;
+
 const KINDS: [JoinKind; 6] =
     [JoinKind::Inner, JoinKind::Left, JoinKind::Right, JoinKind::Full, JoinKind::Semi, JoinKind::Anti];
 
@@ -131,6 +133,7 @@ fn run(seed: u64, store: StateStoreKind) {
                 rows.push((row, false));
             }
         }
+        join.set_memory_share([usize::MAX, 8_000, 0][seed as usize % 3]);
         // Until the other input has settled, batches are deferred.
         world.now_ms = if over.is_some() && step > 22 { STORE_AFTER_END_MS } else { 0 };
         join.on_batch(input, batch(&rows, retracting[input]), &mut world.scope()).expect("joined");
