@@ -5,7 +5,7 @@
 //!
 //! Both sides are buffered per window until the watermark passes the window's last millisecond. The window is then
 //! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
-//! state is read back one key group at a time, so a window may be larger than memory.
+//! state is read back in blocks of one key group, so a window may be larger than memory.
 
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::error::{Error, ErrorContext, Result};
@@ -16,18 +16,19 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{Array, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, TimeUnit};
-use arrow_select::concat::concat_batches;
 use ef_columns::select::take_record_batch;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use pairs::{WindowHashJoin, WindowJoinFilter};
 use side::{ParsedStoreKey, WindowId, WindowJoinCodec, WindowJoinSide, WindowJoinStoreKey, parse_store_key};
+use spilled::SpilledKeyGroup;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 mod pairs;
 mod side;
+mod spilled;
 #[cfg(test)]
 mod tests;
 
@@ -45,6 +46,7 @@ pub struct WindowJoinOperator {
     windows: BTreeMap<WindowId, [WindowJoinSide; 2]>,
     key_groups: Range<u16>,
     store_kind: StateStoreKind,
+    memory_share: usize,
     /// Converts instants to the local time in which windows are measured.
     time_zone: WindowTimeZone,
     /// Windows whose last millisecond is at or before this local time have fired. It follows the watermark, but also
@@ -106,6 +108,7 @@ impl WindowJoinOperator {
             windows: BTreeMap::new(),
             key_groups,
             store_kind: StateStoreKind::Memory,
+            memory_share: usize::MAX,
             fired_until_local_ms: NO_WATERMARK,
             input_watermark: NO_WATERMARK,
             idle_time: IdleEventTime::default(),
@@ -276,9 +279,8 @@ impl WindowJoinOperator {
         let key_groups: BTreeSet<u16> =
             sides.iter().flat_map(|side| &side.stored_chunks).map(|(key_group, _)| *key_group).collect();
         for key_group in key_groups {
-            let left = read_stored_rows(&self.codecs[LEFT], key_group, window, context.store)?;
-            let right = read_stored_rows(&self.codecs[RIGHT], key_group, window, context.store)?;
-            self.hash_join.join_and_emit(&left, &right, context.now_ms, context.out)?;
+            let rows = SpilledKeyGroup { codecs: &self.codecs, window, key_group, block_bytes: self.memory_share / 8 };
+            rows.join_and_emit(&mut self.hash_join, context)?;
         }
         Ok(())
     }
@@ -396,6 +398,10 @@ impl StreamOperator for WindowJoinOperator {
         self.input_watermark = watermark;
     }
 
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
+    }
+
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let should_evict = true;
         self.write_to_store(store, should_evict)
@@ -440,25 +446,6 @@ fn read_window_bounds(batch: &RecordBatch, column: usize) -> Result<&[i64]> {
 /// subtask. Without join keys, they are partitioned by window.
 fn partitioning_columns(key_columns: &[usize], (window_start, window_end): (usize, usize)) -> Vec<usize> {
     if key_columns.is_empty() { vec![window_start, window_end] } else { key_columns.to_vec() }
-}
-
-/// Reads the rows that one input has stored for a window and a key group.
-fn read_stored_rows(
-    codec: &WindowJoinCodec,
-    key_group: u16,
-    window: WindowId,
-    store: &mut dyn KeyedStateStore,
-) -> Result<RecordBatch> {
-    let from = codec.encode_store_key(key_group, window, 0);
-    let to = codec.encode_store_key(key_group, window, u64::MAX);
-    let mut chunks = Vec::new();
-    store.scan(&from, &to, &mut |_, value| {
-        chunks.extend_from_slice(value);
-        Ok(CONTINUE_SCAN)
-    })?;
-
-    concat_batches(&codec.schema, &codec.decode_chunks(&chunks)?)
-        .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
 }
 
 fn decode_watermark(blob: &[u8]) -> Result<i64> {

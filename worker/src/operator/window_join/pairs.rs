@@ -80,22 +80,37 @@ impl WindowHashJoin {
         now_ms: i64,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
+        let mut has_matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
+        self.emit_pairs(left, right, &mut has_matched, now_ms, out)?;
+        self.emit_unpaired_rows(LEFT, left, &has_matched[LEFT], out)?;
+        self.emit_unpaired_rows(RIGHT, right, &has_matched[RIGHT], out)
+    }
+
+    /// Marks the rows that have a match, and emits the pairs unless this is a semi or anti join.
+    pub fn emit_pairs(
+        &mut self,
+        left: &RecordBatch,
+        right: &RecordBatch,
+        has_matched: &mut [Vec<bool>; 2],
+        now_ms: i64,
+        out: &mut dyn OutputCollector,
+    ) -> Result<()> {
         let [left_columns, right_columns] = &self.key_columns;
 
         if left_columns.is_empty() {
             // Without a join key, all rows have the same one.
             let left_keys = vec![Some(()); left.num_rows()];
             let right_keys = vec![Some(()); right.num_rows()];
-            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
+            self.join_on_keys(left, right, [&left_keys[..], &right_keys[..]], has_matched, now_ms, out)
         } else if let Some(converter) = &self.key_converter {
             let left_keys = encode_join_keys(converter, left, left_columns)?;
             let right_keys = encode_join_keys(converter, right, right_columns)?;
-            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
+            self.join_on_keys(left, right, [&left_keys[..], &right_keys[..]], has_matched, now_ms, out)
         } else {
             // A single BIGINT key needs no encoding.
             let left_keys: Vec<_> = left.column(left_columns[0]).as_primitive::<Int64Type>().iter().collect();
             let right_keys: Vec<_> = right.column(right_columns[0]).as_primitive::<Int64Type>().iter().collect();
-            self.join_on_keys(left, right, &left_keys, &right_keys, now_ms, out)
+            self.join_on_keys(left, right, [&left_keys[..], &right_keys[..]], has_matched, now_ms, out)
         }
     }
 
@@ -103,8 +118,8 @@ impl WindowHashJoin {
         &mut self,
         left: &RecordBatch,
         right: &RecordBatch,
-        left_keys: &[Option<K>],
-        right_keys: &[Option<K>],
+        [left_keys, right_keys]: [&[Option<K>]; 2],
+        has_matched: &mut [Vec<bool>; 2],
         now_ms: i64,
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
@@ -118,7 +133,6 @@ impl WindowHashJoin {
             }
         }
 
-        let mut has_matched = [vec![false; left.num_rows()], vec![false; right.num_rows()]];
         // For a semi or anti join without a filter, one match is enough.
         let needs_only_first_match = self.filter.is_none() && matches!(self.kind, JoinKind::Semi | JoinKind::Anti);
         let mut candidates =
@@ -127,7 +141,7 @@ impl WindowHashJoin {
         for (row, key) in left_keys.iter().enumerate() {
             let mut right_row = key.as_ref().and_then(|key| chain_heads.get(key)).copied().unwrap_or(END_OF_CHAIN);
             if needs_only_first_match {
-                has_matched[LEFT][row] = right_row != END_OF_CHAIN;
+                has_matched[LEFT][row] |= right_row != END_OF_CHAIN;
                 continue;
             }
 
@@ -136,13 +150,12 @@ impl WindowHashJoin {
                 candidates.right_rows.push(right_row);
                 right_row = next_in_chain[right_row as usize];
                 if candidates.left_rows.len() == BATCH_ROWS {
-                    self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
+                    self.flush_candidates(left, right, &mut candidates, has_matched, now_ms, out)?;
                 }
             }
         }
 
-        self.flush_candidates(left, right, &mut candidates, &mut has_matched, now_ms, out)?;
-        self.emit_unpaired_rows(left, right, &has_matched, out)
+        self.flush_candidates(left, right, &mut candidates, has_matched, now_ms, out)
     }
 
     /// Filters the candidate pairs, marks the matched rows and emits the pairs.
@@ -191,25 +204,22 @@ impl WindowHashJoin {
     }
 
     /// Emits the results that are not pairs: an outer join's unmatched rows, or a semi or anti join's left rows.
-    fn emit_unpaired_rows(
+    pub fn emit_unpaired_rows(
         &self,
-        left: &RecordBatch,
-        right: &RecordBatch,
-        has_matched: &[Vec<bool>; 2],
+        side: usize,
+        rows: &RecordBatch,
+        has_matched: &[bool],
         out: &mut dyn OutputCollector,
     ) -> Result<()> {
-        match self.kind {
-            JoinKind::Inner => Ok(()),
-            JoinKind::Left => self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out),
-            JoinKind::Right => self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out),
-            JoinKind::Full => {
-                self.emit_unmatched_rows(left, &has_matched[LEFT], LEFT, out)?;
-                self.emit_unmatched_rows(right, &has_matched[RIGHT], RIGHT, out)
+        match (self.kind, side) {
+            (JoinKind::Left, LEFT) | (JoinKind::Right, RIGHT) | (JoinKind::Full, _) => {
+                self.emit_unmatched_rows(rows, has_matched, side, out)
             }
-            JoinKind::Semi | JoinKind::Anti => {
+            (JoinKind::Semi | JoinKind::Anti, LEFT) => {
                 let wants_matched = self.kind == JoinKind::Semi;
-                emit_rows_by_match_status(left, &has_matched[LEFT], wants_matched, out)
+                emit_rows_by_match_status(rows, has_matched, wants_matched, out)
             }
+            _ => Ok(()),
         }
     }
 

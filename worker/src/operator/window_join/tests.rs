@@ -252,6 +252,7 @@ fn run(
             }
             2 if state == StateStoreKind::Disk => {
                 for (join, store, _) in &mut subtasks {
+                    join.set_memory_share([0, 2_000, usize::MAX][seed as usize / KINDS.len() % 3]);
                     join.spill(store).expect("spilled");
                     assert!(
                         join.windows
