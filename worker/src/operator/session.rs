@@ -6,8 +6,8 @@
 //! set again, so rows cause no timer updates. Timers are rounded up to a fraction of the gap, the timer granularity, so
 //! that sessions share them.
 //!
-//! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. `cold`
-//! describes the state layout.
+//! A spilled key's sessions are reloaded when it gets a row, or when the first of them is due. `cold` describes the
+//! state layout.
 
 use super::state::{AnyKeyedState, ChunkedStoreScan, KeyedState};
 use super::window_aggregate::timestamp_units_per_ms;
@@ -15,15 +15,15 @@ use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{RowSelection, as_i64};
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::SchemaRef;
-use cold::SpilledSessionTimers;
+use cold::DueKeys;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
-use open::{EndedSession, NO_SESSION, PendingSessionRows, SessionTimes, SessionWindowValues, parse_stored_sessions};
+use open::{EndedSession, NO_SESSION, PendingSessionRows, SessionWindowValues, parse_stored_sessions};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -33,6 +33,9 @@ mod open;
 pub use cold::extract_grouping_key;
 pub use open::measure_header_and_count_sessions;
 
+/// The memory that deleting a typical key from the store takes.
+const DELETE_BYTES: usize = 64;
+
 /// Aggregates the rows of each key in session windows.
 pub struct SessionWindowOperator {
     plan: plan::WindowAggregate,
@@ -41,6 +44,10 @@ pub struct SessionWindowOperator {
     schema: SchemaRef,
     key_groups: Range<u16>,
     state: KeyedState<SessionWindowValues>,
+    memory_share: usize,
+    /// The keys whose last session has fired while others were spilled. They stay in memory until the next write,
+    /// because a long run of deletes costs the store half as much as a few before each lookup.
+    fired_key_slots: Vec<u32>,
     watermark: i64,
     /// Extrapolates event time from processing time while the input is idle.
     idle_clock: IdleEventTime,
@@ -76,6 +83,8 @@ impl SessionWindowOperator {
             schema: output.to_arrow(),
             key_groups,
             state: KeyedState::with_values(sessions, key_types(&plan.keys, input)?, max_parallelism, None)?,
+            memory_share: usize::MAX,
+            fired_key_slots: Vec::new(),
             watermark: i64::MIN,
             idle_clock: IdleEventTime::default(),
             now: i64::MIN,
@@ -147,31 +156,55 @@ impl SessionWindowOperator {
         // up to the granularity, and may be up to that much later.
         let timer_limit = time.saturating_add(1).saturating_add(self.state.values.timer_granularity - 1);
 
-        // Spilled keys with due timers are loaded and fired one batch at a time.
-        loop {
-            let keys = self.state.values.spilled_timers.take_due_keys(timer_limit, BATCH_ROWS, context.store)?;
-            if keys.is_empty() {
-                return self.fire_in_memory_sessions(time, timer_limit, context);
-            }
-            self.load_keys_with_due_sessions(&keys, timer_limit, context.store)?;
-            self.fire_in_memory_sessions(time, timer_limit, context)?;
+        if self.state.values.spilled_timers.is_empty() {
+            return self.fire_in_memory_sessions(time, timer_limit, context);
         }
+
+        // Spilled keys are loaded and fired one batch at a time.
+        loop {
+            self.load_next_due_keys(time, context.store)?;
+            self.fire_in_memory_sessions(time, timer_limit, context)?;
+            match self.state.values.spilled_timers.find_first_timer() {
+                None => break,
+                Some(due_ms) if due_ms > time => return Ok(()),
+                Some(_) if self.memory_bytes() > self.memory_share => self.spill(context.store)?,
+                Some(_) => {}
+            }
+        }
+        self.remove_fired_keys();
+        Ok(())
     }
 
-    /// A stored timer may be stale, so those of `keys` that have no session due by `timer_limit` stay on disk.
-    fn load_keys_with_due_sessions(
-        &mut self,
-        keys: &[Vec<u8>],
-        timer_limit: i64,
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        // During the lookup, `SessionWindowValues::should_skip_loading` applies this limit to each stored value.
-        self.state.values.load_only_if_due_by = Some(timer_limit);
-        self.state.find_or_load_encoded_keys(&keys, store)?;
-        self.state.values.load_only_if_due_by = None;
+    fn load_next_due_keys(&mut self, time: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let records = self.state.values.spilled_timers.take_due_records(time, self.memory_share / 16, store)?;
+        if records.is_empty() {
+            return Ok(());
+        }
+
+        let due = DueKeys::parse(&records)?;
+        self.state.values.spilled_timers.is_loading_due_keys = true;
+        self.state.load_copied_values(&due.keys_with_copy, &due.copies)?;
+        self.state.find_or_load_encoded_keys(&due.keys_to_look_up, store)?;
+        self.state.values.spilled_timers.is_loading_due_keys = false;
         self.state.remove_empty_keys();
         Ok(())
+    }
+
+    fn cancel_timers_of_loaded_keys(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if !self.state.keys().may_have_keys_only_on_disk() {
+            return Ok(());
+        }
+        let (keys, values) = self.state.keys_and_values_mut();
+        values.spilled_timers.cancel_timers_of_loaded_keys(keys, store)
+    }
+
+    fn remove_fired_keys(&mut self) {
+        while HAS_DISK_STORES && let Some(slot) = self.fired_key_slots.pop() {
+            // The key may be listed twice, or have a new session.
+            if self.state.has_value(slot) && self.state.values.first_session_by_key[slot as usize] == NO_SESSION {
+                self.state.remove(slot);
+            }
+        }
     }
 
     /// Fires the in-memory sessions that are due by `time`.
@@ -186,9 +219,10 @@ impl SessionWindowOperator {
             self.emit_sessions(chunk, context)?;
         }
 
+        let has_spilled_keys = !self.state.values.spilled_timers.is_empty();
         for session in ended {
             self.last_fired_end = self.last_fired_end.max(Some(session.end));
-            self.remove_session_from_state(session.index);
+            self.remove_session_from_state(session.index, has_spilled_keys);
         }
         Ok(())
     }
@@ -208,10 +242,12 @@ impl SessionWindowOperator {
     }
 
     #[inline]
-    fn remove_session_from_state(&mut self, session_index: u32) {
+    fn remove_session_from_state(&mut self, session_index: u32, has_spilled_keys: bool) {
         let key = self.state.values.close_session(session_index);
         let was_last_session = self.state.values.first_session_by_key[key as usize] == NO_SESSION;
-        if was_last_session {
+        if was_last_session && has_spilled_keys {
+            self.fired_key_slots.push(key);
+        } else if was_last_session {
             self.state.remove(key);
         } else {
             self.state.mark_changed(key);
@@ -230,23 +266,25 @@ impl SessionWindowOperator {
         Arc::new(if self.plan.ltz { array.with_timezone("UTC") } else { array })
     }
 
-    /// Writes a timer to the store for each restored session window, because with a disk store those sessions are not
-    /// loaded into memory.
-    fn rebuild_stored_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        SpilledSessionTimers::delete_stored_timers(self.key_groups.clone(), store)?;
-        for key_group in self.key_groups.clone() {
-            let (from, to) = cold::session_store_key_range(key_group);
-            let mut scan = ChunkedStoreScan::new(from, to);
-            while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
-                for (key, value) in entries {
-                    let sessions = &mut self.state.values;
-                    for SessionTimes { last_row_ms, .. } in parse_stored_sessions(&value)?.times {
-                        sessions.spilled_timers.set_timer(&key, sessions.compute_timer_time(last_row_ms), store)?;
-                    }
+    /// Sets a timer for each restored key, because with a disk store its sessions are not loaded into memory.
+    fn rebuild_spilled_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let values = &mut self.state.values;
+        let Range { start, end } = self.key_groups;
+        let mut scan = ChunkedStoreScan::new(start.to_be_bytes().to_vec(), end.to_be_bytes().to_vec());
+        while let Some(entries) = scan.next_chunk(store, |_, _| Ok(true))? {
+            for (store_key, value) in entries {
+                let Some(key) = extract_grouping_key(&store_key)? else {
+                    store.delete(&store_key)?;
+                    continue;
+                };
+
+                let last_rows_ms = parse_stored_sessions(&value)?.times.into_iter().map(|times| times.last_row_ms);
+                if let Some(due_ms) = values.compute_first_due_ms(last_rows_ms) {
+                    values.spilled_timers.set_timer(key, due_ms, &value, store)?;
                 }
             }
         }
-        Ok(())
+        values.spilled_timers.flush(store)
     }
 }
 
@@ -264,6 +302,8 @@ impl StreamOperator for SessionWindowOperator {
             &mut self.key_slots,
             context.store,
         )?;
+        self.cancel_timers_of_loaded_keys(context.store)?;
+
         let late_rows = self.add_rows_to_sessions(&batch)?;
         // Remove the keys that got only late rows and so have no session.
         self.state.remove_empty_keys();
@@ -333,6 +373,7 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.remove_fired_keys();
         self.state.write_to_store(store)?;
         let mut blob = vec![VERSION];
         blob.extend_from_slice(&self.watermark.to_le_bytes());
@@ -352,21 +393,20 @@ impl StreamOperator for SessionWindowOperator {
         let is_fresh_start = blobs.is_empty();
         self.state.restore(store, is_fresh_start)?;
         if self.state.keys().may_have_keys_only_on_disk() {
-            self.rebuild_stored_timers(store)?;
+            self.rebuild_spilled_timers(store)?;
         }
         Ok(())
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let mut key = Vec::new();
-        for slot in 0..self.state.keys().slot_bound() as u32 {
-            if self.state.has_value(slot) {
-                key.clear();
-                self.state.keys().encode_store_key(slot, &mut key);
-                self.state.values.store_timers_of_spilled_key(slot, &key, store)?;
-            }
-        }
-        self.state.spill(store)
+        self.remove_fired_keys();
+        self.state.spill(store)?;
+        // The keys that stay in memory were spilled and loaded again.
+        self.cancel_timers_of_loaded_keys(store)
+    }
+
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
     }
 
     fn state_summary(&self) -> Option<StateSummary> {
@@ -376,7 +416,7 @@ impl StreamOperator for SessionWindowOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes()
+        self.state.memory_bytes() + self.fired_key_slots.len() * DELETE_BYTES
     }
 
     /// Discards a restored watermark that lies in the future, which would make all new rows late.

@@ -1,33 +1,27 @@
-//! Timers for session windows that were spilled to the state store, so that they fire although they are not in memory.
-//! The store has two kinds of entries, distinguished by a tag byte:
+//! Session windows that were spilled to the state store, and the timers that fire them.
 //!
-//! Sessions: the key is key group (u16 BE), tag 0, grouping key. The value is the session count (u32), the times of
-//! each session's first and last row (i64), and their accumulators.
+//! Store key: key group (u16 BE), tag 0, grouping key. Value: the session count (u32), the times of each session's
+//! first and last row (i64), and their accumulators. Restored state may also have timer entries with tag 1. They are
+//! deleted, because every restore rebuilds the timers from the sessions.
 //!
-//! Timers: the key is key group, tag 1, due time (i64 BE, sign flipped), grouping key. The value is empty.
+//! A spilled key has one timer, in a scratch file, at the last millisecond of its earliest session. The timer has a
+//! copy of a small value, so that firing needs no store lookup. A copy must never be stale, so loading a key for any
+//! other reason adds a record that cancels its timer. Of the records with the same time and key, the newest decides.
 //!
-//! A session gets a stored timer when it is spilled, and keeps it when it is reloaded, so a timer may be stale. Memory
-//! holds only the due times and their key groups. Due times are rounded to 1/32 of the session gap, so they are few.
+//! A record (big endian) is the key's length (u32), the key, an inverted sequence number (u64), the value's length
+//! (u32, 0 to cancel) and the copy, if any.
 
 use crate::error::{Error, Result};
-use crate::operator::group_set::KeyGroupSet;
-use crate::state::KeyedStateStore;
-use std::collections::BTreeMap;
-use std::ops::Range;
-
-/// The offset of the grouping key in a timer's store key.
-const TIMER_PREFIX_BYTES: usize = 11;
-/// The offset of the grouping key in the store key of its sessions.
-const SESSIONS_PREFIX_BYTES: usize = 3;
+use crate::frame::BATCH_ROWS;
+use crate::operator::state::{KeySlots, SpilledTimers};
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
+use bytes::Buf;
 
 pub const SESSIONS: u8 = 0;
 const TIMERS: u8 = 1;
 
-/// The range of store keys that holds a key group's sessions.
-pub fn session_store_key_range(key_group: u16) -> (Vec<u8>, Vec<u8>) {
-    let [high, low] = key_group.to_be_bytes();
-    (vec![high, low, SESSIONS], vec![high, low, TIMERS])
-}
+/// Writing and merging a larger copy would cost more than looking the value up.
+const COPY_BYTES_MAX: usize = 512;
 
 /// Extracts the grouping key from a sessions entry's store key; None for a timer entry.
 pub fn extract_grouping_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
@@ -38,109 +32,157 @@ pub fn extract_grouping_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
     }
 }
 
-fn write_timer_key_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
-    out.clear();
-    out.extend_from_slice(&key_group.to_be_bytes());
-    out.push(TIMERS);
-    out.extend_from_slice(&((due as u64) ^ (1 << 63)).to_be_bytes());
-}
-
-/// The due times of session windows that were spilled to the store, each with the key groups that have such a timer.
+/// The timers of the keys whose sessions are only in the store.
 #[derive(Default)]
 pub struct SpilledSessionTimers {
-    key_groups_by_due_time: BTreeMap<i64, KeyGroupSet>,
-    key_buffer: Vec<u8>,
+    queue: SpilledTimers,
+    record_count: u64,
+    /// The earliest time of the records that the queue may not show yet.
+    earliest_unflushed_ms: Option<i64>,
+    /// The slot and the timer's time of each key that was loaded, and whose timer is not cancelled yet.
+    loaded_keys: Vec<(u32, i64)>,
+    /// Set while keys are loaded whose timers were taken.
+    pub is_loading_due_keys: bool,
 }
 
 impl SpilledSessionTimers {
-    /// Whether no session is spilled.
+    /// If true, no session is only in the store.
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.key_groups_by_due_time.is_empty()
+        !HAS_DISK_STORES || (self.find_first_timer().is_none() && !self.is_loading_due_keys)
     }
 
+    /// The time of the earliest timer, which may have been cancelled.
     pub fn find_first_timer(&self) -> Option<i64> {
-        self.key_groups_by_due_time.keys().next().copied()
+        if !HAS_DISK_STORES {
+            return None;
+        }
+        self.queue.earliest_ms().into_iter().chain(self.earliest_unflushed_ms).min()
     }
 
-    /// Stores a timer for a session that is being spilled. `key` is the store key of its sessions entry.
-    pub fn set_timer(&mut self, key: &[u8], due: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let key_group = key.first_chunk().map_or(0, |group| u16::from_be_bytes(*group));
-        self.key_groups_by_due_time.entry(due).or_default().insert(key_group);
-        write_timer_key_prefix(key_group, due, &mut self.key_buffer);
-        self.key_buffer.extend_from_slice(&key[SESSIONS_PREFIX_BYTES..]);
-        store.put(&self.key_buffer, &[])
-    }
-
-    /// Deletes timers due by `timer_limit` and returns their keys, one key group at a time until there are at least
-    /// `min_keys`. Empty if no timer is due.
-    pub fn take_due_keys(
-        &mut self,
-        timer_limit: i64,
-        min_keys: usize,
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<Vec<Vec<u8>>> {
-        let mut keys = Vec::new();
-        while keys.len() < min_keys
-            && let Some(mut entry) = self.key_groups_by_due_time.first_entry()
-            && *entry.key() <= timer_limit
-        {
-            let due = *entry.key();
-            if let Some(key_group) = entry.get_mut().pop() {
-                self.drain_timers_of_key_group(key_group, due, &mut keys, store)?;
-            } else {
-                entry.remove();
+    /// Sets the timer of an encoded key that leaves memory with this stored value. An empty value cancels it.
+    pub fn set_timer(&mut self, key: &[u8], due_ms: i64, value: &[u8], store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.record_count += 1;
+        self.earliest_unflushed_ms = Some(self.earliest_unflushed_ms.map_or(due_ms, |earliest| earliest.min(due_ms)));
+        self.queue.push(due_ms, |out| {
+            out.extend_from_slice(&(key.len() as u32).to_be_bytes());
+            out.extend_from_slice(key);
+            out.extend_from_slice(&(!self.record_count).to_be_bytes());
+            out.extend_from_slice(&(value.len() as u32).to_be_bytes());
+            if value.len() <= COPY_BYTES_MAX {
+                out.extend_from_slice(value);
             }
-        }
-        Ok(keys)
+        });
+        self.queue.flush_if_full(store)
     }
 
-    /// Deletes the key group's stored timers with this due time, and appends their grouping keys to `keys`.
-    fn drain_timers_of_key_group(
+    pub fn flush(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.earliest_unflushed_ms = None;
+        self.queue.flush(store)
+    }
+
+    pub fn note_loaded_key(&mut self, slot: u32, due_ms: i64) {
+        if !self.is_loading_due_keys {
+            self.loaded_keys.push((slot, due_ms));
+        }
+    }
+
+    /// Must follow every call that may load keys, while their slots are valid.
+    pub fn cancel_timers_of_loaded_keys(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut key = Vec::new();
+        for (slot, due_ms) in std::mem::take(&mut self.loaded_keys) {
+            key.clear();
+            keys.encode_key(slot, &mut key);
+            self.set_timer(&key, due_ms, &[], store)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the earliest timers that are due by `time`, until their values fill a batch or exceed `bytes_max`.
+    /// Returns their records, for [`DueKeys::parse`]; none if no timer is due.
+    pub fn take_due_records(
         &mut self,
-        key_group: u16,
-        due: i64,
-        keys: &mut Vec<Vec<u8>>,
+        time: i64,
+        bytes_max: usize,
         store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        // The scan ends at the next due time or, if there is none, after all timers of the key group.
-        write_timer_key_prefix(key_group, due, &mut self.key_buffer);
-        let [high, low] = key_group.to_be_bytes();
-        let mut scan_end = vec![high, low, TIMERS + 1];
-        if let Some(next_due) = due.checked_add(1) {
-            write_timer_key_prefix(key_group, next_due, &mut scan_end);
+    ) -> Result<Vec<u8>> {
+        if self.earliest_unflushed_ms.is_some_and(|earliest| earliest <= time) {
+            self.flush(store)?;
         }
 
-        let first_new_key = keys.len();
-        store.scan(&self.key_buffer, &scan_end, &mut |key, _| {
-            keys.push(key.to_vec());
-            let should_continue = true;
-            Ok(should_continue)
-        })?;
+        let mut records = Vec::new();
+        let mut key_count = 0;
+        let mut value_bytes = 0;
+        let mut previous_due_ms = None;
+        let mut previous_key = Vec::new();
+        while let Some((due_ms, encoded)) = self.queue.peek_earliest()
+            && due_ms <= time
+        {
+            let record = TimerRecord::take_from(&mut { encoded }).ok_or_else(truncated_record_error)?;
+            let is_newest = previous_due_ms != Some(due_ms) || previous_key != record.key;
+            // Stop only between keys, or the next call would take an older record for the newest.
+            if is_newest && (key_count == BATCH_ROWS || value_bytes > bytes_max) {
+                break;
+            }
 
-        for key in &mut keys[first_new_key..] {
-            store.delete(key)?;
-            key.drain(..TIMER_PREFIX_BYTES);
+            if is_newest && record.value_bytes > 0 {
+                records.extend_from_slice(encoded);
+                key_count += 1;
+                value_bytes += record.value_bytes;
+            }
+            previous_due_ms = Some(due_ms);
+            record.key.clone_into(&mut previous_key);
+            self.queue.remove_earliest()?;
         }
-        Ok(())
-    }
-
-    /// Deletes the session timers that the job stored before its restart. They are incomplete, because sessions that
-    /// were in memory had no stored timer.
-    pub fn delete_stored_timers(key_groups: Range<u16>, store: &mut dyn KeyedStateStore) -> Result<()> {
-        for group in key_groups {
-            let [high, low] = group.to_be_bytes();
-            let mut keys: Vec<Vec<u8>> = Vec::new();
-            store.scan(&[high, low, TIMERS], &[high, low, TIMERS + 1], &mut |key, _| {
-                keys.push(key.to_vec());
-                let should_continue = true;
-                Ok(should_continue)
-            })?;
-            keys.iter().try_for_each(|key| store.delete(key))?;
-        }
-        Ok(())
+        Ok(records)
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.key_groups_by_due_time.values().map(|groups| groups.words().len() * 8 + 64).sum()
+        if HAS_DISK_STORES { self.queue.memory_bytes() } else { 0 }
     }
+}
+
+struct TimerRecord<'a> {
+    key: &'a [u8],
+    value_bytes: usize,
+    copy: Option<&'a [u8]>,
+}
+
+impl<'a> TimerRecord<'a> {
+    fn take_from(records: &mut &'a [u8]) -> Option<TimerRecord<'a>> {
+        let key_bytes = records.try_get_u32().ok()? as usize;
+        let key = records.split_off(..key_bytes)?;
+        let _sequence = records.try_get_u64().ok()?;
+        let value_bytes = records.try_get_u32().ok()? as usize;
+        let copy = if value_bytes <= COPY_BYTES_MAX { Some(records.split_off(..value_bytes)?) } else { None };
+        Some(TimerRecord { key, value_bytes, copy })
+    }
+}
+
+/// Encoded keys that are not in memory and have a session to fire.
+#[derive(Default)]
+pub struct DueKeys<'a> {
+    pub keys_with_copy: Vec<&'a [u8]>,
+    pub copies: Vec<&'a [u8]>,
+    pub keys_to_look_up: Vec<&'a [u8]>,
+}
+
+impl DueKeys<'_> {
+    pub fn parse(mut records: &[u8]) -> Result<DueKeys<'_>> {
+        let mut due = DueKeys::default();
+        while !records.is_empty() {
+            let record = TimerRecord::take_from(&mut records).ok_or_else(truncated_record_error)?;
+            if let Some(copy) = record.copy {
+                due.keys_with_copy.push(record.key);
+                due.copies.push(copy);
+            } else {
+                due.keys_to_look_up.push(record.key);
+            }
+        }
+        Ok(due)
+    }
+}
+
+fn truncated_record_error() -> Error {
+    Error::corrupt("a timer of a session window is cut short")
 }

@@ -52,8 +52,6 @@ pub struct SessionWindowValues {
     /// The number of rows received so far.
     pub next_sequence: u64,
     pub spilled_timers: SpilledSessionTimers,
-    /// Set while keys are loaded for due timers: keys with no session due by this time stay in the store.
-    pub load_only_if_due_by: Option<i64>,
 }
 
 /// A session that is ready to fire. The order of the fields is the order of firing.
@@ -88,7 +86,6 @@ impl SessionWindowValues {
             timer_granularity: (gap / TIMER_TIMES_PER_GAP).max(1),
             next_sequence: 0,
             spilled_timers: SpilledSessionTimers::default(),
-            load_only_if_due_by: None,
         })
     }
 
@@ -97,7 +94,7 @@ impl SessionWindowValues {
     }
 
     /// The time of the timer for a session window: its end, rounded up to the timer granularity.
-    pub fn compute_timer_time(&self, last_row_time: i64) -> i64 {
+    fn compute_timer_time(&self, last_row_time: i64) -> i64 {
         let end = last_row_time.saturating_add(self.gap);
         // `-end mod granularity` is the distance to the next multiple.
         end.saturating_add(end.wrapping_neg().rem_euclid(self.timer_granularity))
@@ -323,16 +320,13 @@ impl SessionWindowValues {
         })
     }
 
-    /// Stores timers for all sessions of a key that is being spilled.
-    pub fn store_timers_of_spilled_key(
-        &mut self,
-        slot: u32,
-        store_key: &[u8],
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        let due: Vec<i64> =
-            self.iter_key_sessions(slot).map(|(_, session)| self.compute_timer_time(session.last_row_ms)).collect();
-        due.into_iter().try_for_each(|due| self.spilled_timers.set_timer(store_key, due, store))
+    /// The last millisecond of the earliest of the sessions whose last rows have these times.
+    pub fn compute_first_due_ms(&self, last_rows_ms: impl Iterator<Item = i64>) -> Option<i64> {
+        last_rows_ms.min().map(|last_row_ms| last_row_ms.saturating_add(self.gap).saturating_sub(1))
+    }
+
+    fn compute_key_due_ms(&self, slot: u32) -> Option<i64> {
+        self.compute_first_due_ms(self.iter_key_sessions(slot).map(|(_, session)| session.last_row_ms))
     }
 }
 
@@ -361,17 +355,33 @@ impl KeyedValues for SessionWindowValues {
             let max_sequence = self.accumulators.merge_encoded_state(index, &mut stored.accumulators)?;
             self.next_sequence = self.next_sequence.max(1 + max_sequence);
         }
+
+        if !self.spilled_timers.is_empty()
+            && let Some(due_ms) = self.compute_key_due_ms(slot)
+        {
+            self.spilled_timers.note_loaded_key(slot, due_ms);
+        }
         Ok(())
     }
 
-    fn should_skip_loading(&self, value: &[u8]) -> Result<bool> {
-        let Some(due_by) = self.load_only_if_due_by else { return Ok(false) };
-        Ok(parse_stored_sessions(value)?.times.iter().all(|times| self.compute_timer_time(times.last_row_ms) > due_by))
+    fn are_all_keys_in_memory(&self) -> bool {
+        self.spilled_timers.is_empty()
     }
 
-    fn are_all_keys_in_memory(&self) -> bool {
-        // While due keys are being loaded, their timers are already deleted but their sessions are still on disk.
-        self.spilled_timers.is_empty() && self.load_only_if_due_by.is_none()
+    fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.spilled_timers.cancel_timers_of_loaded_keys(keys, store)?;
+
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        for slot in 0..self.first_session_by_key.len() as u32 {
+            let Some(due_ms) = self.compute_key_due_ms(slot) else { continue };
+            key.clear();
+            value.clear();
+            keys.encode_key(slot, &mut key);
+            self.encode_slot_value(slot, 0, &mut value);
+            self.spilled_timers.set_timer(&key, due_ms, &value, store)?;
+        }
+        self.spilled_timers.flush(store)
     }
 
     fn reset_slot(&mut self, slot: u32) {

@@ -38,7 +38,11 @@ fn runs(rows: &[(Vec<TestValue>, i64)]) -> Vec<Vec<(Vec<TestValue>, i64)>> {
 /// reference: it treats a row as late even if the row extends an open session.
 fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let aggregates = aggregates(false);
+    let mut aggregates = aggregates(false);
+    if seed % 3 == 2 {
+        // Values this small are copied into their timers.
+        aggregates.truncate(4);
+    }
     let plan = plan::WindowAggregate {
         window: WindowKind::Session { gap_ms: GAP },
         time: TimeDomain::Event { column: TIME },
@@ -95,6 +99,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
             }
             _ => continue,
         }
+        operator.set_memory_share(if seed.is_multiple_of(2) { usize::MAX } else { 2_000 });
         operator.on_watermark(watermark, &mut out.scope()).unwrap();
         for mine in open.values_mut() {
             let (mut kept, all) = (Vec::new(), runs(mine));
@@ -132,7 +137,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
 fn sessions_equal_a_naive_recomputation() {
     for keys in [vec![], vec![0], vec![1], vec![0, 1]] {
         for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
-            for seed in 0..crate::testing::count_seeds(30) {
+            for seed in 0..crate::testing::count_seeds(44) {
                 assert!(agrees(seed, &keys, kind, false), "seed {seed}, keys {keys:?}, {kind:?}");
             }
         }
@@ -226,4 +231,41 @@ fn more_sessions_than_memory_holds_are_restored_from_either_store() {
         fresh.snapshot(&mut out.store).unwrap();
         assert!(out.store.map.is_empty());
     }
+}
+
+#[test]
+fn spilled_sessions_fire_without_lookups_in_bounded_memory() {
+    let (mut operator, rows) = counting();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
+    operator.set_memory_share(64_000);
+    operator.restore(&mut out.store, &[]).unwrap();
+    // Each key gets three timers at the same time, of which only the last has the right value.
+    for time in [100, 100, 500] {
+        operator.on_batch(0, rows(0..2_000, time), &mut out.scope()).unwrap();
+        operator.spill(&mut out.store).unwrap();
+    }
+
+    out.store.looked_up_keys = 0;
+    for (watermark, count) in [(109, 2), (END_OF_TIME, 1)] {
+        operator.on_watermark(watermark, &mut out.scope()).unwrap();
+        let fired = rows_of(&std::mem::take(&mut out.sink.main));
+        assert!(fired.len() == 2_000 && fired.iter().all(|row| row[1] == TestValue::Int(count)));
+        assert!(keys_in(&operator) < 1_000);
+    }
+    assert_eq!(out.store.looked_up_keys, 0);
+}
+
+#[test]
+fn restored_timer_entries_are_deleted() {
+    let (mut operator, rows) = counting();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
+    operator.restore(&mut out.store, &[]).unwrap();
+    operator.on_batch(0, rows(0..1, 100), &mut out.scope()).unwrap();
+    out.store.map.insert(vec![0, 3, 1, 128, 0, 0, 0, 0, 0, 0, 110, 0], Vec::new());
+
+    let (mut restored, _) = counting();
+    restart(&mut operator, &mut restored, &mut out);
+    assert_eq!(out.store.map.len(), 1);
+    restored.on_watermark(109, &mut out.scope()).unwrap();
+    assert_eq!(rows_of(&out.sink.main).len(), 1);
 }
