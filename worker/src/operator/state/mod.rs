@@ -157,6 +157,14 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(slots)
     }
 
+    /// Loads encoded keys that are not in memory from exact copies of their stored values.
+    pub fn load_copied_values(&mut self, keys: &[&[u8]], values: &[&[u8]]) -> Result<()> {
+        let slots = self.keys.assign_slots_to_encoded(keys)?;
+        assert_eq!(self.keys.newly_added_slots().len(), keys.len(), "a key in memory must not be loaded again");
+        self.allocate_slots();
+        slots.iter().zip(values).try_for_each(|(slot, value)| self.load_stored_value(*slot, value))
+    }
+
     /// Loads from the state store the values of the keys that the last lookup added in memory.
     fn load_new_keys_from_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.allocate_slots();
@@ -212,10 +220,6 @@ impl<V: KeyedValues> KeyedState<V> {
 
     fn load_stored_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let index = slot as usize;
-        if self.values.should_skip_loading(value)? {
-            return Ok(());
-        }
-
         if self.keys.is_on_disk() {
             self.flags[index] |= STORED;
         }
@@ -385,6 +389,10 @@ impl<V: KeyedValues> KeyedState<V> {
 
     pub fn keys(&self) -> &KeySlots {
         &self.keys
+    }
+
+    pub fn keys_and_values_mut(&mut self) -> (&KeySlots, &mut V) {
+        (&self.keys, &mut self.values)
     }
 
     pub fn now_ms(&self) -> i64 {

@@ -50,6 +50,15 @@ impl SpilledTimers {
         self.runs.earliest().map(|run| run.head_due_ms)
     }
 
+    /// The earliest timer's due time and key. Timers with equal times come in the order of their keys.
+    pub fn peek_earliest(&self) -> Option<(i64, &[u8])> {
+        self.runs.earliest().map(|run| (run.head_due_ms, &run.head[DUE_TIME_BYTES..]))
+    }
+
+    pub fn remove_earliest(&mut self) -> Result<()> {
+        self.runs.advance().unavailable(|| "cannot read timers from the worker's scratch directory".into())
+    }
+
     /// Removes the earliest timers that are due by `until_ms`, at most `count_max`, and returns their distinct keys.
     pub fn take_due_keys(&mut self, until_ms: i64, count_max: usize) -> Result<Vec<Box<[u8]>>> {
         let mut keys: Vec<Box<[u8]>> = Vec::new();
@@ -58,7 +67,7 @@ impl SpilledTimers {
             && run.head_due_ms <= until_ms
         {
             keys.push(run.head[DUE_TIME_BYTES..].into());
-            self.runs.advance().unavailable(|| "cannot read timers from the worker's scratch directory".into())?;
+            self.remove_earliest()?;
         }
 
         // A key that was spilled several times has several timers.

@@ -35,11 +35,6 @@ pub trait KeyedValues {
         Ok(i64::from_le_bytes(*time))
     }
 
-    /// Whether a stored value should be left in the store instead of being loaded.
-    fn should_skip_loading(&self, _value: &[u8]) -> Result<bool> {
-        Ok(false)
-    }
-
     /// Whether a stored value has expired.
     fn is_stored_value_expired(&self, value: &[u8], ttl: &StateTtl) -> Result<bool> {
         Ok(ttl.is_expired(Self::decode_last_change_ms(value)?))
