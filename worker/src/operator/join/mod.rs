@@ -29,7 +29,6 @@ use super::state::KeySlots;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
-use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, RowSelection};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
@@ -42,7 +41,6 @@ use ef_proto::schema::{Field, Schema};
 use evicted::EvictedListFilter;
 use residency::{ListResidency, ListStatus};
 use side::{JoinRowPosition, JoinSideState, StoredJoinRow};
-use std::ops::Range;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
@@ -215,62 +213,6 @@ impl RegularJoinOperator {
             }
         }
         Ok(slots)
-    }
-
-    /// Joins these rows of a batch with the other input's rows in memory, emits the result, and sets their match
-    /// counts.
-    fn probe_loaded_lists(
-        &mut self,
-        batch: &JoinInputBatch,
-        rows: Range<usize>,
-        match_counts: &mut [u32],
-        context: &mut OperatorContext<'_>,
-    ) -> Result<()> {
-        let other_input = opposite_input(batch.input);
-        let cutoff_s = self.ttl_cutoffs_s()[other_input];
-        let end_row = rows.end as u32;
-        let mut changes = Vec::new();
-
-        let mut next_row = rows.start as u32;
-        while next_row < end_row {
-            // Take rows until their candidates fill a batch.
-            let first_row = next_row;
-            let mut candidates = JoinCandidates::new();
-            while candidates.len() < BATCH_ROWS && next_row < end_row {
-                self.append_candidates(batch, next_row, cutoff_s, &mut candidates);
-                next_row += 1;
-            }
-
-            let matches = self.filter_candidates(batch, candidates)?;
-            // The matches are ordered by batch row, so each row's are at the front of those that remain.
-            let mut remaining = &matches[..];
-            for row in first_row..next_row {
-                let match_count = remaining.iter().take_while(|(batch_row, _)| *batch_row <= row).count();
-                let (row_matches, later_matches) = remaining.split_at(match_count);
-                match_counts[row as usize] = match_count as u32;
-                self.append_change_of_batch_row(batch, row, match_count > 0, &mut changes);
-                self.append_changes_of_matches(batch, row, row_matches, &mut changes);
-                remaining = later_matches;
-            }
-            self.flush_output_changes(batch, &mut changes, context)?;
-        }
-        Ok(())
-    }
-
-    /// Pairs a batch row with the other input's unexpired rows of the same key.
-    #[inline]
-    fn append_candidates(&self, batch: &JoinInputBatch, row: u32, cutoff_s: u32, candidates: &mut JoinCandidates) {
-        let slot = batch.slots[row as usize];
-        // A NULL key matches nothing.
-        if slot == NO_GROUP {
-            return;
-        }
-
-        for (stored, index) in self.sides[opposite_input(batch.input)].rows_for_key(slot).iter().zip(0u32..) {
-            if stored.arrival_s >= cutoff_s {
-                candidates.push((row, (slot, index)));
-            }
-        }
     }
 
     /// Whether the rows of this input can no longer be matched, even after a restart.

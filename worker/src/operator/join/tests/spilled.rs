@@ -4,6 +4,7 @@ use super::*;
 use crate::operator::row_migration::RowMigration;
 use ef_proto::plan::OperatorKind;
 use ef_proto::state_transfer::RowProjection;
+use std::ops::Range;
 
 /// A join that is spilled as its task would.
 struct LimitedJoin {
