@@ -93,8 +93,9 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
                 continue;
             }
             2 if kind == StateStoreKind::Disk => {
+                let key_count = keys_in(&operator);
                 operator.spill(&mut out.store).unwrap();
-                assert!(keys_in(&operator) == 0);
+                assert!(keys_in(&operator) <= key_count / 4, "only hot keys stay");
                 continue;
             }
             _ => continue,
@@ -253,6 +254,24 @@ fn spilled_sessions_fire_without_lookups_in_bounded_memory() {
         assert!(keys_in(&operator) < 1_000);
     }
     assert_eq!(out.store.looked_up_keys, 0);
+}
+
+#[test]
+fn hot_key_that_stays_in_memory_fires_once_with_all_its_rows() {
+    let (mut operator, rows) = counting();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
+    operator.restore(&mut out.store, &[]).unwrap();
+    for hot_key_count in [0, 1, 1] {
+        operator.on_batch(0, rows(0..1_000, 100), &mut out.scope()).unwrap();
+        operator.on_batch(0, rows(0..1, 100), &mut out.scope()).unwrap();
+        operator.spill(&mut out.store).unwrap();
+        assert_eq!(keys_in(&operator), hot_key_count);
+    }
+
+    operator.on_batch(0, rows(0..1, 100), &mut out.scope()).unwrap();
+    operator.on_watermark(109, &mut out.scope()).unwrap();
+    let fired = sorted(rows_of(&out.sink.main));
+    assert_eq!((fired.len(), &fired[0][1]), (1_000, &TestValue::Int(7)));
 }
 
 #[test]
