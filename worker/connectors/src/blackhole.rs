@@ -42,6 +42,10 @@ impl Sink for BlackholeSink {
         Ok(())
     }
 
+    fn set_waker(&mut self, _waker: std::task::Waker) -> bool {
+        true
+    }
+
     fn prepare(&mut self, _epoch: Epoch) -> Result<Vec<u8>> {
         Ok(Vec::new())
     }

@@ -119,6 +119,10 @@ impl Sink for NotNullSink {
         self.sink.poll_publish_progress()
     }
 
+    fn set_waker(&mut self, waker: std::task::Waker) -> bool {
+        self.sink.set_waker(waker)
+    }
+
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
         self.sink.on_clock(now_ms)
     }

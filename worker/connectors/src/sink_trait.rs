@@ -107,6 +107,11 @@ pub trait Sink: Send {
         Ok(PublishProgress::All)
     }
 
+    /// Passes a waker that causes a call of `on_clock`. Returns true if the sink needs no other such calls while no rows arrive.
+    fn set_waker(&mut self, _waker: std::task::Waker) -> bool {
+        false
+    }
+
     /// Called about every 10 ms, and less often the longer no row has arrived: flushes output that users are watching,
     /// and rolls files by time.
     fn on_clock(&mut self, _now_ms: i64) -> Result<()> {

@@ -154,6 +154,12 @@ pub trait Source: Send {
         false
     }
 
+    /// Whether the task must keep ticking while it waits for rows. If not, the source uses its waker when that changes, and
+    /// when it fails.
+    fn needs_clock_ticks(&self) -> bool {
+        true
+    }
+
     /// The next event. Blocks for at most 10 ms, and returns `Wait` if there is no data. `watermarks` has the watermark
     /// of each open partition, by number (`i64::MIN` before its first): a source with several partitions reads the one
     /// that is furthest behind, so that files of the same time range do not make each other late.

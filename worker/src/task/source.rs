@@ -8,6 +8,7 @@
 mod broadcast_table;
 mod checkpoint;
 mod polling;
+mod sleep;
 
 use super::control::{TaskCheckpointProgress, report_commit_progress, report_ended_subtasks, send_to_agent};
 use super::driver::{SteppedTask, TaskInput};
@@ -26,7 +27,7 @@ use crate::expr::CompiledCalc;
 use crate::metrics::{self, OperatorMetrics};
 use crate::state::UnchangedFiles;
 use ef_proto::counters::Counter;
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -74,6 +75,8 @@ pub struct SourceTaskState {
     tick_pace: TickPace,
     /// Whether the source wakes the task for all new rows.
     wakes_task: bool,
+    /// Whether a fused sink needs ticks even without rows.
+    has_ticking_sink: bool,
     /// Whether the source is still scanning a bounded input for out-of-order rows, before its first poll.
     is_prescanning: bool,
     /// Whether a sink of this task is out of space.
@@ -137,6 +140,9 @@ impl SteppedTask for SourceTask {
         }
 
         self.state.wakes_task = self.source.set_waker(self.gate.waker());
+        if CLUSTER {
+            self.pass_waker_to_sinks()?;
+        }
         self.state.tick_pace = TickPace::new(now_ms);
         self.state.is_prescanning = self.event_time.needs_prescan();
         self.outputs.send_source_emissions(self.event_time.on_start())
@@ -161,6 +167,7 @@ impl SteppedTask for SourceTask {
         self.outputs.now_ms = now_ms;
         if let Some(wait_start_ms) = self.state.waiting_since_ms.take() {
             self.event_time.add_time_without_input(elapsed_ms(wait_start_ms, now_ms));
+            self.state.tick_pace.record_wake_up();
         }
 
         if Feature::Joins.is_built() && self.table_load.is_some() {
@@ -205,15 +212,15 @@ impl SourceTask {
     /// Reads from the source once, unless reading is paused. Returns how long to wait before the next step.
     fn read_source_once(&mut self, now_ms: i64) -> TaskResult<Duration> {
         let next_step = self.poll_unless_paused(now_ms)?;
+        if matches!(next_step, SourceLoopStep::Continue) {
+            self.state.tick_pace.record_input(now_ms);
+        }
         if self.state.tick_pace.start_tick_if_due(now_ms) {
             self.tick(now_ms)?;
         }
 
         match next_step {
-            SourceLoopStep::Continue => {
-                self.state.tick_pace.record_input(now_ms);
-                Ok(Duration::ZERO)
-            }
+            SourceLoopStep::Continue => Ok(Duration::ZERO),
             SourceLoopStep::Paused => Ok(PAUSE_POLL_INTERVAL),
             SourceLoopStep::Wait(wait_ms) => self.begin_waiting_for_rows(wait_ms, now_ms),
             SourceLoopStep::Ended => self.handle_end_of_input(now_ms),
@@ -224,7 +231,9 @@ impl SourceTask {
     fn begin_waiting_for_rows(&mut self, wait_ms: u64, now_ms: i64) -> TaskResult<Duration> {
         self.outputs.send_source_emissions(self.event_time.on_empty_poll(now_ms))?;
         self.state.waiting_since_ms = Some((self.clock)());
-        if self.state.wakes_task {
+        if CLUSTER && self.state.wakes_task {
+            self.choose_input_timeout(now_ms)
+        } else if self.state.wakes_task {
             Ok(self.state.tick_pace.input_timeout(now_ms))
         } else {
             Ok(Duration::from_millis(wait_ms.clamp(1, POLL_WAIT_MS_MAX)))

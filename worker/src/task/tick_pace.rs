@@ -11,24 +11,38 @@ use std::time::Duration;
 pub const TICK_MS: i64 = 10;
 /// The longest interval between ticks.
 const IDLE_TICK_MS: i64 = 500;
+/// The longest sleep of a task that needs no ticks. It only bounds the age of its metrics.
+const SLEEP_MS: u64 = 30_000;
 
 /// The interval between a task's clock ticks, which grows while its input is silent.
 #[derive(Default)]
 pub struct TickPace {
     last_input_ms: i64,
     last_tick_ms: i64,
+    /// Whether there was input or a wake-up since the last tick.
+    is_tick_owed: bool,
     /// Whether something waits for the next tick, such as a processing-time timer or a commit.
     pub is_urgent: bool,
 }
 
 impl TickPace {
     pub fn new(now_ms: i64) -> TickPace {
-        TickPace { last_input_ms: now_ms, last_tick_ms: now_ms, is_urgent: false }
+        TickPace { last_input_ms: now_ms, last_tick_ms: now_ms, is_tick_owed: true, is_urgent: false }
     }
 
     /// Records that the task has input.
     pub fn record_input(&mut self, now_ms: i64) {
         self.last_input_ms = now_ms;
+        self.is_tick_owed = true;
+    }
+
+    /// Records the end of a wait, which a connector may have caused to get a tick.
+    pub fn record_wake_up(&mut self) {
+        self.is_tick_owed = true;
+    }
+
+    pub fn has_input_since(&self, time_ms: i64) -> bool {
+        self.last_input_ms >= time_ms
     }
 
     /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.
@@ -38,6 +52,7 @@ impl TickPace {
         if is_due {
             self.last_tick_ms = now_ms;
             self.is_urgent = false;
+            self.is_tick_owed = false;
         }
         is_due
     }
@@ -47,11 +62,36 @@ impl TickPace {
         let silent_ms = if self.is_urgent { 0 } else { now_ms - self.last_input_ms };
         Duration::from_millis((silent_ms / 8).clamp(TICK_MS, IDLE_TICK_MS) as u64)
     }
+
+    /// How long to wait for input if no operator or connector needs ticks. An idle timeout is as precise as with them.
+    pub fn sleep_timeout(&self, now_ms: i64, idle_timeout_ms: Option<u64>) -> Duration {
+        if self.is_urgent || self.is_tick_owed {
+            return Duration::from_millis(TICK_MS as u64);
+        }
+
+        let sleep_ms = idle_timeout_ms.map_or(SLEEP_MS, |timeout_ms| (timeout_ms / 8).min(IDLE_TICK_MS as u64));
+        Duration::from_millis(sleep_ms).max(self.input_timeout(now_ms))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn task_sleeps_only_after_a_tick_has_followed_its_last_input_or_wake_up() {
+        let mut pace = TickPace::new(0);
+        pace.record_input(50);
+        assert!(pace.start_tick_if_due(50));
+        assert_eq!(pace.sleep_timeout(50, None).as_secs(), 30);
+        assert_eq!(pace.sleep_timeout(50, Some(800)).as_millis(), 100);
+
+        pace.record_wake_up();
+        assert!(!pace.start_tick_if_due(55));
+        assert_eq!(pace.sleep_timeout(55, None).as_millis(), 10);
+        assert!(pace.start_tick_if_due(65));
+        assert_eq!(pace.sleep_timeout(65, None).as_secs(), 30);
+    }
 
     #[test]
     fn silent_task_wakes_twice_a_second_and_is_never_much_late() {

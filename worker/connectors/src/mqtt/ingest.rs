@@ -1,6 +1,6 @@
-//! Receives the messages of one MQTT session, with one thread for the connection and one that writes them to the on-disk log.
+//! Receives the messages of one MQTT session, with a connection and a writer of the on-disk log that run concurrently.
 //!
-//! The connection thread parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
+//! The connection parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
 //! writer is idle (so messages that arrive during one fsync share the next), and sends the acknowledgements that a sync
 //! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
 //! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`read_pause`]).
@@ -10,6 +10,7 @@ mod handshake;
 mod read_pause;
 mod receive;
 
+use super::executor::ConnectionExecutor;
 use super::inbox::{AckTracker, Action, Event};
 use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::log::IngestLog;
@@ -17,22 +18,24 @@ use super::log::record::{IngestChunk, UnreleasedPacketIds};
 use super::packet;
 use super::shared::{BufferedChunk, SharedSlotState};
 use super::sync_group::SyncGroup;
-use super::writer::{self, LogWriterReport, LogWriterRequest};
+use super::writer::{IngestLogWriter, LogWriterReport, LogWriterRequest};
+use super::writer_queue::LogWriterQueue;
 use crate::ProcessingClock;
 use crate::disk_budget::DiskBudget;
-use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::journal::{CHUNK_HEAD, JournalDirectory};
 use crate::metrics::{StallReasons, StallReporter};
 use crate::net::backoff;
 use crate::sync::lock;
 use ef_proto::connector::{MqttSourceOptions, MqttVersion};
+use ef_proto::features::CLUSTER;
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use read_pause::ReadPauseTimer;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -92,11 +95,12 @@ pub enum IngestAckMode {
     Receipt,
 }
 
-/// The threads that receive and store the messages of one MQTT session. Dropping it ends the threads, and waits for them.
+/// The connection and the log writer of one MQTT session. Dropping it ends both, and waits for them.
 pub struct MqttIngest {
     pub shared: Arc<SharedSlotState>,
-    work: Option<SyncSender<LogWriterRequest>>,
-    threads: Vec<JoinHandle<()>>,
+    work: Option<LogWriterQueue>,
+    writer_thread: Option<JoinHandle<()>>,
+    executor: Option<ConnectionExecutor>,
 }
 
 impl MqttIngest {
@@ -114,23 +118,16 @@ impl MqttIngest {
     ) -> Result<MqttIngest> {
         let shared = SharedSlotState::new(next);
         let (sender, reports) = channel(4);
-        let mut ingest = MqttIngest { shared: shared.clone(), work: None, threads: Vec::new() };
-        let spawn = |what: &str, run: Box<dyn FnOnce() + Send>| {
-            std::thread::Builder::new().name(what.into()).spawn(run).internal(|| format!("thread {what}"))
-        };
+        let mut executor = ConnectionExecutor::choose()?;
+        let mut ingest = MqttIngest { shared: shared.clone(), work: None, writer_thread: None, executor: None };
 
-        if let Some((log, room)) = log {
-            let (work, queue) = sync_channel(2);
+        if let Some(log) = log {
+            let writer = IngestLogWriter::new(name, log, sender, shared.clone(), stall_reasons.reporter());
+            let (work, thread) = LogWriterQueue::start(writer, &executor)?;
             ingest.work = Some(work);
-            let name = name.to_owned();
-            let shared = shared.clone();
-            let disk = stall_reasons.reporter();
-            let run = Box::new(move || writer::run(&name, (log, room), &queue, &sender, &shared, &disk));
-            ingest.threads.push(spawn("mqtt-log", run)?);
+            ingest.writer_thread = thread;
         }
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.internal(|| "mqtt runtime".into())?;
         let inflight = dialler.connection.inflight;
         let window = if dialler.connection.version == MqttVersion::V311 { inflight.min(V311_WINDOW) } else { inflight };
         let interval_ms = subscription.sync_interval_ms.filter(|_| ingest.work.is_some());
@@ -160,21 +157,20 @@ impl MqttIngest {
             logged_expiry: None,
             welcome: false,
             sheds: false,
+            shares_thread: executor.shared_runtime().is_some(),
         };
 
-        let run = Box::new(move || {
-            connection.shared.connection.get_or_init(std::thread::current);
-            runtime.block_on(connection.run());
-            // Does not wait for a running DNS query.
-            runtime.shutdown_background();
-        });
-
-        ingest.threads.push(spawn("mqtt-source", run)?);
+        executor.start("mqtt-source", Box::pin(connection.run()))?;
+        ingest.executor = Some(executor);
         Ok(ingest)
     }
 
     /// Allows the records before `floor` to be deleted.
     pub fn trim(&self, floor: u64) {
+        if floor <= self.shared.floor() {
+            return;
+        }
+
         self.shared.raise_floor(floor);
         if let Some(work) = &self.work {
             // If the queue is full, the log writer deletes old files when it handles its next request anyway.
@@ -187,8 +183,11 @@ impl Drop for MqttIngest {
     fn drop(&mut self) {
         // Stop the threads, keeping any earlier request that the broker delete the session.
         self.shared.stop(self.shared.forgotten.get());
-        self.work = None;
-        for thread in self.threads.drain(..).rev() {
+        self.executor = None;
+        if let Some(work) = self.work.take() {
+            work.close();
+        }
+        if let Some(thread) = self.writer_thread.take() {
             let _ = thread.join();
         }
     }
@@ -203,7 +202,7 @@ struct Connection {
     shared: Arc<SharedSlotState>,
     acks: IngestAckMode,
     /// The queue to the log writer. None: there is no log.
-    work: Option<SyncSender<LogWriterRequest>>,
+    work: Option<LogWriterQueue>,
     reports: Receiver<LogWriterReport>,
     /// The log writer thread is busy with a chunk of messages.
     writing: bool,
@@ -234,6 +233,8 @@ struct Connection {
     welcome: bool,
     /// The topic filters from the job's previous SQL are still to be unsubscribed on this connection.
     sheds: bool,
+    /// Other connections run on the same thread, so this one must not block or occupy it.
+    shares_thread: bool,
 }
 
 impl Connection {
@@ -242,6 +243,10 @@ impl Connection {
     }
 
     async fn run(mut self) {
+        if !self.shares_thread {
+            self.shared.connection.get_or_init(std::thread::current);
+        }
+
         // Seed randomly rather than by job name, because the devices of a fleet run jobs with the same name.
         let mut jitter = SmallRng::seed_from_u64(RandomState::new().hash_one(0));
         let mut attempt = 0;
@@ -261,6 +266,7 @@ impl Connection {
                     let end = self.serve(link).await;
                     self.inbox.step(Event::Disconnected);
                     self.shared.subscribed.set(false);
+                    self.shared.wake_task();
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
@@ -358,7 +364,9 @@ impl Connection {
                 }
             }
 
-            if link.is_sent() && rest.park() {
+            if CLUSTER && self.shares_thread {
+                tokio::task::coop::consume_budget().await;
+            } else if link.is_sent() && rest.park() {
                 if let Ok(report) = self.reports.try_recv() {
                     rest.after_sync();
                     self.on_report(report)?;

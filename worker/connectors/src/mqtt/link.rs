@@ -7,11 +7,11 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::secrets::SecretResolver;
 use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttBroker, MqttConnectionOptions, MqttVersion};
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::future::BoxFuture;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
@@ -343,8 +343,8 @@ impl MqttDialler {
         let keep_alive = Duration::from_secs(if seconds == 0 { 65_535 } else { seconds });
         let (reading, writing) = tokio::io::split(stream);
         let heard = Instant::now();
-        let mut pings = interval_at(heard + keep_alive / 2, keep_alive / 2);
-        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pings = interval_at(choose_first_ping(heard, keep_alive / 2), keep_alive / 2);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
         let round_trip = handshake.min(heard - greeted);
         Ok(BrokerLink {
@@ -361,6 +361,17 @@ impl MqttDialler {
             pings,
         })
     }
+}
+
+/// Moves the first ping ahead to a full second, so that the pings of many connections share a wake-up.
+fn choose_first_ping(now: Instant, interval: Duration) -> Instant {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+
+    let due = now + interval;
+    if !CLUSTER || interval < Duration::from_secs(2) {
+        return due;
+    }
+    due - Duration::new(0, (due - *ORIGIN.get_or_init(|| now)).subsec_nanos())
 }
 
 /// Performs the TLS handshake. An invalid certificate is a permanent error; a broken connection is not. The future is

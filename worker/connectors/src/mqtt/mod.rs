@@ -14,6 +14,8 @@ mod connector;
 #[cfg(feature = "mqtt")]
 mod dedup;
 #[cfg(feature = "mqtt")]
+mod executor;
+#[cfg(feature = "mqtt")]
 mod gather;
 #[cfg(feature = "mqtt")]
 mod identity;
@@ -61,6 +63,8 @@ mod tests;
 mod undecodable;
 #[cfg(feature = "mqtt")]
 mod writer;
+#[cfg(feature = "mqtt")]
+mod writer_queue;
 
 pub(crate) use connector::MqttConnector;
 #[cfg(feature = "mqtt")]

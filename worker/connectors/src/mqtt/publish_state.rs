@@ -5,7 +5,8 @@ use super::outbox::PublishPacket;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sync::{lock, unpoisoned};
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -42,6 +43,8 @@ pub struct SharedPublishState {
     pub state: Mutex<PublishState>,
     pub changed: Condvar,
     pub wake: Notify,
+    /// Wakes the task when the sink has failed or has rejected a row.
+    pub task: OnceLock<Waker>,
 }
 
 impl SharedPublishState {
@@ -136,5 +139,10 @@ impl SharedPublishState {
     pub fn fail(&self, error: Error) {
         lock(&self.state).failed.get_or_insert(error);
         self.changed.notify_all();
+        self.wake_task();
+    }
+
+    pub fn wake_task(&self) {
+        self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
 }

@@ -1,6 +1,7 @@
 //! The sink's connection: sends the messages of the task, and reports which ones the broker has accepted. It reconnects
 //! indefinitely; the task decides how long to wait. A message that the broker refuses for its content is rejected.
 
+use super::executor::ConnectionExecutor;
 use super::identity::SinkClientId;
 use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::outbox::{Action, Event, PublishQueue};
@@ -8,7 +9,7 @@ use super::packet::{self, AckPacketType, FixedHeader, MqttPacket, PACKET_BYTES};
 use super::publish_state::SharedPublishState;
 use super::reason;
 use crate::RejectedRows;
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{Error, Result};
 use crate::metrics::StallReporter;
 use crate::net::backoff;
 use crate::sync::lock;
@@ -20,7 +21,6 @@ use rand::{Rng, SeedableRng};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
@@ -41,11 +41,9 @@ pub fn start(
     options: &MqttSinkOptions,
     server: StallReporter,
     rejected: RejectedRows,
-) -> Result<(Arc<SharedPublishState>, JoinHandle<()>)> {
+) -> Result<(Arc<SharedPublishState>, ConnectionExecutor)> {
     let outgoing = Arc::new(SharedPublishState::default());
     lock(&outgoing.state).link_error = Some("no answer".into());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.internal(|| "mqtt runtime".into())?;
     let pieces = MqttSinkOptions::pieces(&options.topic).unwrap_or_default();
 
     let publisher = Publisher {
@@ -65,12 +63,9 @@ pub fn start(
         welcome: false,
     };
 
-    let run = move || {
-        runtime.block_on(publisher.run());
-        runtime.shutdown_background();
-    };
-    let thread = std::thread::Builder::new().name("mqtt-sink".into()).spawn(run);
-    Ok((outgoing, thread.internal(|| "thread mqtt-sink".into())?))
+    let mut executor = ConnectionExecutor::choose()?;
+    executor.start("mqtt-sink", Box::pin(publisher.run()))?;
+    Ok((outgoing, executor))
 }
 
 /// The state of the thread that connects to an MQTT broker and sends a sink's messages.
@@ -389,6 +384,7 @@ impl Publisher {
         if let Err(error) = self.rejected.reject(publish.payload, &why) {
             self.outgoing.fail(error);
         }
+        self.outgoing.wake_task();
     }
 
     /// Handles a DISCONNECT that blames a message: rejects it if it was alone in flight, and otherwise starts to look for it.

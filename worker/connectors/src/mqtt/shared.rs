@@ -60,7 +60,7 @@ pub struct SharedSlotState {
     pub wake: Notify,
     /// The connection's thread, which is parked while messages accumulate.
     pub connection: OnceLock<Thread>,
-    /// Wakes the task when it has messages to read.
+    /// Wakes the task when it has messages to read, or the connection or the log needs its attention.
     pub task: OnceLock<Waker>,
     /// The task has read all records below this number.
     read: AtomicU64,
@@ -138,6 +138,10 @@ impl SharedSlotState {
         }
 
         drop(state);
+        self.wake_task();
+    }
+
+    pub fn wake_task(&self) {
         self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
@@ -219,6 +223,7 @@ impl SharedSlotState {
     /// Fails the task after it has read all durable records.
     pub fn fail(&self, error: Error) {
         lock(&self.state).failed.get_or_insert(error);
+        self.wake_task();
     }
 
     pub fn read(&self) -> u64 {

@@ -2,6 +2,7 @@
 //! limit for their bytes and number; `prepare` returns when the broker has accepted all of them.
 //! A row without a valid topic is rejected here, and one that the broker refuses by the connection's thread.
 
+use super::executor::ConnectionExecutor;
 use super::identity::SinkClientId;
 use super::link::MqttDialler;
 use super::outbox::PublishPacket;
@@ -19,7 +20,6 @@ use ef_proto::connector::{MqttSinkOptions as Options, OnClientError, TableFormat
 use ef_proto::ids::Epoch;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// One piece of an MQTT topic template: literal text, or a placeholder for a column.
@@ -39,7 +39,7 @@ pub struct MqttSinkWriter {
     is_csv: bool,
     outgoing: Arc<SharedPublishState>,
     rejected: RejectedRows,
-    thread: Option<JoinHandle<()>>,
+    _executor: ConnectionExecutor,
     payload: Vec<u8>,
     text: Vec<u8>,
     bytes: u64,
@@ -69,18 +69,19 @@ impl MqttSinkWriter {
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
         let rejected = RejectedRows::new(OnClientError::Fail, place);
         let server = place.stall_reasons.reporter();
-        let (outgoing, thread) = publisher::start(&name, dialler, identity, options, server, rejected.clone())?;
+        let encoder = crate::format_factory::encoder(format, schema, changelog, place)?;
+        let (outgoing, executor) = publisher::start(&name, dialler, identity, options, server, rejected.clone())?;
 
         Ok(MqttSinkWriter {
             name,
             options: options.clone(),
             topic: pieces,
             properties,
-            encoder: crate::format_factory::encoder(format, schema, changelog, place)?,
+            encoder,
             is_csv: format.name() == "csv",
             outgoing,
             rejected,
-            thread: Some(thread),
+            _executor: executor,
             payload: Vec::new(),
             text: Vec::new(),
             bytes: 0,
@@ -217,6 +218,10 @@ impl Sink for MqttSinkWriter {
         }
     }
 
+    fn set_waker(&mut self, waker: std::task::Waker) -> bool {
+        self.outgoing.task.set(waker).is_ok()
+    }
+
     fn on_clock(&mut self, _now_ms: i64) -> Result<()> {
         self.outgoing.check()
     }
@@ -238,8 +243,5 @@ impl Sink for MqttSinkWriter {
 impl Drop for MqttSinkWriter {
     fn drop(&mut self) {
         self.outgoing.stop();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
     }
 }

@@ -429,6 +429,11 @@ impl Source for MqttSourceReader {
         true
     }
 
+    fn needs_clock_ticks(&self) -> bool {
+        let awaits_checkpoint = self.slots.iter().any(|slot| slot.owed() > 0 || slot.ingest.shared.short.get());
+        awaits_checkpoint || self.odd.refused.is_some() || !self.is_connected()
+    }
+
     fn limit_rows(&mut self, rows: usize) {
         self.rows_max = rows.min(BATCH_ROWS);
     }

@@ -1,4 +1,4 @@
-//! The thread that writes the ingest log: it writes and syncs one chunk at a time, and reports the result. The next
+//! The writer of the ingest log: it writes and syncs one chunk at a time, and reports the result. The next
 //! chunk fills up meanwhile.
 //!
 //! If the log or the disk is full, the chunk waits. The connection stays open, and the broker keeps the unacknowledged messages.
@@ -35,65 +35,97 @@ pub enum LogWriterReport {
     Lost { next: u64, outstanding: UnreleasedPacketIds },
 }
 
-/// Writes received messages to the log until the connection's thread ends. `name`: the broker session, for log lines.
-/// `room`: the disk budget. `disk` reports a full log or disk.
-pub fn run<D: JournalStorage>(
-    name: &str,
-    (mut log, room): (IngestLog<D>, DiskBudget),
-    work: &Receiver<LogWriterRequest>,
-    reports: &Sender<LogWriterReport>,
-    shared: &Arc<SharedSlotState>,
-    disk: &StallReporter,
-) {
-    let mut broken = false;
-    let mut times_full = 0u64;
-    let mut held = log.journal.size_bytes();
-    while let Ok(work) = work.recv() {
-        trim(name, &mut log, shared);
-        room.record_log_size(&mut held, log.journal.size_bytes());
-        let LogWriterRequest::Chunk(chunk, outstanding) = work else { continue };
+/// Writes the messages of one broker session to its log.
+pub struct IngestLogWriter<D> {
+    name: String,
+    log: IngestLog<D>,
+    budget: DiskBudget,
+    reports: Sender<LogWriterReport>,
+    shared: Arc<SharedSlotState>,
+    disk: StallReporter,
+    /// The last write has failed.
+    broken: bool,
+    times_full: u64,
+    /// The size of the log, as the disk budget knows it.
+    held: u64,
+}
+
+impl<D: JournalStorage> IngestLogWriter<D> {
+    /// `name`: the broker session, for log lines. `disk` reports a full log or disk.
+    pub fn new(
+        name: &str,
+        (log, budget): (IngestLog<D>, DiskBudget),
+        reports: Sender<LogWriterReport>,
+        shared: Arc<SharedSlotState>,
+        disk: StallReporter,
+    ) -> IngestLogWriter<D> {
+        let held = log.journal.size_bytes();
+        IngestLogWriter {
+            name: name.to_owned(),
+            log,
+            budget,
+            reports,
+            shared,
+            disk,
+            broken: false,
+            times_full: 0,
+            held,
+        }
+    }
+
+    /// Handles requests until the connection ends.
+    pub fn run(mut self, requests: &Receiver<LogWriterRequest>) {
+        while requests.recv().is_ok_and(|request| self.handle_request(request)) {}
+    }
+
+    /// Blocks while the log or the disk is full. False: the session was stopped.
+    pub fn handle_request(&mut self, request: LogWriterRequest) -> bool {
+        let IngestLogWriter { name, log, budget, reports, shared, disk, broken, times_full, held } = self;
+        trim(name, log, shared);
+        budget.record_log_size(held, log.journal.size_bytes());
+        let LogWriterRequest::Chunk(chunk, outstanding) = request else { return true };
         loop {
             let floor = shared.floor();
-            let free_bytes = room.intake(log.journal.size_bytes(), unread(&log.journal, shared.read()));
+            let free_bytes = budget.intake(log.journal.size_bytes(), unread(&log.journal, shared.read()));
             shared.has_headroom.set(free_bytes.min(log.free_bytes()) >= chunk.len() as u64 + HEADROOM_BYTES);
             let (kind, lack) = if free_bytes < chunk.len() as u64 {
-                (SubtaskStallKind::Disk, room.describe_shortage())
+                (SubtaskStallKind::Disk, budget.describe_shortage())
             } else {
                 match log.append(&chunk, &outstanding) {
                     IngestAppendResult::Durable(end) => {
-                        if std::mem::take(&mut broken) {
+                        if std::mem::take(broken) {
                             tracing::warn!("{name}: the ingest log can be written again");
                         }
 
-                        room.record_log_size(&mut held, log.journal.size_bytes());
+                        budget.record_log_size(held, log.journal.size_bytes());
                         shared.short.set(false);
                         disk.clear();
                         let first = ChunkHeader::read(&chunk).map_or(end, |head| head.first);
                         shared.publish(BufferedChunk { first, end, bytes: Arc::new(chunk) }, true);
                         if reports.blocking_send(LogWriterReport::Durable(end)).is_err() {
-                            return;
+                            return false;
                         }
 
                         shared.reported();
-                        break;
+                        return true;
                     }
                     IngestAppendResult::Full => {
                         (SubtaskStallKind::Room, "the ingest log is full ('ingest.log.max-size')".into())
                     }
                     // The failed write has left the log unchanged.
                     IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
-                        (SubtaskStallKind::Disk, room.describe_shortage())
+                        (SubtaskStallKind::Disk, budget.describe_shortage())
                     }
                     IngestAppendResult::Failed(next, error) => {
                         tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
-                        broken = true;
+                        *broken = true;
                         disk.report_stall(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
                         let outstanding = log.outstanding().clone();
                         if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
-                            return;
+                            return false;
                         }
                         shared.reported();
-                        break;
+                        return true;
                     }
                 }
             };
@@ -101,7 +133,8 @@ pub fn run<D: JournalStorage>(
             disk.report_stall(kind, lack.as_str());
             if !shared.short.get() {
                 shared.short.set(true);
-                times_full += 1;
+                shared.wake_task();
+                *times_full += 1;
                 // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
                 if times_full.is_power_of_two() {
                     tracing::warn!(
@@ -113,11 +146,11 @@ pub fn run<D: JournalStorage>(
 
             shared.wait_for_space(floor);
             if shared.stopped.get() {
-                return;
+                return false;
             }
 
-            trim(name, &mut log, shared);
-            room.record_log_size(&mut held, log.journal.size_bytes());
+            trim(name, log, shared);
+            budget.record_log_size(held, log.journal.size_bytes());
         }
     }
 }

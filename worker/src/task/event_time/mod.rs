@@ -292,6 +292,11 @@ impl SourceEventTime {
         }
     }
 
+    /// The idle timeout, unless it has already made the source idle.
+    pub fn pending_idle_timeout_ms(&self) -> Option<u64> {
+        if self.is_idle { None } else { self.idle_timeout_ms }
+    }
+
     /// Must be called every few milliseconds.
     pub fn on_clock(&mut self, now_ms: i64) -> Drain<'_, SourceEmission> {
         // A source that always has rows never sees an empty poll, so a stalled watermark also counts as settled.

@@ -1,7 +1,7 @@
 //! Executes the read pauses of a source's connection, whose length [`AdaptiveReadPause`] decides.
 //!
 //! The thread is parked outside its Tokio runtime, where every arriving packet would wake it. A report from the writer
-//! unparks it, so acknowledgements do not wait for the end of a pause.
+//! unparks it, so acknowledgements do not wait for the end of a pause. A connection that shares its thread sets a timer instead.
 
 use crate::mqtt::gather::{AdaptiveReadPause, ReadRound};
 use tokio::time::{Duration, Instant};

@@ -7,7 +7,7 @@ use super::super::dedup::MqttDeduplicator;
 use super::super::inbox::{AckTracker, Action, Event};
 use super::super::packet::AckPacketType;
 use super::super::shared::SharedSlotState;
-use super::super::writer::{self, LogWriterReport, LogWriterRequest};
+use super::super::writer::{IngestLogWriter, LogWriterReport, LogWriterRequest};
 use super::record::{IngestChunk, IngestRecord, IngestRecordKind, UnreleasedPacketIds, fingerprint, record};
 use super::{IngestAppendResult, IngestLog};
 use crate::disk_budget::DiskBudget;
@@ -321,14 +321,14 @@ fn chunk_is_written_once_a_full_disk_has_space() {
     drop(work);
     let (sender, mut reports) = tokio::sync::mpsc::channel(4);
     disk.fail_next(true);
-    writer::run(
+    IngestLogWriter::new(
         "a slot",
         (log, DiskBudget::default()),
-        &queue,
-        &sender,
-        &SharedSlotState::new(0),
-        &StallReporter::default(),
-    );
+        sender,
+        SharedSlotState::new(0),
+        StallReporter::default(),
+    )
+    .run(&queue);
     assert_eq!(reports.try_recv(), Ok(LogWriterReport::Durable(1)), "nothing is lost that the broker would send again");
     assert_eq!(disk.chunks(1).unwrap().len(), 1);
 }
