@@ -16,6 +16,8 @@ mod dedup;
 #[cfg(feature = "mqtt")]
 mod executor;
 #[cfg(feature = "mqtt")]
+mod fence;
+#[cfg(feature = "mqtt")]
 mod gather;
 #[cfg(feature = "mqtt")]
 mod identity;
@@ -50,6 +52,8 @@ mod reason;
 #[cfg(feature = "mqtt")]
 mod shared;
 #[cfg(feature = "mqtt")]
+mod sharing;
+#[cfg(feature = "mqtt")]
 mod sink;
 #[cfg(feature = "mqtt")]
 mod slot;
@@ -67,6 +71,8 @@ mod writer;
 mod writer_queue;
 
 pub(crate) use connector::MqttConnector;
+#[cfg(feature = "mqtt")]
+pub use sharing::{delete_unused_shared_logs, enable_session_sharing};
 #[cfg(feature = "mqtt")]
 pub use sink::MqttSinkWriter;
 #[cfg(feature = "mqtt")]
