@@ -3,16 +3,20 @@
 //! it. All fields except the version are 8 bytes, little endian.
 //!
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
-//! It is written only if there are such windows.
+//! It is written only if there are such windows. Version 4 has the same fields, and means that the store may have
+//! deltas.
 
 use super::slice_state::TimeSpan;
 use crate::error::{Error, Result};
 use crate::operator::group_set::KeyGroupSet;
+use crate::state::HAS_DISK_STORES;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 const VERSION: u8 = 2;
 const VERSION_EARLY_FIRED: u8 = 3;
+const VERSION_DELTAS: u8 = 4;
+const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_DELTAS } else { VERSION_EARLY_FIRED };
 
 /// The number of fields of an encoded span: its end and its start.
 const SPAN_FIELDS: usize = 2;
@@ -31,6 +35,7 @@ pub struct WindowAggregateBlob {
     /// Each window slice with the key groups in which the store has entries for it, limited to the key groups being
     /// restored.
     pub slices: Vec<(TimeSpan, KeyGroupSet)>,
+    pub has_deltas: bool,
 }
 
 pub fn encode_checkpoint_blob(
@@ -38,12 +43,13 @@ pub fn encode_checkpoint_blob(
     next_sequence: u64,
     early_fired: &BTreeSet<TimeSpan>,
     slices: &[(TimeSpan, &KeyGroupSet)],
+    has_deltas: bool,
 ) -> Vec<u8> {
     let mut blob = Vec::new();
-    if early_fired.is_empty() {
+    if early_fired.is_empty() && !has_deltas {
         blob.push(VERSION);
     } else {
-        blob.push(VERSION_EARLY_FIRED);
+        blob.push(if has_deltas { VERSION_DELTAS } else { VERSION_EARLY_FIRED });
         write_u64(early_fired.len() as u64, &mut blob);
         early_fired.iter().for_each(|window| write_span(*window, &mut blob));
     }
@@ -89,13 +95,13 @@ pub fn decode_checkpoint_blob(blob: &[u8], key_groups: &Range<u16>) -> Result<Wi
 }
 
 fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggregateBlob> {
-    let [version @ (VERSION | VERSION_EARLY_FIRED), body @ ..] = blob else { return None };
+    let [version @ VERSION..=VERSION_MAX, body @ ..] = blob else { return None };
     let (encoded_fields, []) = body.as_chunks::<8>() else { return None };
     let fields: Vec<u64> = encoded_fields.iter().map(|field| u64::from_le_bytes(*field)).collect();
     let mut remaining = fields.as_slice();
 
     let mut early_fired = BTreeSet::new();
-    if *version == VERSION_EARLY_FIRED {
+    if *version >= VERSION_EARLY_FIRED {
         let window_count = *remaining.split_off_first()?;
         for _ in 0..window_count {
             early_fired.insert(decode_span(remaining.split_off(..SPAN_FIELDS)?));
@@ -105,7 +111,7 @@ fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggrega
     let progress = *remaining.split_off_first()? as i64;
     let next_sequence = *remaining.split_off_first()?;
     let slices = decode_slices(remaining, key_groups)?;
-    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices })
+    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices, has_deltas: *version == VERSION_DELTAS })
 }
 
 fn decode_slices(mut remaining: &[u64], key_groups: &Range<u16>) -> Option<Vec<(TimeSpan, KeyGroupSet)>> {

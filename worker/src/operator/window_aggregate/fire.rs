@@ -153,9 +153,10 @@ impl WindowAggregateOperator {
             // Write what is in memory first, so that the store has the whole slice.
             slice.write_to_store(span, self.max_parallelism, context.store)?;
             let key_groups = std::mem::take(&mut slice.stored_key_groups);
-            slice.clear();
+            // New tables, because the capacity of the old ones would count towards each part.
+            slice = SliceState::new(&self.key_types, &self.plan.aggregates)?;
             for key_group in key_groups.iter() {
-                if slice.keys.len() >= BATCH_ROWS {
+                if slice.keys.len() >= BATCH_ROWS || self.is_large_part(slice.memory_bytes()) {
                     consume(self, &slice, context)?;
                     slice.delete_from_store(span, self.max_parallelism, context.store)?;
                     slice.clear();

@@ -14,7 +14,7 @@ use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
@@ -28,6 +28,7 @@ use std::ops::Range;
 mod batch_slices;
 mod blob;
 mod count;
+mod deltas;
 mod early_firing;
 mod fire;
 mod merged;
@@ -346,8 +347,19 @@ impl StreamOperator for WindowAggregateOperator {
         for (span, slice) in &mut self.slices {
             slice.write_to_store(*span, self.max_parallelism, store)?;
         }
+        let has_deltas = self.slices.values().any(SliceState::appends_deltas);
+        if has_deltas {
+            self.merge_large_deltas(store)?;
+        }
+
         let slices: Vec<_> = self.slices.iter().map(|(span, slice)| (*span, &slice.stored_key_groups)).collect();
-        Ok(blob::encode_checkpoint_blob(self.fired_until, self.next_sequence, &self.early_fired.windows, &slices))
+        Ok(blob::encode_checkpoint_blob(
+            self.fired_until,
+            self.next_sequence,
+            &self.early_fired.windows,
+            &slices,
+            has_deltas,
+        ))
     }
 
     fn set_stored_key_order(&mut self, order: &[usize]) {
@@ -383,14 +395,19 @@ impl StreamOperator for WindowAggregateOperator {
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let has_growing_state = HAS_DISK_STORES && self.plan.aggregates.iter().any(deltas::has_growing_state);
         for (span, slice) in self.slices.iter_mut().filter(|(_, slice)| !slice.keys.is_empty()) {
             slice.write_to_store(*span, self.max_parallelism, store)?;
             slice.release_memory_after_spill(SliceState::new(&self.key_types, &self.plan.aggregates)?);
+            if has_growing_state {
+                slice.deltas.get_or_insert_default();
+            }
         }
+
         self.fits_in_memory = false;
         self.spare_slices.clear();
         self.merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-        Ok(())
+        if has_growing_state { self.merge_large_deltas(store) } else { Ok(()) }
     }
 
     fn state_summary(&self) -> Option<StateSummary> {

@@ -3,10 +3,11 @@
 //! After rescaling, the state may come from several checkpointed subtasks.
 
 use super::blob::{self, WindowAggregateBlob};
+use super::deltas::DeltaSizes;
 use super::slice_state::{self, LOAD_CHUNK_ENTRIES, TimeSpan};
 use super::{NO_TIME_YET, WindowAggregateOperator};
 use crate::error::Result;
-use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
+use crate::state::{CONTINUE_SCAN, HAS_DISK_STORES, KeyedStateStore, StateStoreKind};
 
 /// An upper bound for a scan of the whole store.
 const AFTER_ALL_KEYS: [u8; 32] = [0xff; 32];
@@ -60,10 +61,12 @@ impl WindowAggregateOperator {
 
     /// Creates an empty state for each stored slice, which records in which key groups its entries are.
     fn register_spilled_slices(&mut self, subtasks: &[WindowAggregateBlob]) -> Result<()> {
+        let has_deltas = HAS_DISK_STORES && subtasks.iter().any(|subtask| subtask.has_deltas);
         for (span, key_groups) in subtasks.iter().flat_map(|subtask| &subtask.slices) {
             if !key_groups.is_empty() {
                 let slice = self.get_or_create_slice(*span)?;
                 slice.is_spilled = true;
+                slice.deltas = has_deltas.then(DeltaSizes::default);
                 slice.stored_key_groups.extend(key_groups);
             }
         }

@@ -258,7 +258,7 @@ impl WindowAggregateOperator {
         }
 
         if self.uses_disk_store {
-            slice.mark_dirty(groups);
+            slice.mark_dirty(groups, first_sequence);
         }
         Ok(())
     }

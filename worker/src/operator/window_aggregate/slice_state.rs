@@ -2,17 +2,19 @@
 //! "group" is a key's index in the slice; a "key group" is a hash partition of all keys, as in Flink.
 //!
 //! Store key: key group (u16 BE), end and start (i64 BE, sign flipped), the key's bytes. Value: the accumulators.
+//! A key may have further entries; see `deltas.rs`.
 //!
 //! A slice records in which key groups it has stored entries. Loading it costs one short scan for each (about 5 µs in
 //! RocksDB), and no scan crosses the tombstones of older slices. Slices are deleted key by key unless a key group has
 //! many keys, because each range deletion slows every later scan until the next flush.
 
+use super::deltas::{DeltaSizes, extract_grouping_key, is_delta, write_delta_header};
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::group_set::KeyGroupSet;
 use crate::operator::store_keys::SortedStoreKeys;
-use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
+use crate::state::{CONTINUE_SCAN, HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
@@ -36,6 +38,10 @@ impl TimeSpan {
 
 /// The number of store entries that are merged into a slice at a time.
 pub const LOAD_CHUNK_ENTRIES: usize = 4096;
+const LOAD_CHUNK_BYTES: usize = 1 << 20;
+
+/// The estimated memory of a store key in a list.
+const LISTED_KEY_BYTES: usize = 80;
 
 /// Flag of a key in a window slice: its accumulators changed since they were last written to the state store.
 const DIRTY: u8 = 1;
@@ -68,6 +74,12 @@ pub struct SliceState {
     pub is_spilled: bool,
     /// The key groups in which the store, or the last snapshot, has entries for this window slice.
     pub stored_key_groups: KeyGroupSet,
+    /// Set if the slice is spilled and writes deltas. Its accumulators then have only rows that the store lacks.
+    pub deltas: Option<DeltaSizes>,
+    /// The store keys of the deltas that were merged into the accumulators. The next write deletes them.
+    loaded_delta_keys: Vec<Vec<u8>>,
+    /// The arrival sequence number at which the last batch with rows for this slice starts.
+    last_batch_sequence: u64,
 }
 
 pub fn write_store_key_prefix(key_group: u16, span: TimeSpan, out: &mut Vec<u8>) {
@@ -80,7 +92,7 @@ pub fn write_store_key_prefix(key_group: u16, span: TimeSpan, out: &mut Vec<u8>)
 /// Splits a store key into its slice and its grouping key.
 pub fn parse_store_key(key: &[u8]) -> Result<(TimeSpan, &[u8])> {
     match (decode_time_at(key, KEY_GROUP_BYTES), decode_time_at(key, KEY_GROUP_BYTES + TIME_BYTES)) {
-        (Some(end), Some(start)) => Ok((TimeSpan { end, start }, &key[KEY_PREFIX_BYTES..])),
+        (Some(end), Some(start)) => Ok((TimeSpan { end, start }, extract_grouping_key(&key[KEY_PREFIX_BYTES..]))),
         _ => Err(Error::corrupt("a key of a window's state is cut short")),
     }
 }
@@ -104,6 +116,9 @@ impl SliceState {
             flags: Vec::new(),
             is_spilled: false,
             stored_key_groups: KeyGroupSet::default(),
+            deltas: None,
+            loaded_delta_keys: Vec::new(),
+            last_batch_sequence: 0,
         })
     }
 
@@ -120,7 +135,13 @@ impl SliceState {
         Ok(())
     }
 
-    pub fn mark_dirty(&mut self, groups: &[u32]) {
+    #[inline]
+    pub fn appends_deltas(&self) -> bool {
+        HAS_DISK_STORES && self.deltas.is_some()
+    }
+
+    pub fn mark_dirty(&mut self, groups: &[u32], batch_sequence: u64) {
+        self.last_batch_sequence = batch_sequence;
         self.grow_flags();
         for group in groups {
             self.flags[*group as usize] |= DIRTY;
@@ -140,6 +161,8 @@ impl SliceState {
         self.flags.clear();
         self.is_spilled = false;
         self.stored_key_groups.clear();
+        self.deltas = None;
+        self.loaded_delta_keys.clear();
     }
 
     /// Appends the group's store key to `out` and returns its key group.
@@ -159,10 +182,10 @@ impl SliceState {
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
         self.grow_flags();
-        if store.kind() == StateStoreKind::Memory {
-            self.write_all_groups(span, max_parallelism, store)
-        } else {
+        if store.kind().is_disk() {
             self.write_dirty_groups(span, max_parallelism, store)
+        } else {
+            self.write_all_groups(span, max_parallelism, store)
         }
     }
 
@@ -203,6 +226,9 @@ impl SliceState {
         }
         dirty_keys.sort();
 
+        if self.appends_deltas() {
+            return self.append_deltas(&dirty_keys, store);
+        }
         if self.is_spilled {
             self.merge_spilled_state(&dirty_keys, store)?;
         }
@@ -214,7 +240,41 @@ impl SliceState {
             store.put(key, &value)?;
             self.flags[group as usize] = COMPLETE | STORED;
         }
+        std::mem::take(&mut self.loaded_delta_keys).iter().try_for_each(|key| store.delete(key))
+    }
+
+    /// Moves the accumulators of these keys into new store entries.
+    fn append_deltas(&mut self, keys: &SortedStoreKeys, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut delta_key = Vec::new();
+        let mut value = Vec::new();
+        for (key, group) in keys.iter() {
+            delta_key.clear();
+            delta_key.extend_from_slice(&key[..KEY_PREFIX_BYTES]);
+            write_delta_header(self.last_batch_sequence, &mut delta_key);
+            delta_key.extend_from_slice(&key[KEY_PREFIX_BYTES..]);
+
+            value.clear();
+            self.accumulators.encode_group(group, &mut value);
+            store.put(&delta_key, &value)?;
+
+            self.deltas.get_or_insert_default().appended_bytes += (delta_key.len() + value.len()) as u64;
+            self.accumulators.reset(group);
+            self.flags[group as usize] = 0;
+        }
         Ok(())
+    }
+
+    /// The size of the keys in memory as store entries.
+    pub fn measure_stored_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        let mut entry = Vec::new();
+        for group in 0..self.keys.group_index_bound() as u32 {
+            entry.clear();
+            self.keys.encode(group, &mut entry);
+            self.accumulators.encode_group(group, &mut entry);
+            bytes += (KEY_PREFIX_BYTES + entry.len()) as u64;
+        }
+        bytes
     }
 
     /// Merges the stored state of these keys into the accumulators that lack it, so that a write does not lose it.
@@ -234,7 +294,7 @@ impl SliceState {
     /// rather than reused, to free their memory.
     pub fn release_memory_after_spill(&mut self, fresh: SliceState) {
         let stored = std::mem::take(&mut self.stored_key_groups);
-        *self = SliceState { is_spilled: true, stored_key_groups: stored, ..fresh };
+        *self = SliceState { is_spilled: true, stored_key_groups: stored, deltas: self.deltas, ..fresh };
     }
 
     /// Loads the state that was spilled to disk. Returns the highest arrival sequence number in it, or 0 if none.
@@ -248,20 +308,28 @@ impl SliceState {
         let mut from = Vec::new();
         let mut to = Vec::new();
         let mut entries: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+        let mut chunk_bytes = 0;
 
         for key_group in self.stored_key_groups.clone().iter() {
             write_store_key_range(key_group, span, &mut from, &mut to);
             store.scan(&from, &to, &mut |key, value| {
+                if is_delta(&key[KEY_PREFIX_BYTES..]) {
+                    self.loaded_delta_keys.push(key.to_vec());
+                }
+
+                chunk_bytes += value.len();
                 entries.push((key[KEY_PREFIX_BYTES..].to_vec(), value.to_vec()));
-                if entries.len() == LOAD_CHUNK_ENTRIES {
+                if entries.len() == LOAD_CHUNK_ENTRIES || chunk_bytes >= LOAD_CHUNK_BYTES {
                     max_sequence = max_sequence.max(self.merge_stored_entries(&entries)?);
                     entries.clear();
+                    chunk_bytes = 0;
                 }
                 Ok(CONTINUE_SCAN)
             })?;
         }
 
         max_sequence = max_sequence.max(self.merge_stored_entries(&entries)?);
+        self.deltas = None;
         self.is_spilled = false;
         Ok(max_sequence)
     }
@@ -291,6 +359,9 @@ impl SliceState {
                 });
             }
         }
+        if HAS_DISK_STORES {
+            self.loaded_delta_keys.iter().for_each(|key| keys.push(0, |out| out.extend_from_slice(key)));
+        }
 
         keys.sort();
         let keys: Vec<&[u8]> = keys.iter().map(|(key, _)| key).collect();
@@ -315,18 +386,19 @@ impl SliceState {
             return Ok(0);
         }
 
-        let keys: Vec<&[u8]> = entries.iter().map(|(key, _)| key.as_slice()).collect();
+        let keys: Vec<&[u8]> = entries.iter().map(|(key, _)| extract_grouping_key(key)).collect();
         let groups = self.keys.intern_encoded(&keys, &mut Vec::new())?;
         self.accumulators.resize(self.keys.group_index_bound());
         self.grow_flags();
 
         let mut max_sequence = 0;
-        for (group, (_, state)) in groups.iter().zip(entries) {
+        for (group, (key, state)) in groups.iter().zip(entries) {
             // If the slice is not spilled, this is a restore: new keys are flagged `COMPLETE` but have no state yet.
             let is_already_loaded = self.is_spilled && self.flags[*group as usize] & COMPLETE != 0;
-            if !is_already_loaded {
+            if is_delta(key) || !is_already_loaded {
                 max_sequence = max_sequence.max(self.accumulators.merge_encoded_state(*group, &mut state.as_slice())?);
-                self.flags[*group as usize] |= COMPLETE | STORED;
+                // The next write replaces a key's deltas with its merged state.
+                self.flags[*group as usize] |= if is_delta(key) { DIRTY } else { COMPLETE | STORED };
             }
         }
         Ok(max_sequence)
@@ -337,6 +409,7 @@ impl SliceState {
             + self.accumulators.memory_bytes()
             + self.merge_table_groups.capacity() * size_of::<u32>()
             + self.flags.capacity()
+            + self.loaded_delta_keys.len() * LISTED_KEY_BYTES
     }
 }
 

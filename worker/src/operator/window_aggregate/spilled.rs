@@ -3,12 +3,14 @@
 //! slices are merged in the same order as in memory, so floating-point results have the same digits.
 
 use super::WindowAggregateOperator;
+use super::deltas::DeltaSizes;
 use super::merged::{PivotedWindow, SliceMergeTable, slices_between};
 use super::slice_state::{SliceState, TimeSpan};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
 use crate::operator::group_set::KeyGroupSet;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use ef_proto::features::CLUSTER;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -42,7 +44,8 @@ impl WindowAggregateOperator {
             self.load_key_group_of_window(key_group, window, &mut loaded_parts, context)?;
 
             let loaded_keys: usize = loaded_parts.values().map(|part| part.keys.len()).sum();
-            if key_groups.is_empty() || loaded_keys >= BATCH_ROWS {
+            let loaded_bytes = loaded_parts.values().map(SliceState::memory_bytes).sum();
+            if key_groups.is_empty() || loaded_keys >= BATCH_ROWS || self.is_large_part(loaded_bytes) {
                 let merge_table = self.merge_and_emit_parts(&mut loaded_parts, window, context)?;
                 window_bytes +=
                     merge_table.memory_bytes() + loaded_parts.values().map(SliceState::memory_bytes).sum::<usize>();
@@ -52,6 +55,31 @@ impl WindowAggregateOperator {
 
         // If this window needed at most half the memory budget, the next one is loaded as a whole.
         self.fits_in_memory = window_bytes <= self.memory_share / 2;
+        Ok(())
+    }
+
+    /// Whether the key groups that were read from disk must be emitted before more are read.
+    #[inline]
+    pub(super) fn is_large_part(&self, bytes: usize) -> bool {
+        HAS_DISK_STORES && bytes > self.memory_share / 8
+    }
+
+    /// Replaces the deltas of the slices that have too many with one entry per key, a key group at a time.
+    pub(super) fn merge_large_deltas(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        for (span, slice) in &mut self.slices {
+            if !slice.deltas.is_some_and(|sizes| sizes.should_merge(self.memory_share)) {
+                continue;
+            }
+
+            let mut merged_bytes = 0;
+            for key_group in slice.stored_key_groups.iter() {
+                let mut part = SliceState::new(&self.key_types, &self.plan.aggregates)?;
+                part.load_key_group(key_group, *span, store)?;
+                merged_bytes += part.measure_stored_bytes();
+                part.write_to_store(*span, self.max_parallelism, store)?;
+            }
+            slice.deltas = Some(DeltaSizes { merged_bytes, appended_bytes: 0 });
+        }
         Ok(())
     }
 

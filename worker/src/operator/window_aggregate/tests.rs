@@ -1,5 +1,6 @@
 //! Compares windows with a naive recomputation, using random rows, disorder, batch splits, watermarks, restarts and spills.
 
+mod deltas;
 mod pauses;
 mod restores;
 mod slices;
