@@ -5,6 +5,7 @@
 //! the differences. A "group" is a key's index (its slot) in the in-memory state and the accumulators.
 
 mod changed;
+mod sets;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -17,7 +18,7 @@ use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
@@ -27,6 +28,7 @@ use ef_columns::select::{concat, take};
 use ef_proto::counters::Counter;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
+use sets::StoredSets;
 use values::GroupAggregateValues;
 
 /// Input batches are numbered from 1.
@@ -51,6 +53,7 @@ pub struct GroupAggregateOperator {
     repeats_results: bool,
     /// The number of retractions for keys that had no row to retract.
     unmatched_retractions: u64,
+    memory_share: usize,
 }
 
 /// The changelog rows that one input batch causes.
@@ -85,6 +88,9 @@ impl GroupAggregateOperator {
             accumulators: GroupAccumulators::new(&plan.aggregates, plan.retracting)?,
             row_counts: Vec::new(),
             next_sequence: 0,
+            can_split_sets: false,
+            has_split_sets: false,
+            is_parent: Vec::new(),
         };
 
         Ok(GroupAggregateOperator {
@@ -99,7 +105,22 @@ impl GroupAggregateOperator {
             signs: Vec::new(),
             repeats_results: false,
             unmatched_retractions: 0,
+            memory_share: usize::MAX,
         })
+    }
+
+    #[inline]
+    fn can_split_sets(&self) -> bool {
+        self.state.keys().is_on_disk() && self.state.values.can_split_sets
+    }
+
+    #[inline]
+    fn has_split_sets(&self) -> bool {
+        HAS_DISK_STORES && self.state.values.has_split_sets
+    }
+
+    fn access_sets<'a>(&'a mut self, store: &'a mut dyn KeyedStateStore) -> StoredSets<'a> {
+        StoredSets { state: &mut self.state, store, memory_share: self.memory_share }
     }
 
     /// Sets `groups` to the group of each row.
@@ -289,6 +310,9 @@ impl StreamOperator for GroupAggregateOperator {
         let old_results =
             self.state.values.accumulators.build_results_for_percentiles(&existing_groups, &self.fractions)?;
         self.accumulate_batch(&batch)?;
+        if self.has_split_sets() {
+            self.access_sets(context.store).finish_updates()?;
+        }
         let new_results =
             self.state.values.accumulators.build_results_for_percentiles(&self.touched_groups, &self.fractions)?;
 
@@ -311,6 +335,10 @@ impl StreamOperator for GroupAggregateOperator {
         self.fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
     }
 
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
+    }
+
     fn set_downstream(&mut self, downstream: DownstreamState) {
         self.repeats_results = downstream.expires;
     }
@@ -328,26 +356,50 @@ impl StreamOperator for GroupAggregateOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        if self.can_split_sets() {
+            self.access_sets(store).write_for_checkpoint()?;
+        }
         self.state.write_to_store(store)?;
+
         let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(has_float_sum_state);
-        let version = if has_exact_sums { VERSION_EXACT_SUMS } else { VERSION };
+        let version = if self.has_split_sets() {
+            VERSION_SPLIT_SETS
+        } else if has_exact_sums {
+            VERSION_EXACT_SUMS
+        } else {
+            VERSION
+        };
         Ok([&[version][..], &self.state.values.next_sequence.to_le_bytes()].concat())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             match blob.split_first() {
-                Some((&(VERSION | VERSION_EXACT_SUMS), rest)) if rest.len() == 8 => {
+                Some((version @ VERSION..=VERSION_MAX, rest)) if rest.len() == 8 => {
+                    self.state.values.has_split_sets |= *version == VERSION_SPLIT_SETS;
                     let next_sequence = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.next_sequence = self.state.values.next_sequence.max(next_sequence);
                 }
                 _ => return Err(self.state.unknown_format_error()),
             }
         }
-        self.state.restore(store, blobs.is_empty())
+
+        if store.kind().is_disk() || self.has_split_sets() {
+            self.state.values.can_split_sets = self.state.values.accumulators.allow_split_sets(self.plan.retracting);
+        }
+
+        self.state.restore_main_values(store, blobs.is_empty())?;
+        if self.has_split_sets() && !store.kind().is_disk() {
+            self.access_sets(store).load_whole_sets()?;
+        }
+        store.forget_restored();
+        Ok(())
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if self.can_split_sets() {
+            self.access_sets(store).write_for_spill()?;
+        }
         self.state.spill(store)?;
         self.last_batch_by_group = Vec::new();
         Ok(())
@@ -362,3 +414,6 @@ impl StreamOperator for GroupAggregateOperator {
 const VERSION: u8 = 1;
 /// The accumulators may hold exact sums, which a reader of version 1 would misread.
 const VERSION_EXACT_SUMS: u8 = 2;
+/// Sets of values may also be split into child entries.
+const VERSION_SPLIT_SETS: u8 = 3;
+const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_SPLIT_SETS } else { VERSION_EXACT_SUMS };

@@ -4,10 +4,12 @@
 //! is decoded, reordered and encoded again. That changes its hash, and so its key group.
 
 use super::state::KeySlots;
+use super::state::children::{ChildKey, parse_child_key};
 use super::{session, window_aggregate};
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
+use crate::state::HAS_DISK_STORES;
 use arrow_array::ArrayRef;
 use ef_proto::plan::{OperatorKind, PlanOperator, WindowKind};
 use ef_proto::schema::DataType;
@@ -33,6 +35,8 @@ pub struct KeyMigration {
     /// the table), and is read back from that slot in another form.
     old_keys: KeySlots,
     new_keys: KeySlots,
+    /// The old grouping key of the last child entry, and the new start of its store key.
+    last_parent: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl KeyMigration {
@@ -58,11 +62,19 @@ impl KeyMigration {
             old_positions: old_positions.to_vec(),
             old_keys: KeySlots::new(old_types, &[], max_parallelism)?,
             new_keys: KeySlots::new(new_types, &[], max_parallelism)?,
+            last_parent: None,
         })
     }
 
     /// Writes the new store key to the empty `out`. It stays empty for a session timer, which the operator sets again.
     pub fn migrate_key(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        if HAS_DISK_STORES
+            && self.layout == KeyLayout::Groups
+            && let Some(child) = parse_child_key(key)?
+        {
+            return self.migrate_child_key(&child, out);
+        }
+
         let grouping_key = match self.layout {
             KeyLayout::Groups => key.get(KEY_GROUP_BYTES..).ok_or_else(|| Error::corrupt("a key is cut short"))?,
             KeyLayout::Slices => {
@@ -80,6 +92,21 @@ impl KeyMigration {
         self.write_key_group(new_slot, out);
         out.extend_from_slice(operator_bytes);
         self.new_keys.encode_key(new_slot, out);
+        Ok(())
+    }
+
+    /// The children of a key follow each other, so that key is reordered only once.
+    fn migrate_child_key(&mut self, child: &ChildKey<'_>, out: &mut Vec<u8>) -> Result<()> {
+        match &self.last_parent {
+            Some((parent, new_prefix)) if parent == child.parent => out.extend_from_slice(new_prefix),
+            _ => {
+                let new_slot = self.reorder_grouping_key(child.parent)?;
+                self.new_keys.encode_child_key_prefix(new_slot, out);
+                self.last_parent = Some((child.parent.to_vec(), out.clone()));
+            }
+        }
+
+        out.extend_from_slice(child.suffix);
         Ok(())
     }
 

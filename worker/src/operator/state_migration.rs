@@ -7,8 +7,10 @@ use super::accumulate::AccumulatorMigration;
 use super::key_migration::KeyMigration;
 use super::row_migration::RowMigration;
 use super::session;
+use super::state::children::parse_child_key;
 use super::window_aggregate::ROW_COUNT_CALL;
 use crate::error::{Error, Result};
+use crate::state::HAS_DISK_STORES;
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance, WindowKind};
 use ef_proto::state_transfer::StateOrigin;
 
@@ -48,7 +50,7 @@ impl StateMigration {
 
         // An operator stores either aggregates or rows, never both.
         match (&mut self.aggregates, &self.rows) {
-            (Some(aggregates), _) => aggregates.migrate_value(key, value, new_value)?,
+            (Some(aggregates), _) => aggregates.migrate_entry(key, value, new_key, new_value)?,
             (None, Some(rows)) => rows.migrate_value(key, value, new_value)?,
             (None, None) => new_value.extend_from_slice(value),
         }
@@ -65,8 +67,10 @@ pub struct AggregateMigration {
 /// The layout of an aggregate operator's value in the state store: the kind of header that precedes the accumulator
 /// state.
 enum StoredValueLayout {
-    /// A header of this many bytes, then one group's state.
-    FixedHeader(usize),
+    /// A header, then one group's state. Large sets of values are child entries.
+    Group,
+    /// One group's state in one window slice.
+    Slice,
     /// The number of sessions, their times, and then each session's state.
     Sessions,
 }
@@ -88,9 +92,7 @@ impl AggregateMigration {
         let mut old_positions = inheritance.from.clone();
 
         let (layout, retracting) = match kind {
-            OperatorKind::GroupAggregate(group) => {
-                (StoredValueLayout::FixedHeader(GROUP_HEADER_BYTES), group.retracting)
-            }
+            OperatorKind::GroupAggregate(group) => (StoredValueLayout::Group, group.retracting),
             OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
                 (StoredValueLayout::Sessions, false)
             }
@@ -102,7 +104,7 @@ impl AggregateMigration {
                     new_aggregates.push(ROW_COUNT_CALL);
                     old_positions.push(old_aggregates.len());
                 }
-                (StoredValueLayout::FixedHeader(0), false)
+                (StoredValueLayout::Slice, false)
             }
             _ => return Ok(None),
         };
@@ -112,10 +114,35 @@ impl AggregateMigration {
         }))
     }
 
+    /// `new_key` already has the new grouping key. It is emptied if the entry belongs to a removed aggregate.
+    fn migrate_entry(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        new_key: &mut Vec<u8>,
+        new_value: &mut Vec<u8>,
+    ) -> Result<()> {
+        if HAS_DISK_STORES
+            && matches!(self.layout, StoredValueLayout::Group)
+            && let Some(child) = parse_child_key(key)?
+        {
+            let suffix_start = new_key.len() - child.suffix.len();
+            if self.accumulators.renumber_set_entry(&mut new_key[suffix_start..])? {
+                new_value.extend_from_slice(value);
+            } else {
+                new_key.clear();
+            }
+            return Ok(());
+        }
+
+        self.migrate_value(key, value, new_value)
+    }
+
     /// Appends the migrated value of a key to `out`.
     pub fn migrate_value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
         let (header_bytes, group_count) = match self.layout {
-            StoredValueLayout::FixedHeader(bytes) => (bytes, 1),
+            StoredValueLayout::Group => (GROUP_HEADER_BYTES, 1),
+            StoredValueLayout::Slice => (0, 1),
             StoredValueLayout::Sessions => session::measure_header_and_count_sessions(key, value)?,
         };
         let Some((header, mut group_states)) = value.split_at_checked(header_bytes) else {

@@ -32,11 +32,11 @@ pub struct MultisetAccumulator<V> {
 pub struct MultisetState<V> {
     /// The number of rows with each value. A negative count means that a retraction arrived before its row. Zero counts
     /// are removed.
-    counts: CountedTree<V>,
+    pub(super) counts: CountedTree<V>,
     /// The heap bytes of all entries, maintained incrementally.
     heap_bytes: usize,
     /// The number of distinct values that have rows.
-    distinct_count: i64,
+    pub(super) distinct_count: i64,
     /// The wrapping sum of those values, if they are integers or decimals.
     distinct_sum: i128,
     /// Kept for a large multiset whose results are computed in floating point.
@@ -46,7 +46,7 @@ pub struct MultisetState<V> {
 const ENTRY_OVERHEAD_BYTES: usize = 16;
 
 /// Up to this many distinct values, a floating-point result is computed from all of them.
-const RECOMPUTED_MAX: i64 = 256;
+pub(super) const RECOMPUTED_MAX: i64 = 256;
 
 /// The sums of a multiset's distinct values and of their squares. They are exact, so a result is the same whether they
 /// were kept or computed again, as after a restore.
@@ -92,6 +92,23 @@ impl<V: AccumulatorValue> AccumulatorState for MultisetState<V> {
 }
 
 impl<V: AccumulatorValue> MultisetState<V> {
+    /// Creates a stand-in for a multiset whose values are on disk. It serves only to build a result.
+    pub fn from_summary(
+        distinct_count: i64,
+        distinct_sum: i128,
+        moments: Option<&ExactMoments<VARIANCE_SUMS>>,
+        extreme: Option<&V>,
+        ty: &DataType,
+    ) -> Self {
+        let mut multiset = MultisetState::default();
+        if let Some(extreme) = extreme {
+            multiset.add(extreme.clone(), 1);
+        }
+
+        let running_moments = moments.map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums: sums.clone() }));
+        MultisetState { distinct_count, distinct_sum, running_moments, ..multiset }
+    }
+
     #[inline(never)]
     fn add(&mut self, value: V, count_change: i64) {
         let entry_bytes = value.heap_bytes() + size_of::<V>() + ENTRY_OVERHEAD_BYTES;

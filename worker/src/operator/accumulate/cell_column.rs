@@ -17,6 +17,10 @@ pub(super) struct AccumulatorColumn<K: AccumulatorKind> {
 }
 
 impl<K: AccumulatorKind> AccumulatorColumn<K> {
+    pub fn new(kind: K) -> AccumulatorColumn<K> {
+        AccumulatorColumn { kind, cells: Vec::new(), heap_bytes: 0 }
+    }
+
     /// Merges `other` into a group's state and updates the `heap_bytes` total, which costs nothing for state types
     /// without heap data.
     #[inline(always)]
@@ -100,5 +104,5 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
 }
 
 pub(super) fn box_accumulator<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
-    Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap_bytes: 0 })
+    Box::new(AccumulatorColumn::new(kind))
 }

@@ -24,9 +24,9 @@ pub struct DistinctCountAccumulator<V>(pub PhantomData<V>);
 #[derive(Clone, Default)]
 pub struct DistinctCountState<V> {
     /// A negative count means that a retraction arrived before its row. Zero counts are removed.
-    counts: HashTable<(V, i64)>,
+    pub(super) counts: HashTable<(V, i64)>,
     /// The number of positive counts.
-    distinct: i64,
+    pub(super) distinct: i64,
     heap_bytes: usize,
 }
 

@@ -26,7 +26,7 @@ pub struct ExtremeByAccumulator {
     format: RowFormat,
     /// The encoding of a NULL order and a NULL value.
     encoded_null: Vec<u8>,
-    inner: Box<dyn Accumulator>,
+    pub(super) inner: Box<dyn Accumulator>,
 }
 
 impl ExtremeByAccumulator {

@@ -4,8 +4,10 @@
 //! A group's stored state is the concatenation of its aggregates' states, without lengths. So each old state is
 //! decoded, into an accumulator with a single group, to find where it ends.
 
+use super::split_sets::{AGGREGATE_INDEX_BYTES, allow_split_sets};
 use super::{Accumulator, create_accumulator};
 use crate::error::{Error, ErrorCode, Result};
+use crate::state::HAS_DISK_STORES;
 use ef_proto::plan::AggregateCall;
 
 const ONLY_GROUP: u32 = 0;
@@ -31,6 +33,11 @@ enum MigratedStateSource {
 
 fn create_single_group_accumulator(call: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
     let mut accumulator = create_accumulator(call, retracting)?;
+    if HAS_DISK_STORES {
+        // Only summaries are decoded here, and they do not depend on the index.
+        let aggregate_index = 0;
+        allow_split_sets(&mut accumulator, aggregate_index, retracting);
+    }
     accumulator.resize(1);
     Ok(accumulator)
 }
@@ -66,6 +73,24 @@ impl AccumulatorMigration {
         let old_accumulators =
             old_calls.iter().map(|call| create_single_group_accumulator(call, retracting)).collect::<Result<_>>()?;
         Ok(AccumulatorMigration { old_accumulators, old_state_ends: Vec::new(), sources })
+    }
+
+    /// Updates the aggregate's index in the key suffix of a split set's entry. Returns false if the aggregate was
+    /// removed. No two new aggregates inherit from the same old one.
+    pub fn renumber_set_entry(&self, suffix: &mut [u8]) -> Result<bool> {
+        let index_bytes = suffix
+            .first_chunk_mut::<AGGREGATE_INDEX_BYTES>()
+            .ok_or_else(|| Error::corrupt("a key of an aggregate's values is cut short"))?;
+        let old_index = usize::from(u16::from_be_bytes(*index_bytes));
+
+        let new_index = self
+            .sources
+            .iter()
+            .position(|source| matches!(source, MigratedStateSource::Inherited(index) if *index == old_index));
+        if let Some(new_index) = new_index {
+            *index_bytes = (new_index as u16).to_be_bytes();
+        }
+        Ok(new_index.is_some())
     }
 
     /// Reads one group's old state from `input` and appends the migrated state to `out`.

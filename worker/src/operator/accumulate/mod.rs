@@ -38,6 +38,7 @@ mod numbers;
 mod retractable;
 mod rows;
 mod sliding;
+mod split_sets;
 mod sums;
 mod user_defined;
 mod value_types;
@@ -45,6 +46,7 @@ mod value_types;
 pub use migration::AccumulatorMigration;
 pub use retractable::has_float_sum_state;
 pub use sliding::SlidingAccumulators;
+pub use split_sets::{SetStore, SplitPolicy};
 
 use bags::MultisetAccumulator;
 use cell_column::AccumulatorColumn;
@@ -72,6 +74,7 @@ trait Accumulator: Any + Send {
 }
 
 /// The running states of all aggregate functions of an operator, for each group of rows.
+#[derive(Default)]
 pub struct GroupAccumulators {
     aggregates: Vec<Aggregate>,
 }

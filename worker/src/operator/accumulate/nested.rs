@@ -17,7 +17,7 @@ pub struct NestedValueAccumulator {
     converter: RowConverter,
     /// The encoding of NULL in Arrow's row format.
     encoded_null: Vec<u8>,
-    inner: Box<dyn Accumulator>,
+    pub(super) inner: Box<dyn Accumulator>,
 }
 
 impl NestedValueAccumulator {

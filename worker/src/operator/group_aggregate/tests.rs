@@ -1,5 +1,7 @@
 //! Tests that after every batch, applying the changelog gives the same result as recomputing over all rows.
 
+mod large_sets;
+
 use super::*;
 use crate::operator::testing::*;
 use crate::state::StateStoreKind;
@@ -26,6 +28,8 @@ fn history(seed: u64, keys: &[usize], kind: StateStoreKind, retracting: bool, di
     let mut rows: Vec<Vec<TestValue>> = Vec::new();
     let mut shown: BTreeMap<String, Vec<TestValue>> = BTreeMap::new();
     for _ in 0..40 {
+        // A small share makes the operator split its sets.
+        operator.set_memory_share(if seed < 4 { usize::MAX } else { 0 });
         let mut batch = Vec::new();
         for _ in 0..rng.random_range(1..12) {
             if retracting && !rows.is_empty() && rng.random_bool(0.5) {

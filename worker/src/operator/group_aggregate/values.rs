@@ -1,10 +1,12 @@
 //! The keyed state of a GROUP BY without a window.
 //!
-//! A key's value in the store: input row count (i64), last update (i64), the accumulators.
+//! A key's value in the store: input row count (i64), last update (i64), the accumulators. The row count is negated if
+//! the key may have child entries, which hold the values of its split sets.
 
 use crate::error::{Error, Result};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::state::{KeySlots, KeyedValues};
+use crate::state::HAS_DISK_STORES;
 use ef_proto::plan::AggregateCall;
 
 /// The in-memory state of a GROUP BY without a window: the accumulators and row count of each key.
@@ -16,6 +18,20 @@ pub struct GroupAggregateValues {
     pub row_counts: Vec<i64>,
     /// The number of rows received so far, over all keys.
     pub next_sequence: u64,
+    /// Whether the accumulators have sets of values that they can split into child entries.
+    pub can_split_sets: bool,
+    /// Whether any key, in memory or in the store, may have child entries.
+    pub has_split_sets: bool,
+    /// For each slot up to the last such key, whether it may have child entries.
+    pub is_parent: Vec<bool>,
+}
+
+impl GroupAggregateValues {
+    pub fn mark_as_parent(&mut self, slot: u32) {
+        self.is_parent.resize(self.is_parent.len().max(slot as usize + 1), false);
+        self.is_parent[slot as usize] = true;
+        self.has_split_sets = true;
+    }
 }
 
 impl KeyedValues for GroupAggregateValues {
@@ -31,7 +47,9 @@ impl KeyedValues for GroupAggregateValues {
 
     fn encode_slot_value(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         // Append-only input keeps no row counts. A key that exists has at least one row.
-        out.extend_from_slice(&self.row_counts.get(slot as usize).copied().unwrap_or(1).to_le_bytes());
+        let row_count = self.row_counts.get(slot as usize).copied().unwrap_or(1);
+        let signed_count = if self.has_children(slot) { -row_count } else { row_count };
+        out.extend_from_slice(&signed_count.to_le_bytes());
         out.extend_from_slice(&changed_ms.to_le_bytes());
         self.accumulators.encode_group(slot, out);
     }
@@ -39,7 +57,10 @@ impl KeyedValues for GroupAggregateValues {
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let row_count = read_header_field(value, ROW_COUNT_OFFSET)?;
         if self.retracting {
-            self.row_counts[slot as usize] = row_count;
+            self.row_counts[slot as usize] = row_count.wrapping_abs();
+        }
+        if self.stored_value_has_children(value)? {
+            self.mark_as_parent(slot);
         }
 
         let max_sequence = self.accumulators.merge_encoded_state(slot, &mut &value[HEADER_BYTES..])?;
@@ -52,7 +73,18 @@ impl KeyedValues for GroupAggregateValues {
         read_header_field(value, LAST_CHANGE_OFFSET)
     }
 
+    fn has_children(&self, slot: u32) -> bool {
+        HAS_DISK_STORES && self.is_parent.get(slot as usize) == Some(&true)
+    }
+
+    fn stored_value_has_children(&self, value: &[u8]) -> Result<bool> {
+        Ok(HAS_DISK_STORES && read_header_field(value, ROW_COUNT_OFFSET)? < 0)
+    }
+
     fn reset_slot(&mut self, slot: u32) {
+        if self.has_children(slot) {
+            self.is_parent[slot as usize] = false;
+        }
         self.accumulators.reset(slot);
         if let Some(rows) = self.row_counts.get_mut(slot as usize) {
             *rows = 0;
@@ -61,12 +93,16 @@ impl KeyedValues for GroupAggregateValues {
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
         self.accumulators = GroupAccumulators::new(&self.aggregates, self.retracting)?;
+        if HAS_DISK_STORES && self.can_split_sets {
+            self.accumulators.allow_split_sets(self.retracting);
+        }
         self.row_counts = Vec::new();
+        self.is_parent = Vec::new();
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.accumulators.memory_bytes() + self.row_counts.capacity() * 8
+        self.accumulators.memory_bytes() + self.row_counts.capacity() * 8 + self.is_parent.capacity()
     }
 }
 
