@@ -6,9 +6,10 @@
 //! For example, with exchange rates from 10:00 and 10:05, an order of 10:03 gets the first, which is dropped when the
 //! watermark reaches 10:05. A slot is the small integer that identifies a key while its state is in memory.
 
+mod joined_rows;
 mod key_state;
 
-use super::batches::{gather_rows, null_padding_indexes};
+use super::batches::gather_rows;
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
@@ -26,7 +27,8 @@ use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
-use key_state::{RowWithVersion, TIME_OF_NEWEST_VERSION, TemporalJoinKeyState};
+use joined_rows::JoinedRows;
+use key_state::{TIME_OF_NEWEST_VERSION, TemporalJoinKeyState};
 
 const LEFT_INPUT: usize = 0;
 
@@ -87,9 +89,10 @@ impl TemporalJoinOperator {
 
         // A row that is far out of order is handed back, to be merged with its key's other such rows in one pass.
         let mut out_of_order = Vec::new();
-        for (&row, slot) in joinable_rows.iter().zip(slots) {
+        for (index, (&row, &slot)) in joinable_rows.iter().zip(&slots).enumerate() {
+            self.state.prefetch_upcoming_entry(&slots, index);
             let Some(time_ms) = times[row as usize] else { continue };
-            let bytes = encoded.row(row as usize).data().into();
+            let bytes = encoded.row(row as usize).data();
             if let Some(left_row) = self.state.update_entry(slot, |state| state.add_left_row(time_ms, bytes)) {
                 out_of_order.push((slot, left_row));
             }
@@ -123,14 +126,10 @@ impl TemporalJoinOperator {
         encoded: &Rows,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let unmatched = (0..times.len())
-            .filter(|row| has_null_key(keys, *row))
-            .map(|row| RowWithVersion {
-                time_ms: times[row].unwrap_or(i64::MIN),
-                left_row: encoded.row(row).data().into(),
-                right_row: None,
-            })
-            .collect();
+        let mut unmatched = JoinedRows::default();
+        for row in (0..times.len()).filter(|row| has_null_key(keys, *row)) {
+            unmatched.add_row(times[row].unwrap_or(i64::MIN), encoded.row(row).data(), None);
+        }
         self.emit_joined_rows(unmatched, context)
     }
 
@@ -187,8 +186,9 @@ impl TemporalJoinOperator {
     /// Emits the buffered rows up to this time. Any older row that still arrives is late.
     fn join_buffered_rows(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         while let Some(due_slots) = self.state.next_due_slots(until_ms, context.store)? {
-            let mut joined = Vec::new();
-            for slot in due_slots {
+            let mut joined = JoinedRows::default();
+            for (index, &slot) in due_slots.iter().enumerate() {
+                self.state.prefetch_upcoming_entry(&due_slots, index);
                 self.state.update_entry(slot, |state| {
                     state.drain_left_rows(until_ms, &mut joined);
 
@@ -210,17 +210,17 @@ impl TemporalJoinOperator {
     }
 
     /// Emits left rows joined with their versions of the right row.
-    fn emit_joined_rows(&mut self, mut rows: Vec<RowWithVersion>, context: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit_joined_rows(&mut self, mut rows: JoinedRows, context: &mut OperatorContext<'_>) -> Result<()> {
         const CANNOT_READ: &str = "cannot read the rows of a temporal join";
         if rows.is_empty() {
             return Ok(());
         }
 
-        rows.sort_by_key(|row| row.time_ms);
-        let mut columns = self.left_format.decode(rows.iter().map(|row| &*row.left_row), CANNOT_READ)?;
-        let versions = self.right_format.decode(rows.iter().filter_map(|row| row.right_row.as_deref()), CANNOT_READ)?;
+        rows.sort_by_time();
+        let mut columns = self.left_format.decode(rows.iter_left_rows(), CANNOT_READ)?;
+        let versions = self.right_format.decode(rows.iter_versions(), CANNOT_READ)?;
         // For each left row, the index of its match in `versions`, or NULL.
-        let mut version_indexes = null_padding_indexes(rows.iter().map(|row| row.right_row.is_some()));
+        let mut version_indexes: UInt32Array = rows.iter_version_indexes().collect();
 
         version_indexes = self.apply_filter(&columns, &versions, version_indexes, context.now_ms)?;
 
@@ -270,9 +270,12 @@ fn create_row_format(schema: &Schema) -> Result<RowFormat> {
 
 /// Returns the indexes of the rows whose time and key are not NULL.
 fn find_joinable_rows(keys: &[ArrayRef], times_ms: &[Option<i64>]) -> Vec<u32> {
-    (0..times_ms.len() as u32)
-        .filter(|row| !has_null_key(keys, *row as usize) && times_ms[*row as usize].is_some())
-        .collect()
+    let mut rows: Vec<u32> = (0..times_ms.len() as u32).collect();
+    rows.retain(|row| times_ms[*row as usize].is_some());
+    for nulls in keys.iter().filter_map(|key| key.nulls()) {
+        rows.retain(|row| nulls.is_valid(*row as usize));
+    }
+    rows
 }
 
 #[inline]

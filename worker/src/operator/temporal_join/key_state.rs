@@ -1,7 +1,9 @@
 //! A temporal join's state for one key: the left rows that wait for the watermark, and the versions of the right row.
 
+use super::joined_rows::JoinedRows;
 use crate::error::Result;
-use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
+use crate::operator::inline_bytes::InlineBytes;
+use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_slice, take_u32};
 use crate::operator::search_from_end::partition_point_from_end;
 use crate::operator::time_order;
 use std::collections::VecDeque;
@@ -10,11 +12,14 @@ use std::collections::VecDeque;
 /// of its key's newest row version.
 pub(super) const TIME_OF_NEWEST_VERSION: i64 = i64::MAX;
 
-/// The estimated memory per row in addition to its data.
-const ROW_OVERHEAD_BYTES: usize = 32;
+/// The estimated memory per version in addition to its data.
+const VERSION_OVERHEAD_BYTES: usize = 32;
+
+/// Left rows up to this size need no allocation of their own.
+const INLINE_ROW_BYTES: usize = 46;
 
 /// A row of the left input, with its time.
-type LeftRow = (i64, Box<[u8]>);
+type LeftRow = (i64, InlineBytes<INLINE_ROW_BYTES>);
 
 /// One version of a key's right row.
 pub(super) struct RowVersion {
@@ -36,7 +41,7 @@ pub(super) struct TemporalJoinKeyState {
     left_rows: VecDeque<LeftRow>,
     /// The versions of the key's right row, oldest first.
     pub(super) versions: VecDeque<RowVersion>,
-    /// The length of all rows.
+    /// The length of all versions, and the allocations of the left rows.
     bytes: usize,
 }
 
@@ -63,7 +68,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     fn decode_entry(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
         let mut state = TemporalJoinKeyState::default();
         for _ in 0..take_u32(bytes)? {
-            let out_of_order = state.add_left_row(take_i64(bytes)?, take_bytes(bytes)?);
+            let out_of_order = state.add_left_row(take_i64(bytes)?, take_slice(bytes)?);
             state.merge_left_rows(out_of_order.into_iter().collect());
         }
         for _ in 0..take_u32(bytes)? {
@@ -79,7 +84,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.bytes + self.buffered_row_count() * ROW_OVERHEAD_BYTES
+        self.bytes + self.left_rows.len() * size_of::<LeftRow>() + self.versions.len() * VERSION_OVERHEAD_BYTES
     }
 
     fn buffered_row_count(&self) -> usize {
@@ -98,8 +103,10 @@ impl KeyedStateEntry for TemporalJoinKeyState {
 impl TemporalJoinKeyState {
     /// Inserts a row in time order and returns None. A row that is far out of order is counted but handed back instead.
     /// The caller must pass it to [`TemporalJoinKeyState::merge_left_rows`], which inserts many in one pass.
-    pub(super) fn add_left_row(&mut self, time_ms: i64, row: Box<[u8]>) -> Option<LeftRow> {
-        self.bytes += row.len();
+    #[inline]
+    pub(super) fn add_left_row(&mut self, time_ms: i64, row: &[u8]) -> Option<LeftRow> {
+        let row = InlineBytes::from(row);
+        self.bytes += row.allocated_bytes();
         time_order::insert_near_end(&mut self.left_rows, (time_ms, row), |(time_ms, _)| *time_ms)
     }
 
@@ -110,14 +117,28 @@ impl TemporalJoinKeyState {
     /// Removes the left rows up to `until_ms`, and appends each to `joined` with the version that was valid at its
     /// time.
     #[inline]
-    pub(super) fn drain_left_rows(&mut self, until_ms: i64, joined: &mut Vec<RowWithVersion>) {
-        while let Some((time_ms, left_row)) = self.left_rows.pop_front_if(|(time_ms, _)| *time_ms <= until_ms) {
-            self.bytes -= left_row.len();
-            // The last version that starts at or before the row's time.
-            let valid_version =
-                self.versions.partition_point(|version| version.valid_from_ms <= time_ms).checked_sub(1);
-            let right_row = valid_version.and_then(|index| self.versions[index].row.clone());
-            joined.push(RowWithVersion { time_ms, left_row, right_row });
+    pub(super) fn drain_left_rows(&mut self, until_ms: i64, joined: &mut JoinedRows) {
+        let mut started_versions = 0;
+        let mut joined_version = None;
+
+        while let Some((time_ms, left_row)) = self.left_rows.front()
+            && *time_ms <= until_ms
+        {
+            // The row joins the last version that starts at or before its time.
+            let mut newer_version = None;
+            while let Some(version) = self.versions.get(started_versions)
+                && version.valid_from_ms <= *time_ms
+            {
+                newer_version = Some(version);
+                started_versions += 1;
+            }
+            if let Some(version) = newer_version {
+                joined_version = version.row.as_deref().map(|row| joined.add_version(row));
+            }
+
+            joined.add_row(*time_ms, left_row, joined_version);
+            self.bytes -= left_row.allocated_bytes();
+            self.left_rows.pop_front();
         }
     }
 
@@ -161,11 +182,4 @@ impl TemporalJoinKeyState {
         // A deletion with no version before it means the same as no version at all.
         self.versions.pop_front_if(|version| version.row.is_none() && version.valid_from_ms <= from_ms);
     }
-}
-
-/// An output row of a temporal join: a left row, and the version of the right row at its time, if any.
-pub(super) struct RowWithVersion {
-    pub(super) time_ms: i64,
-    pub(super) left_row: Box<[u8]>,
-    pub(super) right_row: Option<Box<[u8]>>,
 }
