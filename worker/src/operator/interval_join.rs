@@ -7,10 +7,12 @@
 //! Such a join holds each match until the prediction's row expires (its horizon), and emits all rows in order of time.
 //!
 //! A `side` selects one of a key's three row lists: `LEFT`, `RIGHT` or `HELD_MATCHES`. A slot is the small integer that
-//! identifies a key while its state is in memory.
+//! identifies a key while its state is in memory. When memory is short, the rows of large keys move to `segments`.
 
 mod probe;
+mod probe_segments;
 mod rows;
+mod segments;
 
 use super::batches::select_columns;
 use super::keyed::KeyedEntryState;
@@ -23,6 +25,7 @@ use crate::error::{ErrorContext, Result};
 use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::{ArrayRef, RecordBatch, new_null_array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
@@ -31,6 +34,11 @@ use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use rows::{BufferedJoinRow, HELD_MATCHES, IntervalJoinRows, LEFT, RIGHT, opposite_side};
 use std::collections::VecDeque;
+
+/// The checkpoint blob: only a format version.
+const VERSION_BLOB: [u8; 1] = [1];
+/// The blob of state that may have segments. Releases that cannot read segments refuse it.
+const SEGMENTS_VERSION_BLOB: [u8; 1] = [2];
 
 /// A batch of one input while it is being joined.
 struct IntervalJoinInput<'a> {
@@ -60,6 +68,10 @@ pub struct IntervalJoinOperator {
     horizon_side: Option<usize>,
     output: SchemaRef,
     state: KeyedEntryState<IntervalJoinRows>,
+    memory_share: usize,
+    has_used_segments: bool,
+    /// The rows of the segments that are being probed. Empty at all other times.
+    probed_rows: Vec<BufferedJoinRow>,
     /// The formats of the left rows, the right rows and the held matches.
     row_formats: [RowFormat; 3],
     input_schemas: [SchemaRef; 2],
@@ -95,6 +107,9 @@ impl IntervalJoinOperator {
         Ok(IntervalJoinOperator {
             kind: plan.kind,
             state: KeyedEntryState::new(key_types(&left_keys, left)?, max_parallelism, None)?,
+            memory_share: usize::MAX,
+            has_used_segments: false,
+            probed_rows: Vec::new(),
             key_columns: [left_keys, right_keys],
             time_columns: [interval.left_time, interval.right_time],
             retention_ms,
@@ -117,6 +132,20 @@ impl IntervalJoinOperator {
             JoinKind::Full => true,
             JoinKind::Inner | JoinKind::Semi => false,
         }
+    }
+
+    /// For the left rows, the right rows and the held matches, whether one without a match is emitted when it expires.
+    const fn sides_emitted_on_expiry(&self) -> [bool; 3] {
+        [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true]
+    }
+
+    const fn interval_width_ms(&self) -> i64 {
+        self.retention_ms[LEFT].saturating_add(self.retention_ms[RIGHT])
+    }
+
+    #[inline(always)]
+    const fn may_have_segments(&self) -> bool {
+        HAS_DISK_STORES && self.has_used_segments
     }
 
     /// Whether this is a semi or anti join, which emits only left rows.
@@ -234,15 +263,18 @@ impl IntervalJoinOperator {
         Ok(left_and_right.concat())
     }
 
-    /// Removes these keys' rows that expire by `until_ms`. Returns those to emit.
-    fn evict_rows_of_keys(&mut self, due_slots: Vec<u32>, until_ms: i64) -> Vec<ExpiredRow> {
-        // For the left rows, the right rows and the held matches.
-        let is_emitted_on_expiry = [self.emits_unmatched_rows(LEFT), self.emits_unmatched_rows(RIGHT), true];
+    /// Removes these keys' rows in memory that expire by `until_ms`, and appends those to emit to `expired`.
+    fn evict_rows_of_keys(&mut self, due_slots: Vec<u32>, until_ms: i64, expired: &mut Vec<ExpiredRow>) {
+        let is_emitted_on_expiry = self.sides_emitted_on_expiry();
 
-        let mut expired = Vec::new();
         for slot in due_slots {
             self.state.update_entry(slot, |rows| {
                 for (side, is_emitted) in is_emitted_on_expiry.into_iter().enumerate() {
+                    // Older rows that are still in segments are emitted first.
+                    let until_ms = match rows.segment_roots(side).first() {
+                        Some(segment) if is_emitted => until_ms.min(segment.first_ms.saturating_sub(1)),
+                        _ => until_ms,
+                    };
                     rows.evict_expired_rows(side, until_ms, |row| {
                         if is_emitted && !row.has_matched {
                             expired.push(ExpiredRow { side, buffered: row });
@@ -253,7 +285,6 @@ impl IntervalJoinOperator {
             self.state.mark_maybe_empty(slot);
         }
         self.state.remove_empty_keys();
-        expired
     }
 
     /// Emits rows whose interval has passed, in the given order.
@@ -287,6 +318,14 @@ impl IntervalJoinOperator {
     /// The next chunk of keys with expired rows, and the time up to which to evict their rows. With a horizon, that
     /// time may be before the watermark, so that the output stays in time order across chunks.
     fn next_due_slots(&mut self, context: &mut OperatorContext<'_>) -> Result<Option<(Vec<u32>, i64)>> {
+        // The state would otherwise spill by itself, and write large keys whole.
+        if self.state.keys().may_have_keys_only_on_disk()
+            && self.state.memory_bytes() > self.memory_share
+            && self.state.earliest_timer_ms().is_some_and(|due_ms| due_ms <= self.watermark)
+        {
+            self.spill(context.store)?;
+        }
+
         match self.horizon_side {
             Some(_) => self.state.next_due_slots_in_order(self.watermark, context.store),
             None => Ok(self.state.next_due_slots(self.watermark, context.store)?.map(|due| (due, self.watermark))),
@@ -321,7 +360,11 @@ impl StreamOperator for IntervalJoinOperator {
 
         let input =
             IntervalJoinInput { side, batch: &batch, times_ms: &times, joinable_rows: &joinable_rows, slots: &slots };
-        let has_matched = self.probe_other_side(&input, context)?;
+        let mut has_matched = vec![false; batch.num_rows()];
+        if self.may_have_segments() {
+            self.probe_segments(&input, &mut has_matched, context)?;
+        }
+        self.probe_other_side(&input, &mut has_matched, context)?;
 
         let encoded = self.row_formats[side].encode(batch.columns(), "encoding rows")?;
         let mut unmatched = Vec::new();
@@ -337,8 +380,12 @@ impl StreamOperator for IntervalJoinOperator {
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
 
-        while let Some((due_slots, until_ms)) = self.next_due_slots(context)? {
-            let mut expired = self.evict_rows_of_keys(due_slots, until_ms);
+        while let Some((due_slots, mut until_ms)) = self.next_due_slots(context)? {
+            let mut expired = Vec::new();
+            if self.may_have_segments() {
+                until_ms = self.evict_rows_in_segments(&due_slots, until_ms, &mut expired, context.store)?;
+            }
+            self.evict_rows_of_keys(due_slots, until_ms, &mut expired);
 
             // With a horizon, all rows are emitted in time order. Otherwise one side follows the other.
             expired.sort_by_key(|row| {
@@ -358,9 +405,48 @@ impl StreamOperator for IntervalJoinOperator {
         let [left_ms, right_ms] = self.retention_ms;
         let mut delay_ms = left_ms.max(right_ms);
         if self.horizon_side.is_some() {
-            delay_ms = delay_ms.max(left_ms.saturating_add(right_ms));
+            delay_ms = delay_ms.max(self.interval_width_ms());
         }
         u64::try_from(delay_ms).unwrap_or(0)
+    }
+
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
+    }
+
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let target_bytes = self.state.memory_bytes().min(self.memory_share) / 2;
+        if self.state.keys().is_on_disk() {
+            self.move_keys_to_segments(|_| true, store)?;
+        }
+
+        // Keys that stay in memory need no lookup for their next rows.
+        if self.state.memory_bytes() <= target_bytes { Ok(()) } else { self.state.spill(store) }
+    }
+
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        if self.may_have_segments() {
+            // Rows in a main value would be written again by each checkpoint.
+            self.move_keys_to_segments(|rows| rows.segments.is_some(), store)?;
+        }
+
+        self.state.write_to_store(store)?;
+        Ok(if self.may_have_segments() { SEGMENTS_VERSION_BLOB } else { VERSION_BLOB }.to_vec())
+    }
+
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        if blobs.iter().any(|blob| *blob != VERSION_BLOB && *blob != SEGMENTS_VERSION_BLOB) {
+            return Err(self.state.unknown_format_error());
+        }
+
+        self.state.restore_main_values(store, blobs.is_empty())?;
+        if store.kind().is_disk() {
+            self.has_used_segments = blobs.iter().any(|blob| *blob == SEGMENTS_VERSION_BLOB);
+        } else {
+            self.load_all_segments(store)?;
+        }
+        store.forget_restored();
+        Ok(())
     }
 
     fn snapshot_watermark(&self) -> Option<i64> {
@@ -369,6 +455,7 @@ impl StreamOperator for IntervalJoinOperator {
 
     fn restore_watermark(&mut self, watermark: i64) {
         self.watermark = watermark;
+        self.drop_loaded_expired_rows();
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

@@ -58,6 +58,7 @@ pub mod temporal_join;
 #[cfg(test)]
 pub mod testing;
 mod time_order;
+mod time_segments;
 mod time_series;
 mod timed_batch;
 pub mod top_n;

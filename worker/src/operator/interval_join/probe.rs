@@ -6,7 +6,7 @@
 //! Some joins hold each match back until the row of one input (`horizon_side`) expires, to emit all rows in time order.
 //! A slot is the small integer that identifies a key while its state is in memory.
 
-use super::rows::{BufferedJoinRow, HELD_MATCHES, LEFT, RIGHT, opposite_side};
+use super::rows::{BufferedJoinRow, HELD_MATCHES, LEFT, opposite_side};
 use super::{IntervalJoinInput, IntervalJoinOperator};
 use crate::error::Result;
 use crate::expr::EvalContext;
@@ -23,26 +23,26 @@ use std::ops::Range;
 /// A pair of rows that an interval join tests for a match: a row of the input batch, and a buffered row of the other
 /// input.
 #[derive(Clone, Copy)]
-struct CandidateMatch {
-    batch_row: u32,
-    /// The slot of the join key, and the buffered row's index among that key's rows.
-    slot: u32,
-    buffered_row: u32,
+pub(super) struct CandidateMatch {
+    pub batch_row: u32,
+    /// The slot of the join key.
+    pub slot: u32,
+    /// The buffered row's index in `probed_rows` while segments are probed, and otherwise among its key's rows.
+    pub buffered_row: u32,
 }
 
 impl IntervalJoinOperator {
-    /// Joins a batch with the buffered rows of the other input. Returns for each row of the batch whether it has
-    /// matched.
+    /// Joins a batch with the other input's rows in memory, and marks its matched rows in `has_matched`.
     pub(super) fn probe_other_side(
         &mut self,
         input: &IntervalJoinInput<'_>,
+        has_matched: &mut [bool],
         context: &mut OperatorContext<'_>,
-    ) -> Result<Vec<bool>> {
+    ) -> Result<()> {
         let other_side = opposite_side(input.side);
-        let width_ms = self.retention_ms[LEFT].saturating_add(self.retention_ms[RIGHT]);
+        let width_ms = self.interval_width_ms();
         // If this input lags in event time, its matches are among the other's oldest rows, so search from that end.
         let is_behind = self.newest_ms[input.side] < self.newest_ms[other_side];
-        let mut has_matched = vec![false; input.batch.num_rows()];
         let mut candidates = Vec::new();
 
         for (index, (&batch_row, &slot)) in input.joinable_rows.iter().zip(input.slots).enumerate() {
@@ -68,18 +68,17 @@ impl IntervalJoinOperator {
                 remaining.start = chunk.end;
                 candidates.extend(chunk.map(|row| CandidateMatch { batch_row, slot, buffered_row: row as u32 }));
                 if candidates.len() == BATCH_ROWS {
-                    self.join_candidates(input, &candidates, &mut has_matched, context)?;
+                    self.join_candidates(input, &candidates, has_matched, context)?;
                     candidates.clear();
                 }
             }
         }
 
-        self.join_candidates(input, &candidates, &mut has_matched, context)?;
-        Ok(has_matched)
+        self.join_candidates(input, &candidates, has_matched, context)
     }
 
     /// Emits or holds the pairs that satisfy the join condition, and marks their batch rows in `has_matched`.
-    fn join_candidates(
+    pub(super) fn join_candidates(
         &mut self,
         input: &IntervalJoinInput<'_>,
         candidates: &[CandidateMatch],
@@ -115,6 +114,12 @@ impl IntervalJoinOperator {
         self.hold_matches_until_horizon(input, matches, &columns)
     }
 
+    #[inline]
+    fn buffered_row(&self, side: usize, pair: CandidateMatch) -> &BufferedJoinRow {
+        let row = pair.buffered_row as usize;
+        if self.probed_rows.is_empty() { &self.state.entry(pair.slot).sides[side][row] } else { &self.probed_rows[row] }
+    }
+
     /// Returns the left columns and then the right columns of these pairs.
     fn build_pair_columns(&self, input: &IntervalJoinInput<'_>, pairs: &[CandidateMatch]) -> Result<Vec<ArrayRef>> {
         let batch_rows: UInt32Array = pairs.iter().map(|pair| Some(pair.batch_row)).collect();
@@ -122,8 +127,7 @@ impl IntervalJoinOperator {
             gather_rows(input.batch.columns(), &batch_rows, "cannot read the rows of an interval join")?;
 
         let other_side = opposite_side(input.side);
-        let buffered_rows =
-            pairs.iter().map(|pair| &*self.state.entry(pair.slot).sides[other_side][pair.buffered_row as usize].row);
+        let buffered_rows = pairs.iter().map(|pair| &*self.buffered_row(other_side, *pair).row);
         let buffered_columns = self.decode_rows(other_side, buffered_rows)?;
 
         let left_and_right =
@@ -165,6 +169,10 @@ impl IntervalJoinOperator {
     #[inline]
     fn mark_buffered_row_matched(&mut self, side: usize, pair: CandidateMatch) -> bool {
         let row = pair.buffered_row as usize;
+        if !self.probed_rows.is_empty() {
+            return !std::mem::replace(&mut self.probed_rows[row].has_matched, true);
+        }
+
         let is_first_match = !self.state.entry(pair.slot).sides[side][row].has_matched;
         if is_first_match {
             self.state.update_entry(pair.slot, |rows| rows.sides[side][row].has_matched = true);
@@ -183,11 +191,11 @@ impl IntervalJoinOperator {
         let encoded = self.row_formats[HELD_MATCHES].encode(output, "encoding rows")?;
         let mut out_of_order = Vec::new();
 
-        for (CandidateMatch { batch_row, slot, buffered_row }, output_row) in matches.zip(&encoded) {
+        for (pair @ CandidateMatch { batch_row, slot, .. }, output_row) in matches.zip(&encoded) {
             // The horizon is the expiry time of the pair's row from `horizon_side`.
             let until_ms = match input.times_ms[batch_row as usize] {
                 Some(time_ms) if self.horizon_side == Some(side) => time_ms.saturating_add(self.retention_ms[side]),
-                _ => self.state.entry(slot).sides[opposite_side(side)][buffered_row as usize].until_ms,
+                _ => self.buffered_row(opposite_side(side), pair).until_ms,
             };
             // Only rows without `has_matched` are emitted when they expire, as this one must be.
             let held = BufferedJoinRow { until_ms, has_matched: false, row: output_row.as_ref().into() };

@@ -1,6 +1,8 @@
 //! Compares the interval join with a naive join, for any arrival order and across restarts and spills. No output row
 //! may be older than the downstream watermark.
 
+mod large_keys;
+
 use super::*;
 use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
