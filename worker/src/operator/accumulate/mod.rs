@@ -27,6 +27,7 @@ mod distinct_count;
 mod double_double;
 mod exact_sum;
 mod extreme_by;
+mod extremes;
 mod factory;
 mod first_last;
 mod kinds;
