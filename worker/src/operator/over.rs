@@ -4,6 +4,7 @@
 //!
 //! Without any OVER calls, the operator only sorts rows by time. `plan.sorts` is set if it does so for an ORDER BY.
 //! A "slot" is a key's index in memory. See `stored` for a key's state, and `retention` for when a key is removed.
+//! When memory is short, the rows of large keys move to `segments`.
 //!
 //! Which rows are dropped as late depends on the plan:
 //! - in processing time, none;
@@ -14,8 +15,10 @@
 mod by_value;
 mod fire;
 mod frames;
+mod key_state;
 mod results;
 mod retention;
+mod segments;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -32,18 +35,20 @@ use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
-use crate::state::KeyedStateStore;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
+use key_state::BufferedOverRow;
 use retention::OverKeyRetention;
-use std::collections::BTreeSet;
-use stored::{BufferedOverRow, OverWindowValues};
+use stored::OverWindowValues;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
+/// The version for state that may have segments. Releases that cannot read segments refuse it.
+const SEGMENTS_VERSION: u8 = 2;
 
 /// How often the store is scanned for expired keys if the job has no state TTL.
 const SWEEP_INTERVAL_MS: u64 = 240_000;
@@ -53,6 +58,8 @@ pub struct OverWindowOperator {
     plan: plan::Over,
     output: SchemaRef,
     state: KeyedState<OverWindowValues>,
+    memory_share: usize,
+    has_used_segments: bool,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
     tie_breaker: Option<RowFormat>,
     /// The last batch, whose rows are not in the keyed state yet. An operator that only sorts holds it until the next
@@ -87,9 +94,11 @@ impl OverWindowOperator {
 
         Ok(OverWindowOperator {
             output: output.to_arrow(),
+            max_lag_offset: state.values.lag_offsets.iter().copied().max().unwrap_or_default(),
             state,
+            memory_share: usize::MAX,
+            has_used_segments: false,
             tie_breaker: tie_format,
-            max_lag_offset: plan.calls.iter().map(lag_offset).max().unwrap_or_default(),
             has_only_bounded_frames: !plan.calls.is_empty() && plan.calls.iter().all(has_bounded_frame),
             plan: plan.clone(),
             pending: None,
@@ -97,6 +106,11 @@ impl OverWindowOperator {
             newest_emitted_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
+    }
+
+    #[inline(always)]
+    const fn may_have_segments(&self) -> bool {
+        HAS_DISK_STORES && self.has_used_segments
     }
 
     /// Reads each row's time. Rows that have none, or are late for all keys, are counted and left out.
@@ -225,7 +239,7 @@ impl StreamOperator for OverWindowOperator {
     }
 
     fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.values.due_keys.first().map(|(time_ms, _)| *time_ms)
+        self.state.values.earliest_due_ms()
     }
 
     fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -258,11 +272,17 @@ impl StreamOperator for OverWindowOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.move_pending_rows_to_state(store)?;
+        if self.may_have_segments() {
+            // Rows in a main value would be written again by each checkpoint.
+            self.move_keys_to_segments(|key| key.segments.is_some(), store)?;
+        }
         self.state.write_to_store(store)?;
+
         // The checkpoint stores the earliest event time that is not late.
         let earliest_timely_ms =
             if self.plan.sorts { self.newest_emitted_ms } else { self.watermark.saturating_add(1) };
-        Ok([&[VERSION][..], &earliest_timely_ms.to_le_bytes()].concat())
+        let version = if self.may_have_segments() { SEGMENTS_VERSION } else { VERSION };
+        Ok([&[version][..], &earliest_timely_ms.to_le_bytes()].concat())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
@@ -276,15 +296,24 @@ impl StreamOperator for OverWindowOperator {
         // Set both limits for late rows: an ORDER BY uses the first, and any other operator the watermark.
         self.newest_emitted_ms = earliest_timely_ms;
         self.advance_watermark(earliest_timely_ms.saturating_sub(1));
-        self.state.restore(store, is_fresh_start)
+
+        self.state.restore_main_values(store, is_fresh_start)?;
+        if store.kind().is_disk() {
+            self.has_used_segments = blobs.iter().any(|blob| blob.starts_with(&[SEGMENTS_VERSION]));
+        } else {
+            self.load_all_segments(store)?;
+        }
+        store.forget_restored();
+        Ok(())
     }
 
-    /// Spills all keys except those with buffered rows, which must be emitted on time.
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
+    }
+
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.move_pending_rows_to_state(store)?;
-        let slots_with_buffered_rows: BTreeSet<u32> =
-            self.state.values.due_keys.iter().map(|(_, slot)| *slot).collect();
-        self.state.spill_and_retain(slots_with_buffered_rows, store)
+        self.spill_rows_and_keys(store)
     }
 
     fn state_summary(&self) -> Option<StateSummary> {
@@ -300,20 +329,13 @@ impl StreamOperator for OverWindowOperator {
     }
 }
 
-fn lag_offset(call: &plan::OverCall) -> usize {
-    match call {
-        plan::OverCall::Lag(lag) => lag.offset as usize,
-        plan::OverCall::Framed(_) => 0,
-    }
-}
-
 fn has_bounded_frame(call: &plan::OverCall) -> bool {
     matches!(call, plan::OverCall::Framed(framed) if framed.frame.preceding.is_some())
 }
 
 /// Reads the earliest event time that is not late from a checkpoint blob. None if its format is unknown.
 fn decode_checkpoint_time(blob: &[u8]) -> Option<i64> {
-    let bytes = blob.strip_prefix(&[VERSION])?;
+    let [VERSION | SEGMENTS_VERSION, bytes @ ..] = blob else { return None };
     bytes.try_into().ok().map(i64::from_le_bytes)
 }
 

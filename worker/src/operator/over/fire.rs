@@ -4,14 +4,19 @@
 //! An operator that only sorts may also have "pending" rows: its last batch, which is not stored by key yet.
 
 use super::OverWindowOperator;
-use super::results::DueOverRows;
+use super::results::{DueKey, DueOverRows};
 use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::operator::OperatorContext;
+use crate::operator::state::AnyKeyedState;
 use crate::operator::timed_batch::TimedBatch;
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
 use std::collections::BTreeSet;
+
+/// The number of spilled keys that are loaded between checks of the memory.
+const LOADED_KEYS_MAX: usize = 1024;
 
 /// A stored row that event time has reached.
 struct DueRow {
@@ -22,33 +27,103 @@ struct DueRow {
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
     pub(super) fn emit_due_rows(&mut self, until_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
-        let due_pending = self.take_due_pending_rows(until_ms);
+        let mut due_pending = self.take_due_pending_rows(until_ms);
         self.move_pending_rows_to_state(context.store)?;
 
+        // Rows in the store take several rounds, to bound memory.
+        loop {
+            self.load_spilled_due_keys(until_ms, context.store)?;
+            self.emit_round(due_pending.take(), until_ms, context)?;
+            self.state.remove_empty_keys();
+
+            if self.state.values.earliest_due_ms().is_none_or(|due_ms| due_ms > until_ms) {
+                return Ok(());
+            }
+            if self.exceeds_memory_share() {
+                self.spill_rows_and_keys(context.store)?;
+            }
+        }
+    }
+
+    fn exceeds_memory_share(&self) -> bool {
+        self.state.keys().is_on_disk() && self.state.memory_bytes() > self.memory_share
+    }
+
+    /// Loads spilled keys that are due by this time, until the memory is half full.
+    fn load_spilled_due_keys(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        while self.state.values.is_spilled_key_due(until_ms) {
+            let due_keys = self.state.values.spilled_due_keys.take_due_keys(until_ms, LOADED_KEYS_MAX)?;
+            let keys: Vec<&[u8]> = due_keys.iter().map(|key| &**key).collect();
+            self.state.find_or_load_encoded_keys(&keys, store)?;
+            self.state.remove_empty_keys();
+            self.state.values.has_spilled_buffered_rows = self.state.values.spilled_due_keys.earliest_ms().is_some();
+
+            if self.state.memory_bytes() > self.memory_share / 2 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Emits rows of the due keys in memory. If rows must be loaded from segments, some keys may stay due.
+    fn emit_round(
+        &mut self,
+        due_pending: Option<TimedBatch>,
+        until_ms: i64,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         // Process several keys together, but limit their rows to bound memory.
-        let mut slots = Vec::new();
+        let mut keys = Vec::new();
         let mut row_count = 0;
+        let mut read_bytes = 0;
+        let read_bytes_max = self.segment_limits().read_bytes;
         // Pending rows must be merged with the due rows of all keys at once.
         let can_split_output = due_pending.is_none();
-        for slot in self.state.values.take_due_keys(until_ms) {
-            row_count += self.state.values.keys[slot as usize].find_due_rows(until_ms).len();
-            slots.push(slot);
-            if row_count >= BATCH_ROWS && can_split_output {
-                self.emit_due_rows_of_keys(&std::mem::take(&mut slots), None, until_ms, context)?;
+
+        let mut slots = self.state.values.take_due_keys(until_ms).into_iter();
+        for slot in &mut slots {
+            let mut key = DueKey { slot, until_ms };
+            if self.may_have_segments() && self.state.values.keys[slot as usize].segments.is_some() {
+                let mut store = self.open_segment_store(slot, context.store);
+                key.until_ms = self.state.values.load_rows_to_emit(slot, until_ms, &mut store)?;
+                read_bytes += store.read_bytes;
+            }
+            row_count += self.state.values.keys[slot as usize].find_due_rows(key.until_ms).len();
+            keys.push(key);
+
+            if (row_count >= BATCH_ROWS || read_bytes >= read_bytes_max) && can_split_output {
+                self.emit_due_rows_of_keys(&std::mem::take(&mut keys), None, context)?;
+                if read_bytes > 0 && self.exceeds_memory_share() {
+                    break;
+                }
                 row_count = 0;
+                read_bytes = 0;
             }
         }
 
-        self.emit_due_rows_of_keys(&slots, due_pending, until_ms, context)?;
-        self.state.remove_empty_keys();
-        Ok(())
+        slots.for_each(|slot| self.state.values.schedule_key(slot));
+        self.emit_due_rows_of_keys(&keys, due_pending, context)
+    }
+
+    /// Whether the store may have rows up to this time that have not been emitted.
+    fn may_have_due_rows_in_store(&self, until_ms: i64) -> bool {
+        let values = &self.state.values;
+        if values.is_spilled_key_due(until_ms) {
+            return true;
+        }
+
+        self.may_have_segments()
+            && values
+                .due_keys
+                .range(..=(until_ms, u32::MAX))
+                .any(|(_, slot)| values.keys[*slot as usize].segments.is_some())
     }
 
     /// Takes the pending rows up to this time, in time order. They must be merged with all stored rows that are due, so
     /// none are taken if those may not fit into one batch.
     fn take_due_pending_rows(&mut self, until_ms: i64) -> Option<TimedBatch> {
         let stored_rows_may_exceed_batch = self.state.values.row_bytes > 2 * BATCH_BYTES;
-        if stored_rows_may_exceed_batch {
+        if stored_rows_may_exceed_batch || self.may_have_due_rows_in_store(until_ms) {
             return None;
         }
 
@@ -61,15 +136,14 @@ impl OverWindowOperator {
         Some(TimedBatch { batch: pending.batch.clone(), rows })
     }
 
-    /// Emits one batch: these keys' stored rows up to this time, merged with the due pending rows.
+    /// Emits one batch: these keys' due rows, merged with the due pending rows.
     fn emit_due_rows_of_keys(
         &mut self,
-        slots: &[u32],
+        keys: &[DueKey],
         due_pending: Option<TimedBatch>,
-        until_ms: i64,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let due_rows = self.state.values.list_due_rows(slots, until_ms);
+        let due_rows = self.state.values.list_due_rows(keys);
         if due_rows.is_empty() && due_pending.is_none() {
             return Ok(());
         }
@@ -79,8 +153,7 @@ impl OverWindowOperator {
         let positions: Vec<OverRowPosition> = output_order.iter().map(|row| due_rows[*row as usize].position).collect();
         let mut columns = self.state.values.decode_rows(positions.iter().copied())?;
 
-        let due =
-            DueOverRows { slots, until_ms, output_order: &output_order, positions: &positions, columns: &columns };
+        let due = DueOverRows { keys, output_order: &output_order, positions: &positions, columns: &columns };
         let results =
             self.state.values.slide_frames_and_compute_results(&self.plan.calls, &due, context.out.batch_budget())?;
         columns.extend(results);
@@ -91,10 +164,13 @@ impl OverWindowOperator {
         }
         context.emit(&self.output, columns, "cannot build the output of an OVER window")?;
 
-        for slot in slots {
-            self.state.values.mark_emitted_and_trim_rows(*slot, until_ms, self.max_lag_offset);
-            self.state.mark_changed(*slot);
-            self.state.mark_maybe_empty(*slot);
+        for &DueKey { slot, until_ms } in keys {
+            self.state.values.mark_emitted_and_trim_rows(slot, until_ms, self.max_lag_offset);
+            self.state.mark_changed(slot);
+            self.state.mark_maybe_empty(slot);
+            if self.may_have_segments() {
+                self.state.values.keys[slot as usize].free_spare_capacity();
+            }
         }
         Ok(())
     }
@@ -115,6 +191,16 @@ impl OverWindowOperator {
 }
 
 impl OverWindowValues {
+    /// No buffered row is older than this.
+    pub(super) fn earliest_due_ms(&self) -> Option<i64> {
+        let in_memory_ms = self.due_keys.first().map(|(due_ms, _)| *due_ms);
+        in_memory_ms.into_iter().chain(self.spilled_due_keys.earliest_ms()).min()
+    }
+
+    fn is_spilled_key_due(&self, until_ms: i64) -> bool {
+        HAS_DISK_STORES && self.spilled_due_keys.earliest_ms().is_some_and(|due_ms| due_ms <= until_ms)
+    }
+
     /// Unschedules the keys that have rows to emit up to this time, and returns their slots.
     fn take_due_keys(&mut self, until_ms: i64) -> Vec<u32> {
         // `(until_ms + 1, 0)` is the smallest (time, slot) entry that is not due.
@@ -126,10 +212,10 @@ impl OverWindowValues {
         slots
     }
 
-    /// The rows to emit up to this time, grouped by key.
-    fn list_due_rows(&self, slots: &[u32], until_ms: i64) -> Vec<DueRow> {
+    /// The rows to emit, grouped by key.
+    fn list_due_rows(&self, keys: &[DueKey]) -> Vec<DueRow> {
         let mut due_rows = Vec::new();
-        for &slot in slots {
+        for &DueKey { slot, until_ms } in keys {
             let key = &self.keys[slot as usize];
             due_rows.extend(
                 key.find_due_rows(until_ms).map(|index| DueRow {
@@ -145,18 +231,15 @@ impl OverWindowValues {
     fn mark_emitted_and_trim_rows(&mut self, slot: u32, until_ms: i64, max_lag_offset: usize) {
         let key = &mut self.keys[slot as usize];
         let emitted_rows = key.find_due_rows(until_ms).end;
+        key.emitted_rows = emitted_rows;
+        if HAS_DISK_STORES && key.segments.is_some() {
+            self.trim_histories(slot, emitted_rows);
+        }
+
         let first_needed_by_lag = emitted_rows.saturating_sub(max_lag_offset);
         let dropped_rows =
             self.frames.iter().filter_map(|frame| frame.first_needed_row(slot)).fold(first_needed_by_lag, usize::min);
-
-        self.row_bytes -= key.rows.drain(..dropped_rows).map(|row| row.memory_bytes()).sum::<usize>();
-        key.emitted_rows = emitted_rows - dropped_rows;
-        self.frames.iter_mut().for_each(|frame| frame.shift_frame_start(slot, dropped_rows));
-
-        if let Some(next_row) = key.rows.get(key.emitted_rows) {
-            self.due_keys.insert((next_row.time_ms, slot));
-        } else {
-            self.schedule_removal_if_drained(slot);
-        }
+        self.drop_emitted_rows(slot, dropped_rows);
+        self.schedule_key(slot);
     }
 }

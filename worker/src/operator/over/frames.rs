@@ -23,7 +23,7 @@ pub struct FrameState {
     pub calls: Vec<usize>,
     /// The input columns that the aggregates read.
     pub columns: Vec<usize>,
-    accumulators: GroupAccumulators,
+    pub accumulators: GroupAccumulators,
 
     /// For each key, the index of its first buffered row that is inside the OVER frame.
     frame_starts: Vec<usize>,
@@ -98,8 +98,13 @@ impl FrameState {
         Ok(FrameState { frame, calls, columns, accumulators, frame_starts: Vec::new(), next_sequence: 0 })
     }
 
-    fn is_bounded(&self) -> bool {
+    pub fn is_bounded(&self) -> bool {
         self.frame.preceding.is_some()
+    }
+
+    /// How far back the frame reaches, if it is bounded and has this unit.
+    pub fn preceding_in(&self, unit: FrameUnit) -> Option<u64> {
+        self.frame.preceding.filter(|_| self.frame.unit == unit)
     }
 
     pub fn unit(&self) -> FrameUnit {
@@ -235,7 +240,29 @@ impl FrameState {
             return Ok(());
         }
 
-        let max_sequence = self.accumulators.merge_encoded_state(group, &mut encoded)?;
+        self.merge_encoded_accumulators(group, &mut encoded)
+    }
+
+    /// Encodes a bounded frame's start and accumulators, for a key whose rows are too many to rebuild them from.
+    pub fn encode_bounded_state(&self, group: u32, out: &mut Vec<u8>) {
+        if let Some(frame_start) = self.first_needed_row(group) {
+            out.extend_from_slice(&(frame_start as u32).to_le_bytes());
+            self.accumulators.encode_group(group, out);
+        }
+    }
+
+    /// Loads what [`Self::encode_bounded_state`] wrote.
+    pub fn load_bounded_state(&mut self, group: u32, value: &mut &[u8]) -> Result<()> {
+        if !self.is_bounded() {
+            return Ok(());
+        }
+
+        self.frame_starts[group as usize] = value.try_get_u32_le().map_err(|_| truncated_state_error())? as usize;
+        self.merge_encoded_accumulators(group, value)
+    }
+
+    fn merge_encoded_accumulators(&mut self, group: u32, encoded: &mut &[u8]) -> Result<()> {
+        let max_sequence = self.accumulators.merge_encoded_state(group, encoded)?;
         self.next_sequence = self.next_sequence.max(max_sequence + 1);
         Ok(())
     }

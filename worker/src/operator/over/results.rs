@@ -18,11 +18,17 @@ use ef_columns::select::take;
 use ef_proto::plan;
 use std::ops::Range;
 
-/// The rows of one output batch: those of some keys up to a time.
-pub struct DueOverRows<'a> {
-    /// The keys' indexes in the state, which are also their groups in the accumulators.
-    pub slots: &'a [u32],
+/// A key whose rows up to a time are emitted.
+#[derive(Clone, Copy)]
+pub struct DueKey {
+    /// The key's index in the state, which is also its group in the accumulators.
+    pub slot: u32,
     pub until_ms: i64,
+}
+
+/// The rows of one output batch.
+pub struct DueOverRows<'a> {
+    pub keys: &'a [DueKey],
     /// Due rows are numbered key by key, but emitted in time order: output row `i` is due row `output_order[i]`.
     pub output_order: &'a [u32],
     /// Where each output row is in the state.
@@ -40,17 +46,19 @@ impl OverWindowValues {
         budget: BatchBudget,
     ) -> Result<Vec<ArrayRef>> {
         let mut results: Vec<Option<ArrayRef>> = vec![None; calls.len()];
+        let mut lag_reader = self.frames.len();
         for (result, call) in results.iter_mut().zip(calls) {
             if let plan::OverCall::Lag(lag) = call {
-                *result = Some(self.compute_lag(due.positions, lag)?);
+                *result = Some(self.compute_lag(lag_reader, due.positions, lag)?);
+                lag_reader += 1;
             }
         }
 
         // The frames are moved out, so that they can be updated while the stored rows are read.
         let mut frames = std::mem::take(&mut self.frames);
         for (frame_index, frame) in frames.iter_mut().enumerate() {
-            let steps = self.plan_frame_steps(frame, due.slots, due.until_ms);
-            let changes = self.collect_frame_changes(frame, &steps, due.output_order, due.columns)?;
+            let steps = self.plan_frame_steps(frame_index, frame, due.keys);
+            let changes = self.collect_frame_changes(frame_index, frame, &steps, due.output_order, due.columns)?;
             let fractions = self.fractions.get(frame_index);
             compute_frame_results(frame, &steps, &changes, due.output_order, fractions, budget, &mut results)?;
         }
@@ -60,15 +68,15 @@ impl OverWindowValues {
     }
 
     /// Computes LAG: for each row, the value `lag.offset` rows earlier.
-    fn compute_lag(&self, positions: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
+    fn compute_lag(&self, reader: usize, positions: &[OverRowPosition], lag: &plan::LagCall) -> Result<ArrayRef> {
         let offset = lag.offset as usize;
-        let lagged_positions = positions
-            .iter()
-            .filter(|position| position.index >= offset)
-            .map(|position| OverRowPosition { slot: position.slot, index: position.index - offset });
-        let values = self.decode_rows(lagged_positions)?.swap_remove(lag.column);
+        let lagged_positions = positions.iter().map(|&OverRowPosition { slot, index }| {
+            let index = (self.keys[slot as usize].count_history_rows(reader) + index).checked_sub(offset)?;
+            Some(OverRowPosition { slot, index })
+        });
+        let values = self.decode_rows_of_reader(reader, lagged_positions.clone().flatten())?.swap_remove(lag.column);
         // The index is NULL for a row that has fewer than `offset` predecessors.
-        let value_indexes = null_padding_indexes(positions.iter().map(|position| position.index >= offset));
+        let value_indexes = null_padding_indexes(lagged_positions.map(|position| position.is_some()));
 
         let default_column = match lag.default {
             Some(column) if value_indexes.null_count() > 0 => column,
@@ -84,13 +92,29 @@ impl OverWindowValues {
 
     /// Returns the steps that move each key's frame across its due rows: the first steps of all keys, then the second
     /// steps, and so on.
-    fn plan_frame_steps(&self, frame: &mut FrameState, slots: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
+    fn plan_frame_steps(&self, reader: usize, frame: &mut FrameState, keys: &[DueKey]) -> Vec<OverFrameStep> {
         let mut steps = Vec::new();
         let mut due_row_offset = 0;
-        for slot in slots {
-            let key = &self.keys[*slot as usize];
+        for &DueKey { slot, until_ms } in keys {
+            let key = &self.keys[slot as usize];
             let due_rows = key.find_due_rows(until_ms);
-            frame.append_slide_steps(*slot, due_rows.clone(), due_row_offset, |row| key.rows[row].time_ms, &mut steps);
+            match key.count_history_rows(reader) {
+                0 => frame.append_slide_steps(
+                    slot,
+                    due_rows.clone(),
+                    due_row_offset,
+                    |row| key.rows[row].time_ms,
+                    &mut steps,
+                ),
+                history_rows => frame.append_slide_steps(
+                    slot,
+                    history_rows + due_rows.start..history_rows + due_rows.end,
+                    due_row_offset,
+                    // A row that was not loaded stays in the frame.
+                    |row| key.find_row_of_reader(reader, row).map_or(i64::MAX, |row| row.time_ms),
+                    &mut steps,
+                ),
+            }
             due_row_offset += due_rows.len();
         }
 
@@ -102,6 +126,7 @@ impl OverWindowValues {
     /// `output_order` gives each one's index when they are grouped by key.
     fn collect_frame_changes(
         &self,
+        reader: usize,
         frame: &FrameState,
         steps: &[OverFrameStep],
         output_order: &[u32],
@@ -131,7 +156,7 @@ impl OverWindowValues {
         }
 
         let source_rows = UInt32Array::from(source_rows);
-        let earlier_columns = self.decode_rows(earlier_rows.into_iter())?;
+        let earlier_columns = self.decode_rows_of_reader(reader, earlier_rows.into_iter())?;
         let mut columns: Vec<ArrayRef> = due_columns.iter().map(|column| column.slice(0, 0)).collect();
         for &column in &frame.columns {
             let source =

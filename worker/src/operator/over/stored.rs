@@ -4,74 +4,40 @@
 //! highest bit), the frames' accumulators with a u32 length prefix, then for each row its time (i64), length (u32) and
 //! bytes in Arrow's row format.
 //!
+//! For a key with segments, the last change is followed by `SEGMENTS_MARKER` and a section with a u32 length prefix: its
+//! [`OverKeySegments`], then for each bounded frame its start in the queue (u32) and its accumulators.
+//!
 //! A "slot" is a key's index in memory. A buffered row is "due" when event time has reached it. After it is emitted, it
 //! stays for as long as a frame or a LAG reaches back to it.
 
 use super::frames::FrameState;
+use super::key_state::{BufferedOverRow, OverKeySegments, OverKeyState};
 use super::retention::OverKeyRetention;
 use super::truncated_state_error;
 use crate::error::Result;
-use crate::operator::inline_bytes::InlineRow;
+use crate::operator::keyed::{put_bytes, take_slice};
 use crate::operator::percentiles::PercentileFractions;
 use crate::operator::row_format::RowFormat;
-use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
+use crate::operator::state::{KeySlots, KeyedValues, SpilledTimers, StateTtl};
 use crate::operator::time_order;
+use crate::operator::time_segments::{SegmentList, SegmentRow};
+use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
 use arrow_row::Rows;
 use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Flag in the values of earlier releases: they also hold the accumulators of bounded OVER frames. Those are skipped,
 /// because rebuilding them from the rows is exact.
 const HAS_BOUNDED_ACCUMULATORS: u32 = 1 << 31;
 
-/// A row in an OVER window's state: its time and its encoded columns.
-pub struct BufferedOverRow {
-    pub time_ms: i64,
-    pub bytes: InlineRow,
-}
+/// Takes the place of the number of emitted rows in the value of a key with segments.
+const SEGMENTS_MARKER: [u8; 4] = [0xFF; 4];
 
-impl BufferedOverRow {
-    pub fn memory_bytes(&self) -> usize {
-        // The factor 3/2 accounts for the queue's spare capacity: it is between half full and full.
-        self.bytes.allocated_bytes() + size_of::<BufferedOverRow>() * 3 / 2
-    }
-}
-
-/// The rows that an OVER window retains for one key.
-#[derive(Default)]
-pub struct OverKeyState {
-    /// The rows in time order; rows with equal times are in arrival order.
-    pub rows: VecDeque<BufferedOverRow>,
-    /// The number of leading rows that have been emitted.
-    pub emitted_rows: usize,
-    /// The event time at which the operator checks whether the key can be removed.
-    pub removal_ms: Option<i64>,
-}
-
-impl OverKeyState {
-    /// Whether all of the key's rows have been emitted.
-    pub fn has_emitted_all_rows(&self) -> bool {
-        self.emitted_rows == self.rows.len()
-    }
-
-    pub fn last_row_ms(&self) -> Option<i64> {
-        self.rows.back().map(|row| row.time_ms)
-    }
-
-    /// The indexes of the rows up to this time that have not been emitted yet.
-    pub fn find_due_rows(&self, until_ms: i64) -> Range<usize> {
-        self.emitted_rows..time_order::find_index_after_time(&self.rows, self.emitted_rows, until_ms, |row| row.time_ms)
-    }
-
-    /// The time of the newest retained row that has been emitted; `i64::MIN` if there is none.
-    #[inline]
-    pub fn last_emitted_ms(&self) -> i64 {
-        if self.emitted_rows == 0 { i64::MIN } else { self.rows[self.emitted_rows - 1].time_ms }
-    }
-}
+/// The memory of an entry of `due_keys`, and of one of `removals`.
+const DUE_KEY_BYTES: usize = 32;
+const REMOVAL_BYTES: usize = 80;
 
 /// The position of a row in an OVER window's state.
 #[derive(Clone, Copy)]
@@ -90,14 +56,22 @@ pub struct OverWindowValues {
     pub fractions: Vec<PercentileFractions>,
     calls: Vec<OverCall>,
     is_processing_time: bool,
-    row_format: RowFormat,
-    /// The keys with buffered rows, by the time of their first buffered row.
+    /// The offset of each LAG call.
+    pub lag_offsets: Vec<usize>,
+    pub row_format: RowFormat,
+    /// The keys with buffered rows, by the time of their first buffered row. A key with segments may also be listed at
+    /// the time of a later buffered row.
     pub due_keys: BTreeSet<(i64, u32)>,
+    /// The same for the keys that were spilled. They may have been loaded since.
+    pub spilled_due_keys: SpilledTimers,
+    /// Whether a key with buffered rows may be only in the store.
+    pub has_spilled_buffered_rows: bool,
     pub retention: OverKeyRetention,
     /// The keys scheduled for removal, by the event time of that removal.
     pub removals: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
     pub complete_until_ms: i64,
+    /// The memory of all keys' queues and segments.
     pub row_bytes: usize,
     /// While a batch is inserted: its rows that are too far out of order to insert one by one, with their keys' slots.
     deferred_rows: Vec<(u32, BufferedOverRow)>,
@@ -112,8 +86,11 @@ impl OverWindowValues {
             fractions: Vec::new(),
             calls: plan.calls.clone(),
             is_processing_time,
+            lag_offsets: plan.calls.iter().filter_map(lag_offset).collect(),
             row_format,
             due_keys: BTreeSet::new(),
+            spilled_due_keys: SpilledTimers::default(),
+            has_spilled_buffered_rows: false,
             retention: OverKeyRetention::from_calls(&plan.calls),
             removals: BTreeMap::new(),
             complete_until_ms: i64::MIN,
@@ -123,8 +100,20 @@ impl OverWindowValues {
     }
 
     pub fn decode_rows(&self, positions: impl Iterator<Item = OverRowPosition>) -> Result<Vec<ArrayRef>> {
-        let rows = positions.map(|position| &*self.keys[position.slot as usize].rows[position.index].bytes);
-        self.row_format.decode(rows, "cannot read the rows of an OVER window")
+        let rows = positions.map(|position| &self.keys[position.slot as usize].rows[position.index]);
+        BufferedOverRow::decode_columns(&self.row_format, rows)
+    }
+
+    /// Like [`Self::decode_rows`], for indexes that count from the start of this reader's histories.
+    pub fn decode_rows_of_reader(
+        &self,
+        reader: usize,
+        positions: impl Iterator<Item = OverRowPosition>,
+    ) -> Result<Vec<ArrayRef>> {
+        let rows = positions.map(|OverRowPosition { slot, index }| {
+            self.keys[slot as usize].find_row_of_reader(reader, index).expect("rows are loaded before they are read")
+        });
+        BufferedOverRow::decode_columns(&self.row_format, rows)
     }
 
     pub fn encode_rows(&self, columns: &[ArrayRef]) -> Result<Rows> {
@@ -166,24 +155,87 @@ impl OverWindowValues {
         }
     }
 
-    /// Scans a stored value without loading it: does it have rows to emit, and what is the time of its last row?
+    /// Lists the key in `due_keys` if it has buffered rows, and otherwise schedules its removal.
+    #[inline]
+    pub fn schedule_key(&mut self, slot: u32) {
+        match self.keys[slot as usize].iter_first_waiting_times().min() {
+            Some(due_ms) => _ = self.due_keys.insert((due_ms, slot)),
+            None => self.schedule_removal_if_drained(slot),
+        }
+    }
+
+    pub fn unschedule_key(&mut self, slot: u32) {
+        for due_ms in self.keys[slot as usize].iter_first_waiting_times() {
+            self.due_keys.remove(&(due_ms, slot));
+        }
+    }
+
+    /// Removes the first rows of the key's queue.
+    #[inline]
+    pub fn drop_emitted_rows(&mut self, slot: u32, row_count: usize) {
+        let key = &mut self.keys[slot as usize];
+        self.row_bytes -= key.rows.drain(..row_count).map(|row| row.memory_bytes()).sum::<usize>();
+        key.emitted_rows -= row_count;
+        self.frames.iter_mut().for_each(|frame| frame.shift_frame_start(slot, row_count));
+    }
+
+    /// The number of frames and LAG calls.
+    pub fn reader_count(&self) -> usize {
+        self.frames.len() + self.lag_offsets.len()
+    }
+
+    /// Takes the key's segments, or empty ones, to change them and pass them to [`Self::set_segments`].
+    pub fn take_segments(&mut self, slot: u32) -> Box<OverKeySegments> {
+        let Some(segments) = self.keys[slot as usize].segments.take() else {
+            return Box::new(OverKeySegments::new(self.reader_count()));
+        };
+        self.row_bytes -= segments.memory_bytes();
+        segments
+    }
+
+    pub fn set_segments(&mut self, slot: u32, segments: Box<OverKeySegments>) {
+        if !segments.is_empty() {
+            self.row_bytes += segments.memory_bytes();
+            self.keys[slot as usize].segments = Some(segments);
+        }
+    }
+
+    fn load_segments_section(&mut self, slot: u32, mut section: &[u8]) -> Result<()> {
+        let segments = OverKeySegments::decode(&mut section)?;
+        if segments.histories.len() != self.reader_count() {
+            return Err(truncated_state_error());
+        }
+
+        self.set_segments(slot, Box::new(segments));
+        self.frames.iter_mut().try_for_each(|frame| frame.load_bounded_state(slot, &mut section))
+    }
+
+    /// Scans a stored value without loading it.
     fn summarize_stored_rows(&self, value: &[u8]) -> Result<StoredRowsSummary> {
-        let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
+        let OverValueHeader { segments_section, emitted_rows, has_bounded_accumulators, mut body } =
+            OverValueHeader::parse(value)?;
         for frame in &self.frames {
             frame.skip_encoded_accumulators(has_bounded_accumulators, &mut body)?;
         }
 
+        let mut due_ms = match segments_section {
+            Some(mut section) => SegmentList::decode(&mut section)?.first_ms(),
+            None => None,
+        };
         let mut row_count = 0;
         let mut last_row_ms = None;
         while let Some((time_ms, _)) = read_next_row(&mut body)? {
+            if row_count == emitted_rows {
+                due_ms = Some(time_ms.min(due_ms.unwrap_or(i64::MAX)));
+            }
             row_count += 1;
             last_row_ms = Some(time_ms);
         }
-        Ok(StoredRowsSummary { has_unemitted_rows: row_count > emitted_rows, last_row_ms })
+        Ok(StoredRowsSummary { due_ms, last_row_ms })
     }
 
     /// Positions each frame at the key's last emitted row, and rebuilds the accumulators of the bounded frames.
-    fn restore_frames(&mut self, slot: u32) -> Result<()> {
+    pub fn restore_frames(&mut self, slot: u32) -> Result<()> {
         let key = &self.keys[slot as usize];
         let emitted_times: Vec<i64> = key.rows.range(..key.emitted_rows).map(|row| row.time_ms).collect();
 
@@ -218,17 +270,22 @@ impl KeyedValues for OverWindowValues {
         let key = &self.keys[slot as usize];
 
         out.extend_from_slice(&changed_ms.to_le_bytes());
+        if let Some(segments) = &key.segments {
+            let mut section = Vec::new();
+            segments.encode(&mut section);
+            self.frames.iter().for_each(|frame| frame.encode_bounded_state(slot, &mut section));
+            out.extend_from_slice(&SEGMENTS_MARKER);
+            put_bytes(&section, out);
+        }
+
         out.extend_from_slice(&(key.emitted_rows as u32).to_le_bytes());
         self.frames.iter().for_each(|frame| frame.encode_accumulators(slot, out));
-        for BufferedOverRow { time_ms, bytes } in &key.rows {
-            out.extend_from_slice(&time_ms.to_le_bytes());
-            out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-            out.extend_from_slice(bytes);
-        }
+        key.rows.iter().for_each(|row| row.encode_row(out));
     }
 
     fn load_slot_value(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        let OverValueHeader { emitted_rows, has_bounded_accumulators, mut body } = OverValueHeader::parse(value)?;
+        let OverValueHeader { segments_section, emitted_rows, has_bounded_accumulators, mut body } =
+            OverValueHeader::parse(value)?;
         for frame in &mut self.frames {
             frame.load_accumulators(slot, has_bounded_accumulators, &mut body)?;
         }
@@ -242,13 +299,13 @@ impl KeyedValues for OverWindowValues {
         }
 
         self.row_bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
-        if let Some(first_unemitted) = rows.get(emitted_rows) {
-            self.due_keys.insert((first_unemitted.time_ms, slot));
-        }
-        self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, removal_ms: None };
+        self.keys[slot as usize] = OverKeyState { rows: rows.into(), emitted_rows, ..OverKeyState::default() };
 
-        self.restore_frames(slot)?;
-        self.schedule_removal_if_drained(slot);
+        match segments_section {
+            Some(section) => self.load_segments_section(slot, section)?,
+            None => self.restore_frames(slot)?,
+        }
+        self.schedule_key(slot);
         Ok(())
     }
 
@@ -260,7 +317,7 @@ impl KeyedValues for OverWindowValues {
         }
 
         let stored = self.summarize_stored_rows(value)?;
-        if stored.has_unemitted_rows {
+        if stored.due_ms.is_some() {
             return Ok(false);
         }
         Ok(is_past_ttl || self.retention.has_expired(stored.last_row_ms, self.complete_until_ms))
@@ -270,15 +327,39 @@ impl KeyedValues for OverWindowValues {
         self.keys[slot as usize].has_emitted_all_rows()
     }
 
-    /// Keys with buffered rows must be loaded, so that the rows are emitted on time.
-    fn must_load_on_restore(&mut self, _key: &[u8], value: &[u8]) -> Result<bool> {
-        Ok(self.summarize_stored_rows(value)?.has_unemitted_rows)
+    fn has_children(&self, slot: u32) -> bool {
+        self.keys[slot as usize].segments.is_some()
     }
 
-    /// Whether all keys with state are in memory. That holds if a key is removed as soon as its rows are emitted
-    /// (`AtOnce`), because keys with buffered rows are never spilled to disk.
+    fn stored_value_has_children(&self, value: &[u8]) -> Result<bool> {
+        Ok(OverValueHeader::parse(value)?.segments_section.is_some())
+    }
+
+    /// Records when the key is due. It is loaded only then.
+    fn must_load_on_restore(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+        if let Some(due_ms) = self.summarize_stored_rows(value)?.due_ms {
+            self.has_spilled_buffered_rows = true;
+            self.spilled_due_keys.push(due_ms, |out| out.extend_from_slice(key));
+        }
+        Ok(false)
+    }
+
+    fn flush_restored_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        if HAS_DISK_STORES { self.spilled_due_keys.flush(store) } else { Ok(()) }
+    }
+
+    fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
+        for (due_ms, slot) in std::mem::take(&mut self.due_keys) {
+            self.has_spilled_buffered_rows = true;
+            self.spilled_due_keys.push(due_ms, |out| keys.encode_key(slot, out));
+            self.spilled_due_keys.flush_if_full(store)?;
+        }
+        self.spilled_due_keys.flush(store)
+    }
+
+    /// If a key is removed as soon as its rows are emitted (`AtOnce`), only keys with buffered rows have state.
     fn are_all_keys_in_memory(&self) -> bool {
-        self.retention == OverKeyRetention::AtOnce
+        self.retention == OverKeyRetention::AtOnce && !self.has_spilled_buffered_rows
     }
 
     fn is_empty(&self, slot: u32) -> bool {
@@ -289,6 +370,7 @@ impl KeyedValues for OverWindowValues {
         self.frames.iter_mut().for_each(|frame| frame.reset(slot));
         let removed = std::mem::take(&mut self.keys[slot as usize]);
         self.row_bytes -= removed.rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
+        self.row_bytes -= removed.segments.map_or(0, |segments| segments.memory_bytes());
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
@@ -301,23 +383,28 @@ impl KeyedValues for OverWindowValues {
     }
 
     fn buffered_row_count(&self) -> usize {
-        self.keys.iter().map(|key| key.rows.len() - key.emitted_rows).sum()
+        self.keys.iter().map(OverKeyState::count_waiting_rows).sum()
     }
 
     fn memory_bytes(&self) -> usize {
         let frames: usize = self.frames.iter().map(FrameState::memory_bytes).sum();
-        self.row_bytes + self.keys.capacity() * size_of::<OverKeyState>() + frames
+        let timers = self.due_keys.len() * DUE_KEY_BYTES
+            + self.removals.len() * REMOVAL_BYTES
+            + self.spilled_due_keys.memory_bytes();
+        self.row_bytes + self.keys.capacity() * size_of::<OverKeyState>() + frames + timers
     }
 }
 
 /// The facts that decide whether a stored key must be loaded or can be removed.
 struct StoredRowsSummary {
-    has_unemitted_rows: bool,
+    /// The time of the first row that has not been emitted.
+    due_ms: Option<i64>,
     last_row_ms: Option<i64>,
 }
 
 /// The parsed header of one key's OVER window state as read from the state store, and the bytes that follow it.
 struct OverValueHeader<'a> {
+    segments_section: Option<&'a [u8]>,
     emitted_rows: usize,
     has_bounded_accumulators: bool,
     body: &'a [u8],
@@ -328,8 +415,15 @@ impl OverValueHeader<'_> {
         const LAST_CHANGE_BYTES: usize = size_of::<i64>();
 
         let mut body = value.get(LAST_CHANGE_BYTES..).ok_or_else(truncated_state_error)?;
+        let mut segments_section = None;
+        if let Some(rest) = body.strip_prefix(&SEGMENTS_MARKER) {
+            body = rest;
+            segments_section = Some(take_slice(&mut body)?);
+        }
+
         let count_and_flag = body.try_get_u32_le().map_err(|_| truncated_state_error())?;
         Ok(OverValueHeader {
+            segments_section,
             emitted_rows: (count_and_flag & !HAS_BOUNDED_ACCUMULATORS) as usize,
             has_bounded_accumulators: count_and_flag & HAS_BOUNDED_ACCUMULATORS != 0,
             body,
@@ -345,4 +439,11 @@ fn read_next_row<'a>(rest: &mut &'a [u8]) -> Result<Option<(i64, &'a [u8])>> {
     let time_ms = rest.try_get_i64_le().map_err(|_| truncated_state_error())?;
     let length = rest.try_get_u32_le().map_err(|_| truncated_state_error())? as usize;
     Ok(Some((time_ms, rest.split_off(..length).ok_or_else(truncated_state_error)?)))
+}
+
+fn lag_offset(call: &OverCall) -> Option<usize> {
+    match call {
+        OverCall::Lag(lag) => Some(lag.offset as usize),
+        OverCall::Framed(_) => None,
+    }
 }

@@ -1,5 +1,7 @@
 //! Tests that each row is emitted once with the naively computed result, for any arrival order and across restarts and spills.
 
+mod large_keys;
+
 use super::*;
 use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
