@@ -84,21 +84,6 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
-    /// Spills all values to the store, but keeps the keys in `slots` in memory as well.
-    pub fn spill_and_retain(
-        &mut self,
-        slots: impl IntoIterator<Item = u32>,
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        let mut retained = RetainedKeys::default();
-        for slot in slots {
-            self.retain_key(slot, &mut retained);
-        }
-
-        self.spill_all_keys(store)?;
-        self.load_retained_keys(&retained)
-    }
-
     fn spill_all_keys(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.write_to_store(store)?;
         self.values.spill_timers(&self.keys, store)?;
