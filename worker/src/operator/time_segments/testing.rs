@@ -135,3 +135,8 @@ impl<'a, O: StreamOperator> SpillingRun<'a, O> {
         self.output.main.iter().map(RecordBatch::num_rows).sum()
     }
 }
+
+/// The number of seeds to test. `EDGEFLOW_SIM_SEEDS` sets it, as for the simulators.
+pub fn count_seeds() -> usize {
+    std::env::var("EDGEFLOW_SIM_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(36)
+}

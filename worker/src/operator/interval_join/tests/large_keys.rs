@@ -1,11 +1,11 @@
 //! Rows in segments give the same results as rows in memory, for a bounded number of store bytes per row.
 
 use super::*;
-use crate::operator::time_segments::testing::SpillingRun;
+use crate::operator::time_segments::testing::{SpillingRun, count_seeds};
 
 #[test]
 fn segments_do_not_change_which_rows_are_emitted_or_when() {
-    for seed in 0..36 {
+    for seed in 0..count_seeds() {
         let mut rng = SmallRng::seed_from_u64(seed as u64);
         let least_ms = rng.random_range(-40..20);
         let plan = plan(KINDS[seed % 6], least_ms, least_ms + rng.random_range(0..30), rng.random_bool(0.5));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::operator::testing::{self, TIME};
-use crate::operator::time_segments::testing::SpillingRun;
+use crate::operator::time_segments::testing::{SpillingRun, count_seeds};
 
 /// A plan over [`testing::input`] with aggregates of any kind, and its output schema.
 fn create_random_plan(rng: &mut SmallRng) -> (plan::Over, Schema) {
@@ -32,7 +32,7 @@ fn create_random_plan(rng: &mut SmallRng) -> (plan::Over, Schema) {
 
 #[test]
 fn segments_do_not_change_results_or_the_order_of_a_keys_rows() {
-    for seed in 0..36 {
+    for seed in 0..count_seeds() {
         let mut rng = SmallRng::seed_from_u64(seed as u64);
         let (plan, output) = create_random_plan(&mut rng);
         let create_over = || OverWindowOperator::new(&plan, &testing::input(), &output, 128).unwrap();
