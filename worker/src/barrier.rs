@@ -21,7 +21,8 @@ enum State {
     /// No barrier alignment is in progress.
     Open,
     /// Waiting for the barrier of checkpoint `epoch`. A channel is blocked once it has delivered that barrier.
-    Aligning { epoch: Epoch, blocked: Vec<bool> },
+    /// `awaited` counts the channels that are neither blocked nor ended.
+    Aligning { epoch: Epoch, blocked: Vec<bool>, awaited: usize },
 }
 
 /// Checkpoint barrier alignment across the input channels of one task.
@@ -29,13 +30,19 @@ enum State {
 pub struct BarrierAlignment {
     state: State,
     ended_channels: Vec<bool>,
+    live_channels: usize,
     /// The highest checkpoint epoch that was snapshotted or aborted.
     finished_epoch: Epoch,
 }
 
 impl BarrierAlignment {
     pub fn new(channels: usize) -> BarrierAlignment {
-        BarrierAlignment { state: State::Open, ended_channels: vec![false; channels], finished_epoch: Epoch(0) }
+        BarrierAlignment {
+            state: State::Open,
+            ended_channels: vec![false; channels],
+            live_channels: channels,
+            finished_epoch: Epoch(0),
+        }
     }
 
     pub fn is_blocked(&self, channel: usize) -> bool {
@@ -43,7 +50,7 @@ impl BarrierAlignment {
     }
 
     pub fn have_all_channels_ended(&self) -> bool {
-        self.ended_channels.iter().all(|ended| *ended)
+        self.live_channels == 0
     }
 
     /// Handles the arrival of barrier `epoch` on `channel`.
@@ -53,15 +60,19 @@ impl BarrierAlignment {
             return AlignmentStep::Stale(epoch);
         }
 
+        let arrived = usize::from(!self.ended_channels[channel]);
         match &mut self.state {
             State::Aligning { epoch: current, .. } if epoch < *current => return AlignmentStep::Stale(epoch),
-            State::Aligning { epoch: current, blocked } if epoch == *current => blocked[channel] = true,
+            State::Aligning { epoch: current, blocked, awaited } if epoch == *current => {
+                blocked[channel] = true;
+                *awaited -= arrived;
+            }
             // A newer barrier supersedes the current alignment: the older checkpoint was aborted, or its barrier would
             // have arrived first on this channel.
             State::Open | State::Aligning { .. } => {
                 let mut blocked = vec![false; self.ended_channels.len()];
                 blocked[channel] = true;
-                self.state = State::Aligning { epoch, blocked };
+                self.state = State::Aligning { epoch, blocked, awaited: self.live_channels - arrived };
             }
         }
         self.finish_if_aligned()
@@ -69,7 +80,12 @@ impl BarrierAlignment {
 
     /// Handles the end of an input channel.
     pub fn on_channel_end(&mut self, channel: usize) -> AlignmentStep {
-        self.ended_channels[channel] = true;
+        if !std::mem::replace(&mut self.ended_channels[channel], true) {
+            self.live_channels -= 1;
+            if let State::Aligning { blocked, awaited, .. } = &mut self.state {
+                *awaited -= usize::from(!blocked[channel]);
+            }
+        }
         self.finish_if_aligned()
     }
 
@@ -82,12 +98,8 @@ impl BarrierAlignment {
     }
 
     fn finish_if_aligned(&mut self) -> AlignmentStep {
-        let State::Aligning { epoch, blocked } = &self.state else { return AlignmentStep::Continue };
-        if !blocked.iter().zip(&self.ended_channels).all(|(blocked, ended)| *blocked || *ended) {
-            return AlignmentStep::Continue;
-        }
+        let State::Aligning { epoch, awaited: 0, .. } = self.state else { return AlignmentStep::Continue };
 
-        let epoch = *epoch;
         self.finished_epoch = epoch;
         self.state = State::Open;
         AlignmentStep::Snapshot(epoch)

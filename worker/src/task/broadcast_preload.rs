@@ -80,7 +80,8 @@ fn take_elapsed_ms(last_call_ms: &mut Option<i64>, now_ms: i64) -> i64 {
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
-    /// For each channel, whether it carries the broadcast table and more of its rows may follow.
+    /// For each channel, whether it carries the broadcast table and more of its rows may follow. Empty once the table
+    /// is loaded.
     loading_channels: Vec<bool>,
     table_end: TableEnd,
     last_tick_ms: Option<i64>,
@@ -98,7 +99,7 @@ impl BroadcastPreload {
     /// Creates the state. `table_channels` marks the channels that carry the broadcast table.
     pub fn new(table_channels: Vec<bool>, end: TableEnd, buffer_bytes: usize) -> BroadcastPreload {
         BroadcastPreload {
-            loading_channels: table_channels,
+            loading_channels: if table_channels.contains(&true) { table_channels } else { Vec::new() },
             table_end: end,
             last_tick_ms: None,
             silent_ms: 0,
@@ -110,7 +111,7 @@ impl BroadcastPreload {
     }
 
     pub fn is_table_loaded(&self) -> bool {
-        !self.loading_channels.contains(&true)
+        self.loading_channels.is_empty()
     }
 
     /// Whether the frames of this channel must not reach the join yet.
@@ -170,8 +171,11 @@ impl BroadcastPreload {
             }
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are
             // read.
-            StreamElement::Barrier(_) => self.loading_channels.fill(false),
+            StreamElement::Barrier(_) => self.loading_channels.clear(),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
+        }
+        if !self.loading_channels.contains(&true) {
+            self.loading_channels.clear();
         }
     }
 
@@ -185,7 +189,7 @@ impl BroadcastPreload {
         self.silent_ms += take_elapsed_ms(&mut self.last_tick_ms, now_ms);
 
         if self.is_silent_long_enough() {
-            self.loading_channels.fill(false);
+            self.loading_channels.clear();
         }
 
         let is_buffer_full = self.table_end == TableEnd::BoundedWithSharedSource && !self.has_buffer_space();

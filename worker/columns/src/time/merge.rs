@@ -54,6 +54,7 @@ pub struct WatermarkMerger {
     /// A binary tree whose leaves are the watermarks of the active channels. Node `i` is the minimum of nodes `2i` and
     /// `2i + 1`, so that a source with thousands of partitions does not scan them for each batch.
     least: Vec<i64>,
+    idle_channels: usize,
     current: Option<i64>,
     /// The maximum watermark of any channel, excluding `END_OF_TIME`.
     greatest: Option<i64>,
@@ -74,7 +75,7 @@ impl WatermarkMerger {
 
     /// Declares, for each channel, the channels whose sources all feed it too.
     pub fn set_leaders(&mut self, leaders: Vec<Vec<usize>>) {
-        self.leaders = leaders;
+        self.leaders = if leaders.iter().all(Vec::is_empty) { Vec::new() } else { leaders };
     }
 
     pub fn set_groups(&mut self, groups: Vec<ChannelGroup>) {
@@ -104,6 +105,9 @@ impl WatermarkMerger {
 
     /// The lowest watermark of the idle channels that are about to resume.
     fn min_resuming_watermark(&self) -> i64 {
+        if self.idle_channels == 0 {
+            return END_OF_TIME;
+        }
         self.min_idle_follower_watermark(&|leader| {
             !self.channels[leader].idle && self.channels[leader].watermark != END_OF_TIME
         })
@@ -116,6 +120,7 @@ impl WatermarkMerger {
             let closed = Channel { watermark: i64::MIN, idle: false, closed: true, settled: false };
             self.channels.resize(channel + 1, closed);
         }
+        self.idle_channels -= usize::from(self.channels[channel].idle);
         self.channels[channel] = Channel { watermark: i64::MIN, idle: false, closed: false, settled: false };
         self.update_minimum_tree(channel);
     }
@@ -147,7 +152,7 @@ impl WatermarkMerger {
         let c = &mut self.channels[channel];
         c.settled &= watermark <= c.watermark;
         c.watermark = c.watermark.max(watermark);
-        c.idle = false;
+        self.idle_channels -= usize::from(std::mem::take(&mut c.idle));
 
         let was_idle = std::mem::replace(&mut self.idle, false);
         match self.recompute_watermark(channel) {
@@ -181,15 +186,28 @@ impl WatermarkMerger {
     pub fn take_settled_watermark(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
-        if self.channels.iter().any(waits) || self.min_resuming_watermark() <= current {
+        // The slowest channel usually decides, which saves the scan.
+        if self.find_slowest_channel().is_some_and(waits)
+            || self.channels.iter().any(waits)
+            || self.min_resuming_watermark() <= current
+        {
             return None;
         }
         self.settled = Some(current);
         self.settled
     }
 
+    fn find_slowest_channel(&self) -> Option<&Channel> {
+        let first_leaf = self.least.len() / 2;
+        let mut node = 1;
+        while node < first_leaf {
+            node = 2 * node + usize::from(self.least[2 * node] != self.least[node]);
+        }
+        self.channels.get(node - first_leaf)
+    }
+
     pub fn mark_channel_idle(&mut self, channel: usize) -> WatermarkChange {
-        self.channels[channel].idle = true;
+        self.idle_channels += usize::from(!std::mem::replace(&mut self.channels[channel].idle, true));
         self.recompute_watermark(channel)
     }
 
