@@ -29,6 +29,12 @@ pub enum StreamElement {
     End,
 }
 
+/// Whether a queued watermark may be dropped because a newer one directly follows it. The lowest value only marks a
+/// channel as active, and operators that fill gaps need the last watermark before the final one.
+pub fn can_replace_watermark(queued: i64, newer: i64) -> bool {
+    queued <= newer && newer != END_OF_TIME
+}
+
 impl StreamElement {
     /// Whether this is an idle status that one of the channel's queued elements has already ended. If a task that is behind
     /// acted on it, other channels would make the queued rows late.

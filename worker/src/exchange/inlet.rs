@@ -3,7 +3,7 @@
 
 use super::local::{InputGate, RemoteSenderState, SharedGate};
 use crate::error::Error;
-use crate::frame::StreamElement;
+use crate::frame::{StreamElement, can_replace_watermark};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -81,10 +81,10 @@ impl<C: Send> GateInlet for SharedGate<C> {
             return Err(GatePushError::Overrun);
         }
 
-        if let (
-            StreamElement::Watermark(_) | StreamElement::Settled(_),
-            Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _)),
-        ) = (&frame, queue.frames.back_mut())
+        if let StreamElement::Watermark(newer) | StreamElement::Settled(newer) = frame
+            && let Some((last, _)) = queue.frames.back_mut()
+            && let StreamElement::Watermark(queued) | StreamElement::Settled(queued) = *last
+            && can_replace_watermark(queued, newer)
         {
             *last = frame;
             return Ok(());

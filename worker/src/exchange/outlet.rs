@@ -11,7 +11,7 @@ use crate::codec::{EncodedBatch, IpcBatchEncoder};
 use crate::connector::sync::{lock, unpoisoned};
 use crate::debloat::BufferDebloater;
 use crate::error::Error;
-use crate::frame::{CheckpointBarrier, StreamElement};
+use crate::frame::{CheckpointBarrier, StreamElement, can_replace_watermark};
 use crate::metrics::{measure_wait, steady_ms};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
@@ -330,12 +330,15 @@ impl State {
     /// watermark and one idle-status message after it are kept.
     fn push_coalescing(&mut self, frame: wire::Frame) {
         let is_idle = |frame: &wire::Frame| matches!(frame.body, Some(Body::Idle(_)));
-        let is_mark = |frame: &wire::Frame| is_idle(frame) || matches!(frame.body, Some(Body::WatermarkMs(_)));
         if is_idle(&frame) && self.frames.back().is_some_and(is_idle) {
             return;
         }
-        if is_mark(&frame) && !is_idle(&frame) {
-            while self.frames.back().is_some_and(is_mark) {
+        if let Some(Body::WatermarkMs(newer)) = frame.body {
+            let is_replaced = |last: &wire::Frame| match last.body {
+                Some(Body::WatermarkMs(queued)) => can_replace_watermark(queued, newer),
+                _ => is_idle(last),
+            };
+            while self.frames.back().is_some_and(is_replaced) {
                 self.frames.pop_back();
             }
         }

@@ -186,3 +186,12 @@ fn slice_of_a_shared_buffer_uses_credit_for_its_wire_size() {
     assert!(remote.outlet.bytes_in_flight() > 1 << 20, "{}", remote.outlet.bytes_in_flight());
     assert_eq!(whole.column(0).len(), 1000);
 }
+
+#[test]
+fn announcement_and_final_watermark_replace_no_watermark() {
+    let remote = remote();
+    let watermarks = [5, i64::MIN, i64::MAX];
+    watermarks.iter().for_each(|watermark| remote.send(StreamElement::Watermark(*watermark)).expect("open"));
+    remote.outlet.mark_accepted();
+    assert_eq!(ready(&remote.outlet), watermarks.map(|watermark| format!("watermark {watermark}")));
+}
