@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// because of their address space.
 pub const MEMORY_BYTES_MAX_DEFAULT: u64 = if usize::BITS == 32 { 1 << 30 } else { 4 << 30 };
 
-/// Bytes that may be queued on one channel between two tasks before the sender blocks.
+/// The most bytes that may be queued on one channel between two tasks. A job with many channels gives each less.
 pub const CHANNEL_CREDIT_BYTES: usize = 4 << 20;
 
 /// A worker's settings for running jobs: its memory, task slots, directories and site.

@@ -96,10 +96,11 @@ pub(super) async fn restore_and_start_tasks(
         tracing::info!("{notice}");
     }
 
+    let memory_bytes = compute_memory_share(context.config.memory_bytes, request.slots, context.config.slots);
     // Register the input channels before downloading state, because other workers may connect to them long before the
     // download ends.
     let (wiring, registration) =
-        TaskWiring::new(&context, &plan, request.placement.clone()).map_err(failure_without_operator)?;
+        TaskWiring::new(&context, &plan, request.placement.clone(), memory_bytes).map_err(failure_without_operator)?;
 
     let modules = plan.modules.clone();
     let loaded_modules =
@@ -268,6 +269,7 @@ impl<'a> TaskBuilder<'a> {
                 }
                 Task::Gated(task) => task,
             };
+            let task = self.wiring.attach_output_buffers(task, &subtasks);
             built.push(BuiltTask { root, control, task, subtasks });
         }
         Ok(built)

@@ -2,6 +2,7 @@
 //! deploys and cancels them, relays checkpoint messages and uploads snapshots. The worker's main loop (`host`) starts
 //! and stops the agents, as directed by the state machine of the coordinator protocol (`session`).
 
+mod buffering;
 mod connector_options;
 mod data_directory;
 mod deploy;

@@ -6,14 +6,15 @@
 //! A task is identified by its *root*, the subtask of its first operator. `placement.here` is this worker's id.
 //! `CLUSTER` is false in a standalone binary, and checking it lets the compiler omit the network code.
 
+use super::buffering::{choose_buffer_limits, choose_gate_pause, choose_simulated_buffer_limits};
 use super::deploy::DeploymentContext;
 use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::exchange::{
-    self, BatchCompression, GateRegistration, GateSender, InboundGate, InputGate, IpcBatchEncoder, OutputChannel,
-    RemoteChannelTarget, RemoteInputChannel, RemoteSendQueue, create_input_gate,
+    self, BatchCompression, BufferLimits, ExchangeBudget, GateRegistration, GateSender, InboundGate, InputGate,
+    IpcBatchEncoder, OutputChannel, RemoteChannelTarget, RemoteInputChannel, RemoteSendQueue, create_input_gate,
 };
-use crate::task::TaskControlMessage;
+use crate::task::{FlushingTask, SharedExchange, SteppedTask, TaskControlMessage};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
 use ef_proto::job_config::JobConfig;
@@ -40,6 +41,12 @@ pub(super) struct TaskWiring {
     senders: HashMap<SubtaskId, GateSender<TaskControlMessage>>,
     /// The target of buffer debloating, as in Flink, or [`DEBLOATING_OFF`].
     pub debloat_target_ms: u64,
+    /// The credit of all input channels on this worker, plus the size of its output buffers.
+    pub total_credit_bytes: usize,
+    /// For each edge of the plan, the limits of its output buffers, if it has any. Empty in a standalone binary.
+    pub buffer_limits: Vec<Option<BufferLimits>>,
+    /// The buffered exchanges with their sending subtasks, until each task takes its own.
+    pub buffered_exchanges: Vec<(SubtaskId, SharedExchange)>,
 }
 
 /// Describes the channels into one task. Both lists have one item per channel.
@@ -78,12 +85,21 @@ impl TaskWiring {
         context: &DeploymentContext,
         plan: &Plan,
         placement: RegionPlacement,
+        job_memory_bytes: u64,
     ) -> Result<(TaskWiring, Option<GateRegistration>)> {
         let job = JobConfig::parse(&plan.config).map_err(|error| Error::invalid(error.to_string()))?;
         let tasks = plan.tasks();
         let debloat_target_ms = job.debloat_target_ms;
-        let mut wiring =
-            TaskWiring { tasks, placement, gates: BTreeMap::new(), senders: HashMap::new(), debloat_target_ms };
+        let mut wiring = TaskWiring {
+            tasks,
+            placement,
+            gates: BTreeMap::new(),
+            senders: HashMap::new(),
+            debloat_target_ms,
+            total_credit_bytes: 0,
+            buffer_limits: Vec::new(),
+            buffered_exchanges: Vec::new(),
+        };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
 
@@ -102,11 +118,68 @@ impl TaskWiring {
             wiring.gates.insert(root, (gate, input_numbers));
         }
 
+        if CLUSTER {
+            wiring.set_up_buffering(context, plan);
+            if context.stand_ins.is_none() {
+                wiring.divide_memory(plan, job_memory_bytes)?;
+            }
+        }
+
         let registration = match &context.exchange {
             Some(exchange) if CLUSTER => Some(exchange.register_gates(&context.id, inbound)?),
             _ => None,
         };
         Ok((wiring, registration))
+    }
+
+    fn set_up_buffering(&mut self, context: &DeploymentContext, plan: &Plan) {
+        for edge in &plan.edges {
+            self.buffer_limits.push(match context.stand_ins {
+                Some(_) => choose_simulated_buffer_limits(plan, edge, context.id.incarnation),
+                None => choose_buffer_limits(plan, edge, self.debloat_target_ms),
+            });
+        }
+
+        for (root, (gate, _)) in &self.gates {
+            let inputs = plan.edges.iter().zip(&self.buffer_limits).filter(|(edge, _)| edge.to == root.operator);
+            gate.set_pause(inputs.filter_map(|(_, limits)| limits.map(choose_gate_pause)).max().unwrap_or_default());
+        }
+    }
+
+    /// Sets the credit of the input channels and the size of the output buffers.
+    fn divide_memory(&mut self, plan: &Plan, job_memory_bytes: u64) -> Result<()> {
+        let mut buffers = 0;
+        for (edge, _) in plan.edges.iter().zip(&self.buffer_limits).filter(|(_, limits)| limits.is_some()) {
+            let senders = 0..find_operator(plan, edge.from)?.parallelism;
+            buffers +=
+                senders.filter(|&index| self.is_on_this_worker(SubtaskId { operator: edge.from, index })).count();
+        }
+        let gates = self.gates.values().filter(|(_, channels)| !channels.is_empty()).count();
+        let budget = ExchangeBudget::new(job_memory_bytes, gates + buffers);
+
+        self.buffer_limits.iter_mut().flatten().for_each(|limits| limits.bytes_max = budget.output_buffer_bytes());
+        self.total_credit_bytes = buffers * budget.output_buffer_bytes();
+        for (gate, channels) in self.gates.values() {
+            let credit_bytes = budget.channel_credit_bytes(channels.len());
+            gate.limit_credit(credit_bytes);
+            self.total_credit_bytes += channels.len() * credit_bytes;
+        }
+        Ok(())
+    }
+
+    /// Makes a task flush the output buffers of its `subtasks`, if they have any.
+    pub fn attach_output_buffers(
+        &mut self,
+        task: Box<dyn SteppedTask>,
+        subtasks: &[SubtaskId],
+    ) -> Box<dyn SteppedTask> {
+        if !CLUSTER {
+            return task;
+        }
+
+        let own = self.buffered_exchanges.extract_if(.., |(sender, _)| subtasks.contains(sender));
+        let exchanges: Vec<SharedExchange> = own.map(|(_, exchange)| exchange).collect();
+        if exchanges.is_empty() { task } else { Box::new(FlushingTask { task, exchanges }) }
     }
 
     /// The first (root) operator subtask of each task on this worker.

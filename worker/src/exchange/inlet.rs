@@ -77,7 +77,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
 
         let queue = &mut state.queues[channel];
         // Refuse a sender only above twice its flow-control credit, because it learns of consumed bytes with a delay.
-        if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
+        if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes_max {
             return Err(GatePushError::Overrun);
         }
 
@@ -91,10 +91,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
         }
 
         let ends = matches!(frame, StreamElement::End);
-        queue.bytes += bytes;
-        queue.frames.push_back((frame, bytes));
-        self.wake_receiver(&mut state);
-        drop(state);
+        self.enqueue_frame(state, channel, frame, bytes);
         if ends {
             self.notify_sender(channel, |line| line.done = true);
         }
@@ -110,16 +107,16 @@ impl<C: Send> GateInlet for SharedGate<C> {
         let mut state = self.lock();
         // Keep the first error, which is the root cause.
         state.failed.get_or_insert(error);
-        self.wake_receiver(&mut state);
-        drop(state);
+        self.unlock_and_wake_receiver(state);
         self.notify_sender(channel, |line| line.broken = Some(message));
     }
 
     fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback> {
         let mut state = self.lock();
         let closed = state.closed;
+        let credit_bytes = state.credit_bytes;
         let queue = &mut state.queues[channel];
-        let due = queue.is_credit_due(self.credit_bytes);
+        let due = queue.is_credit_due(credit_bytes);
         let Some(line) = &mut queue.line else { return Poll::Ready(CreditFeedback::Closed) };
         if let Some(why) = line.broken.take() {
             return Poll::Ready(CreditFeedback::Broken(why));

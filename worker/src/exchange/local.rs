@@ -4,13 +4,18 @@
 //! slow or blocked (aligning) channel stalls only its own sender. An empty queue accepts a frame of any size. Control
 //! messages bypass the credit, so that a full gate can still be cancelled. The cancel message closes the gate, so that
 //! no sender waits for a cancelled task. Frames from other workers arrive through `inlet`.
+//!
+//! A task with many channels would be woken for each frame. So after it has emptied its gate, it *pauses* briefly: rows
+//! and watermarks accumulate, and only frames that must not wait wake it.
 
+use super::ready_channels::ReadyChannels;
 use crate::connector::sync::{lock, unpoisoned};
 use crate::debloat::BufferDebloater;
 use crate::error::Error;
 use crate::frame::StreamElement;
 use crate::metrics::{measure_wait, steady_ms};
 use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -40,6 +45,8 @@ pub(super) struct ChannelQueue {
     rows: usize,
     debloater: BufferDebloater,
     sender_waits: bool,
+    /// Whether no watermark has followed the last idle status.
+    is_idle: bool,
     /// The credit and status to report to the channel's sender. None if the sender is in this process.
     pub line: Option<RemoteSenderState>,
 }
@@ -62,6 +69,15 @@ pub(super) struct RemoteSenderState {
     pub waker: Option<Waker>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReceiverState {
+    Running,
+    /// Any frame wakes the task.
+    Waiting,
+    /// Only urgent frames wake the task.
+    Pausing,
+}
+
 /// An input gate's queues and control messages, protected by the gate's lock.
 pub(super) struct GateState<C> {
     pub queues: Vec<ChannelQueue>,
@@ -70,9 +86,14 @@ pub(super) struct GateState<C> {
     interrupts: Vec<Interrupt>,
     /// The error of the first channel that broke, until the task has received it.
     pub failed: Option<Error>,
-    /// The queue that `receive` checks first: queues are read round-robin.
-    next: usize,
-    receiver_waits: bool,
+    ready: ReadyChannels,
+    /// The credit of each channel.
+    pub credit_bytes: usize,
+    receiver: ReceiverState,
+    /// Zero if the task never pauses.
+    pause: Duration,
+    /// Whether the task has read a frame since it last waited.
+    has_read_frame: bool,
     /// Set by the gate's waker: the next wait ends at once.
     is_woken: bool,
     pub closed: bool,
@@ -84,7 +105,8 @@ pub(super) struct SharedGate<C> {
     readable: Condvar,
     /// For each channel's queue, the condition variable on which its sender waits for free space.
     writable: Vec<Condvar>,
-    pub credit_bytes: usize,
+    /// The most credit that a sender on another worker may assume.
+    pub credit_bytes_max: usize,
     /// Set when the task is cancelled.
     cancelled: Arc<AtomicBool>,
 }
@@ -94,6 +116,7 @@ impl<C> GateState<C> {
     /// senders are notified.
     fn close(&mut self) -> Vec<Waker> {
         self.closed = true;
+        self.ready.clear();
         let mut wakers = Vec::new();
         for queue in &mut self.queues {
             queue.frames.clear();
@@ -111,11 +134,32 @@ impl<C> SharedGate<C> {
         lock(&self.state)
     }
 
-    /// Wakes the receiving task because a frame or a control message has arrived.
-    pub fn wake_receiver(&self, state: &mut GateState<C>) {
-        if state.receiver_waits {
-            state.receiver_waits = false;
+    /// Releases the lock first, because the woken task would block on it at once.
+    pub fn unlock_and_wake_receiver(&self, mut state: MutexGuard<'_, GateState<C>>) {
+        let receiver = std::mem::replace(&mut state.receiver, ReceiverState::Running);
+        drop(state);
+        if receiver != ReceiverState::Running {
             self.readable.notify_one();
+        }
+    }
+
+    /// Queues a frame, and wakes the task unless it is pausing and the frame can wait.
+    pub fn enqueue_frame(
+        &self,
+        mut state: MutexGuard<'_, GateState<C>>,
+        channel: usize,
+        frame: StreamElement,
+        bytes: usize,
+    ) {
+        let credit_bytes = state.credit_bytes;
+        let queue = &mut state.queues[channel];
+        queue.bytes += bytes;
+        let can_wait = CLUSTER && !queue.track_idleness_and_check_urgent(&frame, credit_bytes);
+        queue.frames.push_back((frame, bytes));
+        state.ready.insert(channel);
+
+        if !can_wait || state.receiver != ReceiverState::Pausing {
+            self.unlock_and_wake_receiver(state);
         }
     }
 }
@@ -124,7 +168,7 @@ impl<C> Wake for SharedGate<C> {
     fn wake(self: Arc<Self>) {
         let mut state = self.lock();
         state.is_woken = true;
-        self.wake_receiver(&mut state);
+        self.unlock_and_wake_receiver(state);
     }
 }
 
@@ -137,11 +181,25 @@ impl ChannelQueue {
         unreported > 0 && (self.bytes == 0 || unreported >= credit_bytes as u64 / 4)
     }
 
-    fn pop_frame(&mut self) -> Option<(StreamElement, usize)> {
+    /// A channel that resumes is urgent, because the watermarks of the others could make its rows late. So are rows from
+    /// another worker, whose sender may be waiting for credit.
+    fn track_idleness_and_check_urgent(&mut self, frame: &StreamElement, credit_bytes: usize) -> bool {
+        match frame {
+            StreamElement::Data(_) => self.is_idle || self.line.is_some() || self.bytes > credit_bytes / 2,
+            StreamElement::Watermark(_) | StreamElement::Settled(_) => std::mem::take(&mut self.is_idle),
+            StreamElement::Idle(_) => {
+                self.is_idle = true;
+                true
+            }
+            StreamElement::Barrier(_) | StreamElement::End => true,
+        }
+    }
+
+    fn pop_frame(&mut self) -> (StreamElement, usize) {
         loop {
-            let (frame, bytes) = self.frames.pop_front()?;
+            let (frame, bytes) = self.frames.pop_front().expect("a ready channel has a frame");
             if !frame.is_outdated(self.frames.iter().map(|(frame, _)| frame)) {
-                return Some((frame, bytes));
+                return (frame, bytes);
             }
         }
     }
@@ -174,8 +232,15 @@ impl<C> Clone for GateSender<C> {
 /// Creates an input gate with `channels` queues of `credit_bytes` each. [`InputGate::sender`] returns the sender for a channel.
 pub fn create_input_gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
     let debloater = BufferDebloater::default();
-    let queue =
-        || ChannelQueue { frames: VecDeque::new(), bytes: 0, rows: 0, debloater, sender_waits: false, line: None };
+    let queue = || ChannelQueue {
+        frames: VecDeque::new(),
+        bytes: 0,
+        rows: 0,
+        debloater,
+        sender_waits: false,
+        is_idle: false,
+        line: None,
+    };
     InputGate {
         shared: Arc::new(SharedGate {
             state: Mutex::new(GateState {
@@ -183,14 +248,17 @@ pub fn create_input_gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C
                 control: VecDeque::new(),
                 interrupts: Vec::new(),
                 failed: None,
-                next: 0,
-                receiver_waits: false,
+                ready: ReadyChannels::new(channels),
+                credit_bytes,
+                receiver: ReceiverState::Running,
+                pause: Duration::ZERO,
+                has_read_frame: false,
                 is_woken: false,
                 closed: false,
             }),
             readable: Condvar::new(),
             writable: (0..channels).map(|_| Condvar::new()).collect(),
-            credit_bytes,
+            credit_bytes_max: credit_bytes,
             cancelled: Arc::default(),
         }),
     }
@@ -227,17 +295,20 @@ impl<C> GateSender<C> {
                 return Err(GateClosed);
             }
 
+            let credit_bytes = state.credit_bytes;
             let queue = &mut state.queues[self.channel];
             let is_short = || rows == 0 || queue.rows + rows <= queue.debloater.queue_rows(steady_ms());
-            if queue.bytes == 0 || queue.bytes + bytes <= self.shared.credit_bytes && is_short() {
-                queue.bytes += bytes;
+            if queue.bytes == 0 || queue.bytes + bytes <= credit_bytes && is_short() {
                 queue.rows += rows;
-                queue.frames.push_back((frame, bytes));
-                self.shared.wake_receiver(&mut state);
+                self.shared.enqueue_frame(state, self.channel, frame, bytes);
                 return Ok(());
             }
 
             queue.sender_waits = true;
+            if state.receiver == ReceiverState::Pausing {
+                state.receiver = ReceiverState::Running;
+                self.shared.readable.notify_one();
+            }
             let writable = &self.shared.writable[self.channel];
             state = unpoisoned(measure_wait(Counter::Blocked, || writable.wait(state)));
         }
@@ -248,15 +319,14 @@ impl<C> GateSender<C> {
     pub fn send_control(&self, message: C) {
         let mut state = self.shared.lock();
         state.control.push_back(message);
-        state.receiver_waits = false;
-        self.shared.readable.notify_one();
+        self.shared.unlock_and_wake_receiver(state);
     }
 
     /// Makes the task fail with this error, unless it has an earlier one.
     pub fn fail(&self, error: Error) {
         let mut state = self.shared.lock();
         state.failed.get_or_insert(error);
-        self.shared.wake_receiver(&mut state);
+        self.shared.unlock_and_wake_receiver(state);
     }
 
     /// Cancels the task. It gets `message` as its last control message, and its input gate is closed so that blocked
@@ -265,11 +335,9 @@ impl<C> GateSender<C> {
         self.shared.cancelled.store(true, Ordering::Relaxed);
         let mut state = self.shared.lock();
         state.control.push_back(message);
-        state.receiver_waits = false;
         let wakers = state.close();
         let interrupts = std::mem::take(&mut state.interrupts);
-        drop(state);
-        self.shared.readable.notify_one();
+        self.shared.unlock_and_wake_receiver(state);
         self.shared.writable.iter().for_each(Condvar::notify_all);
         wakers.into_iter().for_each(Waker::wake);
         interrupts.into_iter().for_each(|interrupt| interrupt());
@@ -280,6 +348,16 @@ impl<C> InputGate<C> {
     /// Turns on buffer debloating for the senders in this process.
     pub fn enable_debloating(&self, target_ms: u64) {
         self.shared.lock().queues.iter_mut().for_each(|queue| queue.debloater = BufferDebloater::new(target_ms));
+    }
+
+    /// Lowers the credit of each channel. Must be called before any frame is sent.
+    pub fn limit_credit(&self, credit_bytes: usize) {
+        self.shared.lock().credit_bytes = credit_bytes.min(self.shared.credit_bytes_max);
+    }
+
+    /// Lets frames accumulate for this long once the task has read them all, even if its own timeout is shorter.
+    pub fn set_pause(&self, pause: Duration) {
+        self.shared.lock().pause = pause;
     }
 
     /// The flag that is set when the task is cancelled, for code that cannot poll the input gate for control messages.
@@ -327,48 +405,51 @@ impl<C> InputGate<C> {
                 return GateInput::Failed(error);
             }
 
-            let count = state.queues.len();
-            for step in 0..count {
-                let channel = (state.next + step) % count;
-                if blocked(channel) {
-                    continue;
-                }
-
-                let queue = &mut state.queues[channel];
-                if let Some((frame, bytes)) = queue.pop_frame() {
-                    let waker = queue.record_consumed_bytes(bytes, self.shared.credit_bytes);
-                    if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
-                        queue.rows = queue.rows.saturating_sub(rows);
-                        queue.debloater.record(rows, steady_ms());
-                    }
-
-                    // Wake a blocked sender only once half its credit is free, rather than at the first free byte, to
-                    // reduce context switches.
-                    if queue.sender_waits && queue.bytes <= self.shared.credit_bytes / 2 {
-                        queue.sender_waits = false;
-                        self.shared.writable[channel].notify_one();
-                    }
-
-                    state.next = (channel + 1) % count;
-                    drop(state);
-                    if let Some(waker) = waker {
-                        waker.wake();
-                    }
-                    return GateInput::Frame(channel, frame);
-                }
+            if let Some(channel) = state.ready.choose_next(blocked) {
+                return GateInput::Frame(channel, self.take_frame(state, channel));
             }
-
             if std::mem::take(&mut state.is_woken) || waited {
                 return GateInput::Timeout;
             }
 
-            state.receiver_waits = true;
+            let pauses = CLUSTER && std::mem::take(&mut state.has_read_frame) && !state.pause.is_zero();
+            state.receiver = if pauses { ReceiverState::Pausing } else { ReceiverState::Waiting };
+            let timeout = if pauses { state.pause } else { timeout };
             let waited_for = measure_wait(Counter::Idle, || self.shared.readable.wait_timeout(state, timeout));
             let (guard, result) = unpoisoned(waited_for);
             state = guard;
-            state.receiver_waits = false;
+            state.receiver = ReceiverState::Running;
             waited = result.timed_out();
         }
+    }
+
+    /// Takes the next frame of a ready channel, and returns its credit to the sender.
+    fn take_frame(&self, mut state: MutexGuard<'_, GateState<C>>, channel: usize) -> StreamElement {
+        let credit_bytes = state.credit_bytes;
+        let queue = &mut state.queues[channel];
+        let (frame, bytes) = queue.pop_frame();
+        let waker = queue.record_consumed_bytes(bytes, credit_bytes);
+        if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
+            queue.rows = queue.rows.saturating_sub(rows);
+            queue.debloater.record(rows, steady_ms());
+        }
+
+        // Wake a blocked sender only once half its credit is free, rather than at the first free byte, to reduce context
+        // switches.
+        let wakes_sender = queue.bytes <= credit_bytes / 2 && std::mem::take(&mut queue.sender_waits);
+        if queue.frames.is_empty() {
+            state.ready.remove(channel);
+        }
+        state.has_read_frame = true;
+        drop(state);
+
+        if wakes_sender {
+            self.shared.writable[channel].notify_one();
+        }
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        frame
     }
 }
 
@@ -384,99 +465,4 @@ impl<C> Drop for InputGate<C> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use arrow_array::{Int64Array, RecordBatch};
-    use std::sync::Arc;
-
-    fn data(rows: i64) -> StreamElement {
-        let array = Arc::new(Int64Array::from_iter_values(0..rows)) as arrow_array::ArrayRef;
-        StreamElement::Data(RecordBatch::try_from_iter([("x", array)]).expect("one column"))
-    }
-
-    const NOW: Duration = Duration::ZERO;
-
-    #[test]
-    fn frames_of_a_channel_keep_their_order_and_blocked_channels_are_left_alone() {
-        let gate = create_input_gate::<()>(2, 1 << 20);
-        gate.sender(0).send(StreamElement::Watermark(1)).expect("open");
-        gate.sender(0).send(StreamElement::Watermark(2)).expect("open");
-        gate.sender(1).send(StreamElement::Watermark(9)).expect("open");
-        let taken = |blocked: &dyn Fn(usize) -> bool| match gate.receive(blocked, NOW) {
-            GateInput::Frame(channel, StreamElement::Watermark(w)) => Some((channel, w)),
-            _ => None,
-        };
-        assert_eq!(taken(&|c| c == 1), Some((0, 1)));
-        assert_eq!(taken(&|c| c == 1), Some((0, 2)));
-        assert_eq!(taken(&|c| c == 1), None);
-        assert_eq!(taken(&|_| false), Some((1, 9)));
-    }
-
-    #[test]
-    fn idle_status_is_skipped_if_the_channel_has_resumed_since() {
-        use StreamElement::{Idle, Watermark};
-
-        let gate = create_input_gate::<()>(1, 1 << 20);
-        for frame in [Idle(Some(1)), Watermark(2), Idle(Some(3)), data(1)] {
-            gate.sender(0).send(frame).expect("open");
-        }
-
-        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Frame(0, Watermark(2))));
-        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Frame(0, Idle(Some(3)))));
-    }
-
-    #[test]
-    fn sender_over_its_credit_waits_and_the_other_channel_does_not() {
-        let gate = create_input_gate::<u8>(2, 1024);
-        gate.sender(0).send(data(1000)).expect("an empty queue takes any frame");
-        let slow = gate.sender(0);
-        let waiting = std::thread::spawn(move || slow.send(data(1000)));
-        gate.sender(1).send(data(10)).expect("its own credit");
-        gate.sender(0).send_control(7);
-        assert!(matches!(gate.receive(&|_| false, NOW), GateInput::Control(7)));
-        let mut frames = 0;
-        while frames < 3 {
-            if let GateInput::Frame(..) = gate.receive(&|_| false, Duration::from_secs(5)) {
-                frames += 1;
-            }
-        }
-        assert_eq!(waiting.join().expect("no panic"), Ok(()));
-    }
-
-    #[test]
-    fn dropped_gate_frees_a_waiting_sender() {
-        let gate = create_input_gate::<()>(1, 16);
-        let sender = gate.sender(0);
-        sender.send(data(100)).expect("empty");
-        let waiting = std::thread::spawn(move || sender.send(data(100)));
-        drop(gate);
-        assert_eq!(waiting.join().expect("no panic"), Err(GateClosed));
-    }
-
-    #[test]
-    fn cancelling_a_task_unblocks_its_senders() {
-        let gate = create_input_gate::<u8>(1, 16);
-        let sender = gate.sender(0);
-        sender.send(data(100)).expect("empty");
-        let (called, calls) = std::sync::mpsc::sync_channel(1);
-        gate.on_cancel(Box::new(move || called.send(()).expect("the test waits")));
-        let waiting = std::thread::spawn(move || sender.send(data(100)));
-        let control = gate.sender(0);
-        control.send_control(1);
-        control.cancel(2);
-        assert_eq!(
-            waiting.join().expect("no panic"),
-            Err(GateClosed),
-            "the gate is still there, and nobody reads from it"
-        );
-        calls.recv().expect("the interrupt was called");
-        assert!(gate.cancellation_flag().load(Ordering::Relaxed));
-        let next = || gate.receive(&|_| false, NOW);
-        assert!(matches!(next(), GateInput::Control(1)));
-        assert!(matches!(next(), GateInput::Control(2)));
-        assert!(matches!(next(), GateInput::Timeout), "what was queued is gone");
-        let (called, calls) = std::sync::mpsc::sync_channel(1);
-        gate.on_cancel(Box::new(move || called.send(()).expect("the test waits")));
-        calls.try_recv().expect("called at once");
-    }
-}
+mod tests;

@@ -4,6 +4,8 @@
 //! A task sends on an [`OutputChannel`] and receives from an [`InputGate`], whether or not there is a network in between. The
 //! network path is `outlet` → `dial` … `service` → `inlet`.
 
+mod budget;
+mod buffer;
 mod channel;
 mod compression_choice;
 mod dial;
@@ -12,11 +14,14 @@ mod local;
 mod outlet;
 mod partition;
 mod peers;
+mod ready_channels;
 mod registry;
 mod remote;
 mod service;
 
 pub use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
+pub use budget::ExchangeBudget;
+pub use buffer::{BufferLimits, BufferedFrame, OutputBuffer, WatermarkOvertaking};
 pub use channel::{OutputChannel, SendError};
 pub use compression_choice::choose_compression;
 pub use inlet::GateInlet;

@@ -9,6 +9,7 @@
 
 mod after_end;
 mod broadcast_preload;
+mod buffered_exchange;
 mod control;
 mod deferred_end;
 mod driver;
@@ -24,8 +25,9 @@ mod source;
 mod tick_pace;
 
 pub use broadcast_preload::{TableEnd, TableLoad};
+pub use buffered_exchange::{BufferedExchange, FlushingTask, SharedExchange};
 pub use driver::{SteppedTask, TaskInput, run_on_thread};
-pub use event_time::{ParkedLateRows, SourceEventTime};
+pub use event_time::{ParkedLateRows, SourceEventTime, calls_current_watermark};
 pub use gated::{InputGateTask, InputLayout};
 pub use idle_release::IdleRelease;
 pub use in_flight::InFlightBatches;
@@ -34,6 +36,7 @@ pub use outputs::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
 pub use source::{SourceTask, SourceTaskState};
 
 use crate::error::Error;
+use crate::exchange::SendError;
 use crate::state::StagedSnapshot;
 use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
@@ -114,6 +117,17 @@ pub type TaskEventSender = tokio::sync::mpsc::Sender<TaskToAgentEvent>;
 pub enum TaskExit {
     Cancelled,
     Failed(OperatorId, Error),
+}
+
+impl TaskExit {
+    /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a
+    /// failure.
+    fn from_send_error(operator: OperatorId, error: SendError) -> TaskExit {
+        match error {
+            SendError::Closed => TaskExit::Cancelled,
+            SendError::Failed(error) => TaskExit::Failed(operator, error),
+        }
+    }
 }
 
 /// The result of one step of a task. An error ends the task.

@@ -4,9 +4,11 @@
 //! main or errors), while watermarks, barriers and status changes go to all edges.
 
 use super::InFlightBatches;
+use super::buffered_exchange::SharedExchange;
 use super::event_time::SourceEmission;
 use super::node::TaskNode;
 use super::{NO_WATERMARK, SubtaskSnapshot, TaskExit, TaskResult};
+use crate::connector::sync::lock;
 use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::{KeyGroupPartitioner, OutputChannel as AnyChannel, SendError};
 use crate::frame::{CheckpointBarrier, StreamElement};
@@ -14,6 +16,7 @@ use crate::metrics::OperatorMetrics;
 use crate::operator::{BatchBudget, OutputCollector};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::EdgeOutput;
 use std::sync::Arc;
@@ -26,6 +29,8 @@ pub enum ExchangeOutput {
     /// A single channel: from subtask i to subtask i, or from every subtask to the same one.
     One(Channel),
     Hash(KeyGroupPartitioner, Vec<Channel>),
+    /// Like `Hash`, through an output buffer. Standalone binaries have none.
+    Buffered(SharedExchange),
     /// Round-robin: each batch is sent to the next subtask.
     Rebalance {
         next: usize,
@@ -61,7 +66,7 @@ pub struct OperatorOutputs {
 }
 
 impl ExchangeOutput {
-    fn send_batch(&mut self, batch: RecordBatch) -> std::result::Result<(), SendError> {
+    fn send_batch(&mut self, batch: RecordBatch, now_ms: i64) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(StreamElement::Data(batch)),
             ExchangeOutput::Hash(partitioner, channels) => {
@@ -75,6 +80,8 @@ impl ExchangeOutput {
                 });
                 result.map_err(|error| send_error.unwrap_or(SendError::Failed(error)))
             }
+            ExchangeOutput::Buffered(_) if !CLUSTER => unreachable!(),
+            ExchangeOutput::Buffered(exchange) => lock(exchange).send_frame(StreamElement::Data(batch), now_ms),
             ExchangeOutput::Rebalance { next, channels } => {
                 *next = (*next + 1) % channels.len();
                 channels[*next].send(StreamElement::Data(batch))
@@ -85,9 +92,11 @@ impl ExchangeOutput {
         }
     }
 
-    fn broadcast_frame(&self, frame: &StreamElement) -> std::result::Result<(), SendError> {
+    fn broadcast_frame(&self, frame: &StreamElement, now_ms: i64) -> std::result::Result<(), SendError> {
         match self {
             ExchangeOutput::One(channel) => channel.send(frame.clone()),
+            ExchangeOutput::Buffered(_) if !CLUSTER => unreachable!(),
+            ExchangeOutput::Buffered(exchange) => lock(exchange).send_frame(frame.clone(), now_ms),
             ExchangeOutput::Hash(_, channels)
             | ExchangeOutput::Rebalance { channels, .. }
             | ExchangeOutput::All(channels) => channels.iter().try_for_each(|channel| channel.send(frame.clone())),
@@ -122,17 +131,6 @@ impl OutputCollector for DownstreamCollector<'_> {
 
     fn batch_budget(&self) -> BatchBudget {
         self.budget
-    }
-}
-
-impl TaskExit {
-    /// Converts a send error to an exit. A closed channel means that the receiver was cancelled, which is not a
-    /// failure.
-    fn from_send_error(operator: OperatorId, error: SendError) -> TaskExit {
-        match error {
-            SendError::Closed => TaskExit::Cancelled,
-            SendError::Failed(error) => TaskExit::Failed(operator, error),
-        }
     }
 }
 
@@ -180,7 +178,7 @@ impl OperatorOutputs {
                 // A fused operator has only one input, number 0.
                 OutputTarget::Node(node) => node.run_timed(|node| node.on_batch(0, rows, now_ms))?,
                 OutputTarget::Exchange(exchange) => {
-                    exchange.send_batch(rows).map_err(|e| TaskExit::from_send_error(self.operator, e))?
+                    exchange.send_batch(rows, now_ms).map_err(|e| TaskExit::from_send_error(self.operator, e))?
                 }
             }
         }
@@ -198,7 +196,7 @@ impl OperatorOutputs {
             match &mut edge.target {
                 OutputTarget::Node(child) => child.run_timed(&mut *deliver_to_node)?,
                 OutputTarget::Exchange(exchange) => {
-                    exchange.broadcast_frame(frame).map_err(|e| TaskExit::from_send_error(operator, e))?
+                    exchange.broadcast_frame(frame, self.now_ms).map_err(|e| TaskExit::from_send_error(operator, e))?
                 }
             }
         }

@@ -4,18 +4,19 @@
 //! sampled columns that could reveal them are then *withheld* from the coordinator.
 
 use super::TaskBuilder;
+use crate::agent::buffering::choose_watermark_overtaking;
 use crate::agent::wiring::find_operator;
 use crate::error::Result;
-use crate::exchange::KeyGroupPartitioner;
+use crate::exchange::{KeyGroupPartitioner, OutputBuffer};
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, WithheldMessages};
-use crate::task::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
+use crate::task::{BufferedExchange, ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
 use ef_proto::connector::SinkConnector;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::SubtaskId;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{self, OperatorKind, PlanOperator};
 use ef_proto::schema::DataType;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 impl<'a> TaskBuilder<'a> {
     fn register_subtask_metrics(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
@@ -102,7 +103,8 @@ impl<'a> TaskBuilder<'a> {
     ) -> Result<ExchangeOutput> {
         use plan::ExchangeStrategy::{Broadcast, Forward, Gather, Hash, Rebalance};
 
-        let strategy = &self.plan.edges[edge_index].exchange;
+        let edge = &self.plan.edges[edge_index];
+        let strategy = &edge.exchange;
         let targets = match strategy {
             Forward => subtask.index..subtask.index + 1,
             Gather => 0..1,
@@ -116,6 +118,19 @@ impl<'a> TaskBuilder<'a> {
             targets,
             &mut self.send_queues,
         )?;
+
+        if CLUSTER && let (Hash(keys), Some(limits)) = (strategy, self.wiring.buffer_limits[edge_index]) {
+            let overtaking =
+                choose_watermark_overtaking(self.plan, edge, find_operator(self.plan, edge.from)?, receiver)?;
+            let exchange = Arc::new(Mutex::new(BufferedExchange {
+                operator: edge.from,
+                buffer: OutputBuffer::new(limits, overtaking),
+                partitioner: KeyGroupPartitioner::new(keys.clone(), receiver.parallelism, self.plan.max_parallelism),
+                channels,
+            }));
+            self.wiring.buffered_exchanges.push((subtask, exchange.clone()));
+            return Ok(ExchangeOutput::Buffered(exchange));
+        }
 
         Ok(match strategy {
             Hash(keys) if receiver.parallelism != 1 => {

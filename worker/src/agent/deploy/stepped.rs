@@ -94,7 +94,7 @@ impl SteppedDeployment {
         make_model_training_synchronous();
         let state_transfer = assign_states_to_operators(restore.as_mut(), plan);
         let request = DeployRequest { stop, ..build_single_worker_request(plan, restore) };
-        let (wiring, _) = TaskWiring::new(&context, plan, request.placement.clone())?;
+        let (wiring, _) = TaskWiring::new(&context, plan, request.placement.clone(), context.config.memory_bytes)?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
         for (number, (subtask, state)) in list_states_to_download(&request, plan, &wiring).into_iter().enumerate() {
             let directory = resources.scratch.path().join(format!("restore-{number}"));

@@ -25,6 +25,7 @@ mod tests;
 mod window_ends;
 
 pub use parked::ParkedLateRows;
+pub use window_ends::calls_current_watermark;
 
 use crate::connector::{PartitionTimes, PollResult, Source};
 use crate::error::Result;

@@ -212,7 +212,7 @@ impl WindowEndSearch<'_> {
 }
 
 /// Whether the expression, or any part of it, is a call of CURRENT_WATERMARK.
-fn calls_current_watermark(expr: &Expr) -> bool {
+pub fn calls_current_watermark(expr: &Expr) -> bool {
     matches!(&expr.kind, ExprKind::Call { function, .. } if function == Builtin::CurrentWatermark.name())
         || expr.children().into_iter().any(calls_current_watermark)
 }
