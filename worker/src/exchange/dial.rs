@@ -1,9 +1,11 @@
-//! The sending side of a channel to another worker: opens its gRPC call, sends the queued frames and reads the
-//! flow-control credit that comes back.
+//! The sending side of a channel to another worker: runs it on its deployment's shared gRPC call, and reports how it
+//! ends. A worker of an earlier release gets one call for each channel instead.
 
 use super::outlet::RemoteSendQueue;
-use super::peers::WorkerConnection;
+use super::peers::{LazyCall, WorkerConnection};
 use super::service::TASK_LEFT;
+use super::shared_call::SharedCall;
+use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Error, ErrorCode, ErrorKind, causes};
 use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
 use ef_proto::wire::generated::exchange::frame::Body;
@@ -32,7 +34,13 @@ impl Stream for OutgoingFrames {
 }
 
 /// Runs one channel to another worker until both sides are done with it. `what` names the channel in error messages.
-pub(super) async fn run_channel(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
+pub(super) async fn run_channel(
+    outlet: Arc<RemoteSendQueue>,
+    peer: Arc<WorkerConnection>,
+    call: Arc<LazyCall>,
+    open: Open,
+    what: String,
+) {
     let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
         connection = peer.get_or_connect() => connection,
@@ -42,7 +50,13 @@ pub(super) async fn run_channel(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerCo
     };
 
     let ended = match connection {
-        Ok(connection) => stream_frames(&outlet, connection, open).await,
+        Ok(connection) => match call.get_or_init(|| SharedCall::open(connection.clone())).await {
+            Ok(call) => call.run_channel(&outlet, open).await.map_err(ChannelCallError::Refused),
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                run_separate_call(&outlet, connection, open).await
+            }
+            Err(status) => Err(ChannelCallError::Refused(status.clone())),
+        },
         Err(error) => Err(ChannelCallError::Unconnected(error)),
     };
 
@@ -67,13 +81,14 @@ enum ChannelCallError {
     Refused(Status),
 }
 
-async fn stream_frames(
+async fn run_separate_call(
     outlet: &Arc<RemoteSendQueue>,
     connection: tonic::transport::Channel,
     open: Open,
 ) -> Result<(), ChannelCallError> {
     let frames = OutgoingFrames { open: Some(open), outlet: outlet.clone() };
     let answer = ExchangeClient::new(connection).channel(frames).await.map_err(ChannelCallError::Refused)?;
+    outlet.set_credit(CHANNEL_CREDIT_BYTES as u64);
     outlet.mark_accepted();
     let mut credits = answer.into_inner();
     while let Some(credit) = credits.message().await.map_err(ChannelCallError::Refused)? {

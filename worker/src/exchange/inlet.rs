@@ -33,6 +33,9 @@ pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
     fn open_channel(&self, channel: usize);
 
+    /// The bytes that each channel may have in flight.
+    fn channel_credit_bytes(&self) -> usize;
+
     /// Queues a frame on a channel without blocking. A watermark replaces a watermark at the end of the queue, so
     /// watermarks cannot fill a queue that the task does not read.
     fn push_frame(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
@@ -67,6 +70,10 @@ impl<C: Send> SharedGate<C> {
 impl<C: Send> GateInlet for SharedGate<C> {
     fn open_channel(&self, channel: usize) {
         self.notify_sender(channel, |_| ());
+    }
+
+    fn channel_credit_bytes(&self) -> usize {
+        self.lock().credit_bytes
     }
 
     fn push_frame(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError> {

@@ -2,7 +2,7 @@
 //! with the same bound.
 //!
 //! A task sends on an [`OutputChannel`] and receives from an [`InputGate`], whether or not there is a network in between. The
-//! network path is `outlet` → `dial` … `service` → `inlet`.
+//! network path is `outlet` → `dial` → `shared_call` … `service` → `inlet`.
 
 mod budget;
 mod buffer;
@@ -18,6 +18,7 @@ mod ready_channels;
 mod registry;
 mod remote;
 mod service;
+mod shared_call;
 
 pub use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 pub use budget::ExchangeBudget;

@@ -41,7 +41,6 @@ pub struct RemoteSendQueue {
     state: Mutex<State>,
     writable: Condvar,
     cancelled: Notify,
-    credit_bytes: u64,
     on_break: OnceLock<OnBreak>,
 }
 
@@ -51,6 +50,7 @@ pub type OnBreak = Box<dyn Fn(Error) + Send + Sync>;
 #[derive(Default)]
 struct State {
     phase: Phase,
+    credit_bytes: u64,
     frames: VecDeque<wire::Frame>,
     /// The total bytes of all frames accepted for sending. The next field counts those that the receiving task has consumed.
     sent: u64,
@@ -145,10 +145,9 @@ impl Drop for RemoteSender {
 impl RemoteSendQueue {
     pub(super) fn new(credit_bytes: usize) -> Arc<RemoteSendQueue> {
         Arc::new(RemoteSendQueue {
-            state: Mutex::default(),
+            state: Mutex::new(State { credit_bytes: credit_bytes as u64, ..State::default() }),
             writable: Condvar::new(),
             cancelled: Notify::new(),
-            credit_bytes: credit_bytes as u64,
             on_break: OnceLock::new(),
         })
     }
@@ -176,7 +175,7 @@ impl RemoteSendQueue {
                 Phase::Broken(error) => return Err(SendError::Failed(error.clone())),
                 Phase::Ended => unreachable!("a task must not send to another worker after it has ended the channel"),
             }
-            if state.has_credit_for(bytes, rows, self.credit_bytes) {
+            if state.has_credit_for(bytes, rows) {
                 break;
             }
             state.sender_waits = true;
@@ -220,6 +219,12 @@ impl RemoteSendQueue {
         }
     }
 
+    /// Sets the credit that the receiver has granted.
+    pub(super) fn set_credit(&self, credit_bytes: u64) {
+        self.lock().credit_bytes = credit_bytes;
+        self.writable.notify_all();
+    }
+
     pub(super) fn mark_accepted(&self) {
         let mut state = self.lock();
         state.accepted = true;
@@ -236,7 +241,7 @@ impl RemoteSendQueue {
             state.debloater.record(rows, steady_ms());
         }
         // Wake a blocked sender only once half its credit is free, as an in-process input gate does.
-        if state.sender_waits && state.bytes_in_flight() <= self.credit_bytes / 2 {
+        if state.sender_waits && state.bytes_in_flight() <= state.credit_bytes / 2 {
             state.sender_waits = false;
             self.writable.notify_all();
         }
@@ -321,9 +326,9 @@ impl State {
         self.sent - self.taken
     }
 
-    fn has_credit_for(&self, bytes: u64, rows: usize, credit_bytes: u64) -> bool {
+    fn has_credit_for(&self, bytes: u64, rows: usize) -> bool {
         let is_short = || self.rows + rows <= self.debloater.queue_rows(steady_ms());
-        bytes == 0 || self.bytes_in_flight() == 0 || self.bytes_in_flight() + bytes <= credit_bytes && is_short()
+        bytes == 0 || self.bytes_in_flight() == 0 || self.bytes_in_flight() + bytes <= self.credit_bytes && is_short()
     }
 
     /// Enqueues a frame. Watermarks and idle-status messages at the end of the queue are coalesced: only the last

@@ -1,8 +1,10 @@
 //! Connections to other workers: one per address, shared by all channels to it and opened on first use.
 
 use super::service::ExchangeTimeouts;
+use super::shared_call::SharedCall;
 use crate::connector::sync::lock;
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
+use ef_proto::ids::DeploymentId;
 use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +16,9 @@ use tonic::transport::Channel;
 /// Shortest and longest pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A deployment's call to another worker, which the first of its channels opens.
+pub(super) type LazyCall = OnceCell<std::result::Result<SharedCall, tonic::Status>>;
 
 /// This worker's connections to other workers, one per address.
 pub(super) struct WorkerConnectionPool {
@@ -30,6 +35,7 @@ pub(super) struct WorkerConnection {
     timing: ExchangeTimeouts,
     own: Option<ReloadableCredentials>,
     connection: OnceCell<Channel>,
+    calls: Mutex<HashMap<DeploymentId, Weak<LazyCall>>>,
     broken: AtomicBool,
 }
 
@@ -53,6 +59,7 @@ impl WorkerConnectionPool {
             timing: self.timing,
             own: self.own.clone(),
             connection: OnceCell::new(),
+            calls: Mutex::default(),
             broken: AtomicBool::new(false),
         });
 
@@ -64,6 +71,18 @@ impl WorkerConnectionPool {
 impl WorkerConnection {
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    pub fn get_shared_call(&self, deployment: DeploymentId) -> Arc<LazyCall> {
+        let mut calls = lock(&self.calls);
+        if let Some(call) = calls.get(&deployment).and_then(Weak::upgrade) {
+            return call;
+        }
+
+        let call = Arc::new(LazyCall::new());
+        calls.retain(|_, call| call.strong_count() > 0);
+        calls.insert(deployment, Arc::downgrade(&call));
+        call
     }
 
     /// Marks the connection as broken, so that new channels open a new one.

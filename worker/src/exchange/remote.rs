@@ -10,7 +10,6 @@ use super::peers::WorkerConnectionPool;
 use super::registry::{GateRegistration, GateRegistry, InboundGate};
 use super::service::{ExchangeService, ExchangeTimeouts, authenticate_caller};
 use crate::codec::IpcBatchEncoder;
-use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result, causes};
 use ef_proto::ids::{DeploymentId, SubtaskId};
@@ -29,13 +28,16 @@ use tonic::transport::server::TcpIncoming;
 
 /// The HTTP/2 flow-control window of one stream. It only needs to cover the bytes on the wire: the receiver never stops
 /// reading, and the channel's credit limits what is queued.
-const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+const STREAM_WINDOW_BYTES: u32 = 32 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
 /// The HTTP/2 frame size. Large frames cost less per byte, but all channels of a connection wait while one frame is written.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
-/// Largest number of concurrent channels from one worker.
+/// The credit of a channel until its receiver has granted one.
+const INITIAL_CREDIT_BYTES: usize = 4 << 10;
+
+/// Largest number of concurrent calls from one worker: one per deployment, or from an older worker one per channel.
 const STREAMS_MAX: u32 = 4096;
 
 /// A worker's endpoint for rows: accepts channels from other workers and opens channels to them.
@@ -140,7 +142,7 @@ impl NetworkExchange {
     pub fn open_channel(&self, dial: RemoteChannelTarget, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
         let RemoteChannelTarget { deployment, to, channel, address, name } = dial;
         let open = Open {
-            job: deployment.job.0,
+            job: deployment.job.0.clone(),
             region: deployment.region,
             incarnation: deployment.incarnation.0,
             operator: to.operator.0,
@@ -148,9 +150,10 @@ impl NetworkExchange {
             channel: channel as u32,
         };
 
-        let outlet = RemoteSendQueue::new(CHANNEL_CREDIT_BYTES);
+        let outlet = RemoteSendQueue::new(INITIAL_CREDIT_BYTES);
         let peer = self.peers.get(&address);
-        self.runtime.spawn(dial::run_channel(outlet.clone(), peer, open, format!("the channel to {name}")));
+        let call = peer.get_shared_call(deployment);
+        self.runtime.spawn(dial::run_channel(outlet.clone(), peer, call, open, format!("the channel to {name}")));
         RemoteSender::new(outlet, encoder)
     }
 }

@@ -1,7 +1,8 @@
-//! The server side of the exchange: each gRPC call is one channel, whose frames are queued in a task's input gate as they arrive.
+//! The server side of the exchange: queues the frames of each channel in a task's input gate as they arrive. A gRPC call
+//! carries all channels of a deployment or, from a worker of an earlier release, one channel.
 //!
 //! Reading never waits for a task, so HTTP/2 flow control never lets one channel block another on the same connection.
-//! Only credit bounds the queues; a sender that exceeds it ends the call and fails the task.
+//! Only credit bounds the queues; a sender that exceeds it ends its channel and fails the task.
 
 use super::inlet::{CreditFeedback, GateInlet, GatePushError};
 use super::registry::{ClaimedChannel, GateRegistry};
@@ -10,6 +11,7 @@ use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
+use ef_proto::wire::generated::exchange::channel_feedback::Body as Feedback;
 use ef_proto::wire::generated::exchange::exchange_server;
 use ef_proto::wire::generated::exchange::frame::Body;
 use ef_tls::{MemberIdentity, MemberRole, PeerInfo, PeerTransport, ReloadableCredentials};
@@ -17,12 +19,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio_stream::Stream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC status code that reports a cancelled receiving task to its sender. No HTTP/2 library uses this code for a
 /// broken connection, so the two cannot be confused.
 pub(super) const TASK_LEFT: tonic::Code = tonic::Code::Aborted;
+
+/// The channels of sixteen exchanges between two workers with 128 slots each.
+const CALL_CHANNELS_MAX: usize = 1 << 18;
+/// The frames of a channel that wait to be decoded, and the feedback of a call that waits for the network.
+const QUEUED_MESSAGES_MAX: usize = 32;
 
 /// Timeouts and keepalive intervals of connections between workers.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +57,7 @@ impl Default for ExchangeTimeouts {
     }
 }
 
-/// The gRPC service that receives channels from other workers, one per call.
+/// The gRPC service that receives channels from other workers.
 pub(super) struct ExchangeService {
     pub registry: Arc<GateRegistry>,
     pub timing: ExchangeTimeouts,
@@ -80,6 +89,20 @@ pub(super) fn authenticate_caller(
 #[tonic::async_trait]
 impl exchange_server::Exchange for ExchangeService {
     type ChannelStream = CreditStream;
+    type ChannelsStream = ReceiverStream<Result<wire::ChannelFeedback, Status>>;
+
+    async fn channels(
+        &self,
+        request: Request<Streaming<wire::ChannelFrame>>,
+    ) -> Result<Response<Self::ChannelsStream>, Status> {
+        let caller =
+            authenticate_caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
+        let (feedback, responses) = mpsc::channel(QUEUED_MESSAGES_MAX);
+        let call =
+            IncomingCall { registry: self.registry.clone(), caller, deploy_timeout: self.timing.deploy, feedback };
+        tokio::spawn(Arc::new(call).route_frames(request.into_inner()));
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
 
     async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<CreditStream>, Status> {
         let caller =
@@ -96,9 +119,93 @@ impl exchange_server::Exchange for ExchangeService {
         };
 
         let claimed = self.registry.claim_channel(&open, caller.as_ref(), self.timing.deploy).await?;
-        let words = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
-        tokio::spawn(receive_frames(frames, RemoteChannelReader { claimed, over: false }));
-        Ok(Response::new(words))
+        Ok(Response::new(start_receiving(claimed, frames)))
+    }
+}
+
+type FrameResult = Result<wire::Frame, Status>;
+
+fn start_receiving(
+    claimed: ClaimedChannel,
+    frames: impl Stream<Item = FrameResult> + Send + Unpin + 'static,
+) -> CreditStream {
+    let credits = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
+    tokio::spawn(receive_frames(frames, RemoteChannelReader { claimed, over: false }));
+    credits
+}
+
+/// A call with many channels. Each is authorized, decoded and ended on its own.
+struct IncomingCall {
+    registry: Arc<GateRegistry>,
+    caller: Option<WorkerId>,
+    deploy_timeout: Duration,
+    feedback: mpsc::Sender<Result<wire::ChannelFeedback, Status>>,
+}
+
+impl IncomingCall {
+    /// Passes each frame to its channel. When the call ends, the channels that still expect frames fail their tasks.
+    async fn route_frames(self: Arc<Self>, mut frames: Streaming<wire::ChannelFrame>) {
+        let mut channels: Vec<mpsc::Sender<FrameResult>> = Vec::new();
+        let status = loop {
+            let (number, frame) = match frames.message().await {
+                Ok(Some(message)) => (message.channel as usize, message.frame.unwrap_or_default()),
+                Ok(None) => return,
+                Err(status) => break status,
+            };
+
+            if let Some(channel) = channels.get(number) {
+                // An error means that the channel has ended, which its sender is about to learn.
+                let _ = channel.send(Ok(frame)).await;
+            } else if number >= CALL_CHANNELS_MAX {
+                break Status::resource_exhausted(format!("a call has at most {CALL_CHANNELS_MAX} channels"));
+            } else if number == channels.len()
+                && let Some(Body::Open(open)) = frame.body
+            {
+                let (channel, channel_frames) = mpsc::channel(QUEUED_MESSAGES_MAX);
+                channels.push(channel);
+                tokio::spawn(self.clone().serve_channel(number as u32, open, channel_frames));
+            } else {
+                break Status::invalid_argument(format!("received a frame for channel {number}, which is not open"));
+            }
+        };
+
+        for channel in channels {
+            let _ = channel.send(Err(status.clone())).await;
+        }
+        let _ = self.feedback.send(Err(status)).await;
+    }
+
+    async fn serve_channel(self: Arc<Self>, number: u32, open: wire::Open, frames: mpsc::Receiver<FrameResult>) {
+        let status = match self.claim_and_return_credit(number, &open, frames).await {
+            Ok(()) => wire::ChannelStatus::default(),
+            Err(status) => wire::ChannelStatus { code: status.code().into(), message: status.message().into() },
+        };
+        self.send_feedback(number, Feedback::Ended(status)).await;
+    }
+
+    async fn claim_and_return_credit(
+        &self,
+        number: u32,
+        open: &wire::Open,
+        frames: mpsc::Receiver<FrameResult>,
+    ) -> Result<(), Status> {
+        let claimed = tokio::select! {
+            claimed = self.registry.claim_channel(open, self.caller.as_ref(), self.deploy_timeout) => claimed?,
+            () = self.feedback.closed() => return Err(Status::cancelled("the call has ended")),
+        };
+        let credit_bytes = claimed.inlet.channel_credit_bytes() as u64;
+        let mut credits = start_receiving(claimed, ReceiverStream::new(frames));
+
+        self.send_feedback(number, Feedback::GrantedBytes(credit_bytes)).await;
+        while let Some(credit) = credits.next().await {
+            self.send_feedback(number, Feedback::Credit(credit?)).await;
+        }
+        Ok(())
+    }
+
+    /// An error is ignored: it means that the call has broken, which `route_frames` reports.
+    async fn send_feedback(&self, channel: u32, feedback: Feedback) {
+        let _ = self.feedback.send(Ok(wire::ChannelFeedback { channel, body: Some(feedback) })).await;
     }
 }
 
@@ -141,9 +248,9 @@ enum FrameOutcome {
     Closed,
 }
 
-async fn receive_frames(mut frames: Streaming<wire::Frame>, mut channel: RemoteChannelReader) {
+async fn receive_frames(mut frames: impl Stream<Item = FrameResult> + Unpin, mut channel: RemoteChannelReader) {
     loop {
-        let next = match frames.message().await {
+        let next = match frames.try_next().await {
             Ok(Some(frame)) => channel.handle_frame(frame),
             // The gRPC call ended before the channel's last frame, which can happen when the connection was aborted.
             Ok(None) => Err("its connection ended".into()),
@@ -159,7 +266,7 @@ async fn receive_frames(mut frames: Streaming<wire::Frame>, mut channel: RemoteC
 
     // Keep reading until the sender has learned that the receiving task was cancelled and ends the gRPC call. If this
     // side ended the call first, the sender might see only a broken connection.
-    while let Ok(Some(_)) = frames.message().await {}
+    while let Ok(Some(_)) = frames.try_next().await {}
 }
 
 impl RemoteChannelReader {

@@ -146,9 +146,9 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Deliver" | "Greet" | "FetchAudit" | "FetchObservations" => ".......---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
-            // The coordinator does not implement the gRPC method `Channel`, so every caller that can connect gets that
+            // The coordinator does not implement the exchange's methods, so every caller that can connect gets that
             // answer rather than a denial.
-            "Channel" => "xxxxxxx---",
+            "Channel" | "Channels" => "xxxxxxx---",
             _ => ".xxx...---",
         };
         let mut found = String::new();

@@ -3,11 +3,13 @@
 mod proxy;
 #[path = "../../../connectors/src/codec/tests/random.rs"]
 mod random;
+mod shared_call;
 mod tls;
 
 use super::super::{GateInput, InputGate, RemoteInputChannel, SendError, create_input_gate};
 use super::*;
 use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder};
+use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::testing::ReservedPort;
