@@ -45,7 +45,7 @@ fn observe_frames(frames: &[StreamElement], time_offset_ms: i64) -> Vec<String> 
                         .push(format!("{time} {is_idle} {:?}", (time - time_offset_ms <= late_ms).then_some(late_ms)));
                 }
             }
-            StreamElement::Watermark(watermark @ ..END_OF_TIME) | StreamElement::Settled(watermark) => {
+            StreamElement::Watermark(watermark) | StreamElement::Settled(watermark) if *watermark != END_OF_TIME => {
                 let is_settled = matches!(frame, StreamElement::Settled(_));
                 late_ms = late_ms.max(watermark.saturating_sub(i64::from(!is_settled)));
                 is_idle = false;
