@@ -22,7 +22,7 @@ use crate::config::{self, WorkerConfig};
 use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::{GateRegistration, NetworkExchange, RemoteSendQueue};
-use crate::memory_pool::MemoryPool;
+use crate::memory_pool::{MemoryAccount, MemoryPool, Reclaim};
 use crate::metrics::{LabelledMetrics, OperatorMetrics, StallReasons};
 use crate::module::LoadedModules;
 use crate::operator::BatchBudget;
@@ -63,6 +63,8 @@ struct DeploymentResources {
     scratch: tempdir::OwnedTempDir,
     /// Held so that other workers can reach the input gates.
     _registration: Option<GateRegistration>,
+    /// Held so that the channels' credit is not lent to operators.
+    _channel_memory: Option<MemoryAccount>,
     /// Held so that the modules of user-defined functions stay loaded.
     _modules: LoadedModules,
     /// None if the job does not use the model registry.
@@ -118,8 +120,13 @@ pub(super) async fn restore_and_start_tasks(
         None => None,
     };
 
+    // A small job's credit may be larger, but is rarely used: a thousand such jobs must not claim the whole pool.
+    let channel_memory = context.memory.pool.open_account(0, Reclaim::Never);
+    channel_memory.report_usage(wiring.total_credit_bytes.min((memory_bytes / 8) as usize));
+
     let resources = Arc::new(DeploymentResources {
         scratch: scratch_dir,
+        _channel_memory: Some(channel_memory),
         _registration: registration,
         _modules: loaded_modules.map_err(failure_without_operator)?,
         models: models.clone(),

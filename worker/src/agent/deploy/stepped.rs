@@ -85,6 +85,7 @@ impl SteppedDeployment {
         };
         let resources = Arc::new(DeploymentResources {
             scratch: deployment_scratch_dir(&context.config.work_dir, &context.id),
+            _channel_memory: None,
             _registration: None,
             _modules: LoadedModules::load(&plan.modules)?,
             models: Some(DeploymentModels::new(registry, models)),
