@@ -31,6 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// every `NOTE` checks.
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
+/// Measuring visits the checkpoints of every job. Without `--disk`, one measurement is skipped for each this many jobs.
+const JOBS_PER_SKIPPED_MEASUREMENT: usize = 100;
+const SKIPPED_MEASUREMENTS_MAX: usize = 11;
 /// The write rate is stored at its first update, and then every `STORE` checks if rows were written.
 const STORE: u32 = 15 * NOTE;
 /// The rate at which rows are buffered on disk is averaged over this many hours.
@@ -98,6 +101,7 @@ pub struct Disk {
     counted: u64,
     /// The value of `counted` when the rate was last stored.
     stored: u64,
+    measurements_to_skip: usize,
 }
 
 impl Disk {
@@ -145,6 +149,7 @@ impl Disk {
             rate,
             counted: 0,
             stored: 0,
+            measurements_to_skip: 0,
         };
 
         disk.measure();
@@ -207,11 +212,27 @@ impl Disk {
         }
     }
 
+    fn is_measurement_due(&mut self) -> bool {
+        if !ef_proto::features::CLUSTER || self.room.is_limited() {
+            return true;
+        }
+        if self.measurements_to_skip > 0 {
+            self.measurements_to_skip -= 1;
+            return false;
+        }
+
+        let job_count = std::fs::read_dir(self.data_dir.join("state/jobs")).map_or(0, Iterator::count);
+        self.measurements_to_skip = (job_count / JOBS_PER_SKIPPED_MEASUREMENT).min(SKIPPED_MEASUREMENTS_MAX);
+        true
+    }
+
     fn measure(&mut self) {
         // Measure the disk space that a path occupies. A read error counts as 0 until the next measurement.
         let taken = |path: &Path| ef_store::taken(path).unwrap_or_default();
-        let all = if self.room.is_limited() { taken(&self.data_dir) } else { 0 };
-        self.room.measured(all, taken(&self.data_dir.join("state")));
+        if self.is_measurement_due() {
+            let all = if self.room.is_limited() { taken(&self.data_dir) } else { 0 };
+            self.room.measured(all, taken(&self.data_dir.join("state")));
+        }
 
         let reserve = self.data_dir.join(RESERVE);
         let there = reserve.metadata().map_or(0, |file| file.len());
