@@ -30,17 +30,17 @@ pub trait DurabilityOps {
 }
 
 /// The directories whose ancestors this process has synced. [`create_directory`] syncs again if one has been deleted since.
+/// They are sorted by their bytes.
 static DURABLE_DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
-const DURABLE_DIRECTORIES_MAX: usize = 256;
+/// A job needs two directories, and two more for each subtask with state files.
+const DURABLE_DIRECTORIES_MAX: usize = if ef_proto::features::CLUSTER { 8192 } else { 256 };
 
 /// The file system operations for real use, which fsync so that files survive a power loss.
 pub struct SyncedDisk;
 
 impl DurabilityOps for SyncedDisk {
     fn is_durable(&self, directory: &Path) -> bool {
-        DURABLE_DIRECTORIES
-            .lock()
-            .is_ok_and(|known| known.iter().any(|other| other.as_os_str() == directory.as_os_str()))
+        DURABLE_DIRECTORIES.lock().is_ok_and(|known| search_directory(&known, directory).is_ok())
     }
 
     fn record_durable(&self, directory: &Path) {
@@ -48,7 +48,9 @@ impl DurabilityOps for SyncedDisk {
         if known.len() == DURABLE_DIRECTORIES_MAX {
             known.clear();
         }
-        known.push(directory.into());
+        if let Err(index) = search_directory(&known, directory) {
+            known.insert(index, directory.into());
+        }
     }
 
     fn sync(&self, file: &File, _: &Path) -> io::Result<()> {
@@ -62,6 +64,10 @@ impl DurabilityOps for SyncedDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
     }
+}
+
+fn search_directory(sorted: &[PathBuf], directory: &Path) -> Result<usize, usize> {
+    sorted.binary_search_by(|other| other.as_os_str().cmp(directory.as_os_str()))
 }
 
 /// File system operations that skip fsync. They are for temporary directories, which are never read after a power loss.
@@ -162,7 +168,13 @@ pub fn sync_directories(disk: &impl DurabilityOps, file: &Path, top: &Path) -> i
         synced.push(directory);
     }
 
-    synced.into_iter().filter(|directory| *directory != top).for_each(|directory| disk.record_durable(directory));
+    // Each manifest has a directory of its own. Recording those would displace the directories that are used again.
+    let single_use_count = usize::from(file.ends_with("manifest"));
+    synced
+        .into_iter()
+        .skip(single_use_count)
+        .filter(|directory| *directory != top)
+        .for_each(|directory| disk.record_durable(directory));
     Ok(())
 }
 
