@@ -30,9 +30,11 @@ const GREETING: Duration = Duration::from_secs(5);
 /// How long a worker has to read each remaining command once its control stream is being closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Capacity of a worker's command queue: several commands for each failover region that it may run. A worker with more
-/// pending is not reading.
+/// Capacity of a worker's command queue, which grows with its slots: a reconnected worker gets several commands at once
+/// for each failover region. A worker with more pending is not reading.
 pub(super) const ORDERS: usize = 1024;
+const ORDERS_PER_SLOT: usize = 8;
+const ORDERS_MAX: usize = 1 << 17;
 
 /// The coordinator's end of one worker's control stream.
 pub(super) struct WorkerStreamSession {
@@ -84,7 +86,8 @@ impl WorkerStreamSession {
             return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
 
-        let (orders, queue) = mpsc::channel(ORDERS);
+        let capacity = (hello.slots as usize).saturating_mul(ORDERS_PER_SLOT).clamp(ORDERS, ORDERS_MAX);
+        let (orders, queue) = mpsc::channel(capacity);
         if self.handle.send(LeaderMessage::Connected { session: self.id, hello, orders }).await.is_err() {
             return self.farewell(SessionEnd::Closing, &worker.0, term.into_inner()).await;
         }

@@ -50,7 +50,7 @@ const COMMAND_QUEUE_CAPACITY: usize = 32;
 
 /// Capacity of the command queue from a coordinator in the same process. The coordinator never waits for free space in
 /// it, so it is larger than one worker's jobs ever need.
-const IN_PROCESS_COMMAND_CAPACITY: usize = 1024;
+const IN_PROCESS_COMMAND_CAPACITY: usize = 1 << 17;
 
 /// The size limit of a command from the coordinator. It is large because a deploy command contains a plan and a
 /// checkpoint manifest.
