@@ -9,14 +9,17 @@ use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::compact::CompactSort;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_store::{CreateOutcome, FileLock, StoreRoot};
+use known_files::KnownFiles;
 use std::path::Path;
 use tokio::sync::Mutex;
 
 mod describe;
 pub mod gc;
 pub mod job;
+mod known_files;
 pub mod replacement;
 mod restore;
 pub mod resume;
@@ -42,6 +45,7 @@ pub struct ManifestStore {
     /// This process's exclusive claim on the job's checkpoint directory. None in a cluster, where the replicated log
     /// decides who may write.
     claim: Option<ExclusiveClaim>,
+    known_files: std::sync::Mutex<KnownFiles>,
 }
 
 /// This process's exclusive claim on a job's checkpoint directory, which fences off other processes.
@@ -76,10 +80,18 @@ impl ManifestStore {
     pub async fn write_manifest(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
         self.create(&path::manifest(manifest.epoch), manifest.encode()).await?;
+        if CLUSTER {
+            self.lock_known_files().record_manifest(manifest);
+        }
+
         // After writing the manifest, check again that no other process has taken over the job. A new owner lists
         // manifests only after its takeover, so either it finds this manifest, or this check fails and the checkpoint's
         // rows are never committed.
         self.check_claim().await
+    }
+
+    fn lock_known_files(&self) -> std::sync::MutexGuard<'_, KnownFiles> {
+        self.known_files.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Fails if another process has claimed the job since this one did.

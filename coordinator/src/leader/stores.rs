@@ -6,6 +6,8 @@
 //! fence, after which a surviving leader of an older generation must neither complete nor delete checkpoints.
 
 mod location;
+#[cfg(test)]
+mod tests;
 
 pub use location::CheckpointLocation;
 
@@ -17,6 +19,7 @@ use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
 use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 type Result<T> = std::result::Result<T, Error>;
@@ -28,6 +31,8 @@ const OPEN_MAX: usize = 4096;
 pub struct CheckpointStores {
     /// A random number that identifies this process as the creator of objects in the store.
     nonce: u64,
+    /// Gives each check of a location its own probe object, because simultaneous checks would delete a shared one.
+    probe_count: AtomicU32,
     open_stores: Mutex<HashMap<JobId, Arc<ManifestStore>>>,
     /// Jobs whose checkpoint files are being garbage collected.
     jobs_in_collection: Mutex<HashSet<JobId>>,
@@ -52,6 +57,7 @@ impl CheckpointStores {
     pub fn new(nonce: u64) -> CheckpointStores {
         CheckpointStores {
             nonce,
+            probe_count: AtomicU32::new(0),
             open_stores: Mutex::default(),
             jobs_in_collection: Mutex::default(),
             checked_locations: Mutex::default(),
@@ -160,7 +166,8 @@ impl CheckpointStores {
         if lock(&self.checked_locations).contains(&url) {
             return Ok(());
         }
-        StoreRoot::open_checked(&location.root, &location.options, self.nonce).await?;
+        let probe_id = self.nonce.wrapping_add(self.probe_count.fetch_add(1, Ordering::Relaxed).into());
+        StoreRoot::open_checked(&location.root, &location.options, probe_id).await?;
         lock(&self.checked_locations).insert(url);
         Ok(())
     }
@@ -186,6 +193,13 @@ impl CheckpointStores {
         result
     }
 
+    /// Makes the job's next garbage collection list its files, so that it also finds those that no manifest names.
+    pub fn require_listing(&self, job: &JobId) {
+        if CLUSTER && let Some(manifests) = lock(&self.open_stores).get(job) {
+            manifests.require_listing();
+        }
+    }
+
     async fn delete_unretained_files(
         &self,
         job: &JobId,
@@ -201,6 +215,12 @@ impl CheckpointStores {
         }
 
         let manifests = self.open_job_store(job, location.clone()).await?;
+        if CLUSTER && let Some(garbage) = manifests.find_garbage_without_listing(retained_epochs, last_completed) {
+            self.check_not_fenced(&manifests).await?;
+            manifests.delete_known_garbage(&garbage, last_completed).await?;
+            return Ok(garbage.manifests.len() + garbage.files.len());
+        }
+
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in retained_epochs {
             // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's

@@ -34,7 +34,8 @@ pub async fn copy_from_checkpoint(
     about: &SavepointMetadata,
     to: &StoreRoot,
 ) -> Result<u64> {
-    let place = ManifestStore { job: manifest.job.clone(), root: to.clone(), claim: None };
+    let place =
+        ManifestStore { job: manifest.job.clone(), root: to.clone(), claim: None, known_files: Default::default() };
     place.create(MARK, mark(manifest, about)).await?;
     ef_store::copy(from, to, manifest.files()).await?;
     let encoded = manifest.encode();

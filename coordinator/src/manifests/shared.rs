@@ -10,6 +10,7 @@ use super::gc::{self, CheckpointGarbage};
 use super::{ManifestStore, Result, job_root, unavailable};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
 use ef_store::StoreRoot;
 
@@ -41,7 +42,7 @@ impl ManifestStore {
                 if root.is_temporary { std::fs::create_dir_all(local) } else { ef_store::create_directory(local) };
             created.map_err(failed)?;
         }
-        Ok(ManifestStore { job, root, claim: None })
+        Ok(ManifestStore { job, root, claim: None, known_files: Default::default() })
     }
 
     /// Garbage collects the job's checkpoint files, manifests first, and returns what it deleted. If it is interrupted,
@@ -66,7 +67,43 @@ impl ManifestStore {
         for file in &garbage.files {
             self.root.delete(file).await?;
         }
+
+        if CLUSTER {
+            self.lock_known_files().record_listing(retained, last_completed);
+        }
         Ok(garbage)
+    }
+
+    /// The garbage according to the manifests that this process knows. None if the job's files must be listed.
+    pub fn find_garbage_without_listing(
+        &self,
+        retained: &[Epoch],
+        last_completed: Option<Epoch>,
+    ) -> Option<CheckpointGarbage> {
+        // Only a listing finds the directories that such a store leaves behind.
+        if self.root.keeps_directories {
+            return None;
+        }
+        self.lock_known_files().take_garbage(retained, last_completed)
+    }
+
+    /// Deletes the result of [`Self::find_garbage_without_listing`], manifests first.
+    pub async fn delete_known_garbage(&self, garbage: &CheckpointGarbage, last_completed: Option<Epoch>) -> Result<()> {
+        self.check_claim().await?;
+
+        for epoch in &garbage.manifests {
+            self.delete_manifest(&path::manifest(*epoch)).await?;
+        }
+        for file in &garbage.files {
+            self.root.delete(file).await?;
+        }
+
+        self.lock_known_files().record_deletion(last_completed);
+        Ok(())
+    }
+
+    pub fn require_listing(&self) {
+        *self.lock_known_files() = Default::default();
     }
 
     /// Keeps the cluster's generations before this one from completing or deleting checkpoints of the job.

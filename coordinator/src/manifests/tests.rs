@@ -32,7 +32,7 @@ pub(crate) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<It
     }
 }
 
-pub(super) fn file(incarnation: u64, epoch: u64, name: &str) -> StateFile {
+pub(crate) fn file(incarnation: u64, epoch: u64, name: &str) -> StateFile {
     let path =
         path::state_file(OperatorId(7), 0, &format!("uid{incarnation}"), Incarnation(incarnation), Epoch(epoch), name);
     StateFile { path, name: name.into(), bytes: 3, crc32: crc32fast::hash(b"sst") }

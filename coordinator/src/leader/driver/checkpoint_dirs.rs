@@ -56,6 +56,7 @@ impl LeaderLoop {
         let Some(&last_completed) = retained_epochs.last() else { return };
 
         while let Ok(location) = self.checkpoint_location(job) {
+            self.stores.require_listing(job);
             match self.stores.collect_garbage(job, location, &retained_epochs, Some(last_completed)).await {
                 // An earlier garbage collection is still running. Wait and retry, because it does not cover the job's
                 // last checkpoints.
