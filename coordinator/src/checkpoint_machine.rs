@@ -385,8 +385,13 @@ impl CheckpointMachine {
     }
 
     /// Starts the interval until the next periodic checkpoint again.
-    pub fn postpone(&mut self, now: u64) {
-        self.interval_from_ms = Some(now);
+    pub fn restart_interval_at(&mut self, start_ms: u64) {
+        self.interval_from_ms = Some(start_ms);
+    }
+
+    /// The earliest time at which a tick may trigger a checkpoint: a periodic one, or a retry of the final one.
+    pub fn next_trigger_ms(&self) -> Option<u64> {
+        if self.ended.len() == self.subtasks.len() { Some(0) } else { self.next_periodic_ms() }
     }
 
     /// The earliest time of the next periodic checkpoint. None if the job has none.

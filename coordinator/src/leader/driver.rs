@@ -243,10 +243,9 @@ impl LeaderLoop {
         Ok(())
     }
 
-    /// A cluster ticks at a fixed rate. `efctl run` and devices may run on a battery, so they tick less often while
-    /// there is nothing to coordinate.
     fn tick_interval(&self) -> Duration {
-        let may_sleep = self.single_job.is_some() || !CLUSTER;
+        // Each step offers the log the entries that it could not accept.
+        let may_sleep = self.unproposed.is_empty();
         Duration::from_millis(if may_sleep { self.core.tick_interval_ms((self.options.clock)()) } else { TICK_MS })
     }
 

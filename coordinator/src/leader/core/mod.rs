@@ -98,7 +98,7 @@ impl LeaderCore {
             config,
             leadership: Leadership::new(now),
             meta: ClusterMetadata::default(),
-            executions: BTreeMap::new(),
+            executions: JobExecutions::default(),
             workers: WorkerRegistry::default(),
             sites: SiteRegistry::default(),
             upgrades: UpgradeTracker::default(),

@@ -38,6 +38,10 @@ impl Outbox {
         self.effects.push(effect);
     }
 
+    pub fn effects(&self) -> &[LeaderEffect] {
+        &self.effects
+    }
+
     pub fn take_effects(&mut self) -> Vec<LeaderEffect> {
         std::mem::take(&mut self.effects)
     }

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod drain;
+mod idle_jobs;
 mod parts;
 mod planned_moves;
 mod recovery;

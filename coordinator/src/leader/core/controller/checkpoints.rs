@@ -43,7 +43,7 @@ impl JobController<'_> {
             return;
         }
 
-        for action in self.execution.checkpoints.step(event, self.context.job.state, self.context.now) {
+        for action in self.execution.checkpoints.step(event, self.context.job, self.context.now) {
             self.execute_checkpoint_action(action);
         }
         self.restart_if_model_switch_interrupted();

@@ -19,11 +19,12 @@ const NEVER_ASKED_MS: u64 = 0;
 impl JobController<'_> {
     /// Computes the job's rows per second, and checks for losses, offline sites and stalls. Returns whether it was due.
     pub fn evaluate_metrics_if_due(&mut self) -> bool {
-        let JobExecution { plan, metrics, notices, .. } = self.execution;
-        if !metrics.update_rates_if_due(plan, self.context.now) {
+        if self.execution.next_evaluation_ms(self.context.job).is_none_or(|due_ms| self.context.now < due_ms) {
             return false;
         }
 
+        let JobExecution { plan, metrics, notices, .. } = self.execution;
+        metrics.update_rates(plan, self.context.now);
         notices.report_lost_rows(plan, metrics, &mut self.context);
         notices.report_absent_sites(plan, metrics, &mut self.context);
         self.check_for_stall();

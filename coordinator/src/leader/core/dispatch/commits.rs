@@ -26,6 +26,9 @@ impl LeaderCore {
             return; // the command is replayed at startup, or was decided under another leader
         }
         self.refresh_fencing_term();
+        if CLUSTER {
+            self.wake_jobs_affected_by(&command);
+        }
 
         let has_conflict = outcome.is_err();
         self.outbox.emit_effects_waiting_for(proposal, outcome);
@@ -44,6 +47,26 @@ impl LeaderCore {
         }
 
         self.sites.send_changed_job_lists(&self.meta, &mut self.outbox);
+    }
+
+    /// A job's deadline depends on the replicated state. Only the frequent commands are worth a distinction.
+    fn wake_jobs_affected_by(&mut self, command: &MetaCommand) {
+        match command {
+            MetaCommand::Submit(submitted) => self.executions.wake_job(&submitted.job),
+            MetaCommand::Reserve { job, .. }
+            | MetaCommand::Complete { job, .. }
+            | MetaCommand::Retire { job, .. }
+            | MetaCommand::Deploy { job, .. }
+            | MetaCommand::State { job, .. }
+            | MetaCommand::Restart { job, .. }
+            | MetaCommand::Move { job, .. }
+            | MetaCommand::Proceed { job, .. }
+            | MetaCommand::Stop { job, .. }
+            | MetaCommand::Cancel { job, .. }
+            | MetaCommand::Note { job, .. }
+            | MetaCommand::Totals { job, .. } => self.executions.wake_job(job),
+            _ => self.executions.wake_all_jobs(),
+        }
     }
 
     fn perform_side_effects(&mut self, committed: MetaCommand, now: u64) {

@@ -14,7 +14,7 @@ impl LeaderCore {
     pub(super) fn become_leader(&mut self, term: u64, now: u64) {
         self.leadership.begin_term(term, now);
         self.refresh_fencing_term();
-        self.executions.clear();
+        self.executions = Default::default();
         self.workers.disconnect_and_forget_all(&mut self.outbox);
         self.sites.disconnect_and_forget_all(&mut self.outbox);
         self.upgrades = UpgradeTracker::default();

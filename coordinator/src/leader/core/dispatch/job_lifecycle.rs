@@ -29,7 +29,7 @@ impl LeaderCore {
         };
 
         let previous = self.executions.remove(job_id);
-        self.executions.insert(job_id.clone(), JobExecution::new(job, parsed, previous, &self.meta, &self.config, now));
+        self.executions.insert(job_id, JobExecution::new(job, parsed, previous, &self.meta, &self.config, now));
 
         if let Some(mut controller) = self.job_controller(job_id, now) {
             controller.update_state_of_site_only_job();
@@ -114,7 +114,7 @@ impl LeaderCore {
         self.model_watcher.notify_if_job_uses_models(job_id, &self.meta, &self.executions, &mut self.outbox);
         fail_waiting_savepoints(job_id, &self.meta, &mut self.outbox, now);
         self.schedule_waiting_jobs(now); // the freed slots may let other jobs start
-        self.executions.retain(|id, _| self.meta.jobs.contains_key(id));
+        self.executions.retain(|id| self.meta.jobs.contains_key(id));
     }
 
     fn may_ended_job_resume(&self, job_id: &JobId) -> bool {

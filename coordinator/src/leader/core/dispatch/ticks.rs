@@ -1,6 +1,9 @@
 //! The leader's periodic work: timeouts, checkpoints, garbage collection and monitoring. Also decides when the next
 //! tick is needed, so that a process whose jobs just run can sleep.
 //!
+//! A tick visits only the jobs that have changed or reached a deadline. Whatever a visit does by the clock needs a
+//! deadline in `find_job_deadline_ms`; builds with debug assertions check that.
+//!
 //! A sweep deletes the checkpoint files that a job no longer needs. `CLUSTER` is false in builds for a single device;
 //! testing it leaves the cluster's code out of them.
 
@@ -8,13 +11,17 @@ use crate::autoscale::ScalingAdvice;
 use crate::checkpoint_machine::Event;
 use crate::leader::core::garbage_collection::start_garbage_collection;
 use crate::leader::core::job::JobExecution;
+use crate::leader::core::job::change::is_running_unchanged;
+use crate::leader::core::job::plans::has_operators_at_sites;
 use crate::leader::core::job::sweep_schedule::choose_sweep_interval_ms;
 use crate::leader::core::outbox::event_kind;
 use crate::leader::core::upgrades::find_latest_upgrade;
 use crate::leader::core::{LeaderCore, RequestId};
 use crate::meta::fleet::upgrade_state;
+use crate::meta::{JobRecord, SitePartsMode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::RescaleJobRequest;
 
 /// The feature level (version of the log's commands) from which a job's totals are stored for the next leader.
@@ -27,9 +34,19 @@ pub const TICK_MS: u64 = 20;
 /// counts as a suspension of the process.
 const IDLE_TICK_MS: u64 = 400;
 
+/// The same for a cluster, where it bounds how late a lost worker or a lost majority is noticed.
+const CLUSTER_IDLE_TICK_MS: u64 = 100;
+
+/// With more jobs, debug assertions do not check those that sleep, which would make ticks slow again.
+const CHECKED_JOBS_MAX: usize = 16;
+
 impl LeaderCore {
     /// The time from `now` until a tick is needed. Any other event may shorten it.
     pub fn tick_interval_ms(&self, now: u64) -> u64 {
+        if CLUSTER && !self.config.is_single_job_process() {
+            return self.executions.next_deadline_ms().saturating_sub(now).clamp(TICK_MS, CLUSTER_IDLE_TICK_MS);
+        }
+
         let shortest_ms = self.executions.values().map(|execution| time_until_job_needs_tick_ms(execution, now)).min();
         shortest_ms.unwrap_or(TICK_MS).clamp(TICK_MS, IDLE_TICK_MS)
     }
@@ -53,13 +70,43 @@ impl LeaderCore {
         }
         self.savepoint_copier.retry_failed_copies(&self.meta, &mut self.outbox, now);
 
-        let job_ids: Vec<JobId> = self.executions.keys().cloned().collect();
-        for job_id in job_ids {
-            self.advance_job_lifecycle(&job_id, now);
-            self.collect_job_garbage_if_due(&job_id, now);
-            self.monitor_job(&job_id, now);
+        let due_jobs = self.executions.list_due_jobs(now);
+        for job_id in &due_jobs {
+            self.visit_job(job_id, now);
         }
-        self.schedule_waiting_jobs(now);
+        if !CLUSTER {
+            return self.schedule_waiting_jobs(now);
+        }
+
+        if cfg!(debug_assertions) && self.executions.len() <= CHECKED_JOBS_MAX {
+            self.assert_other_jobs_have_no_work(&due_jobs, now);
+        }
+        self.executions.sleep_until_deadlines(now, |job_id, execution| {
+            let job = self.meta.jobs.get(job_id);
+            job.map_or(u64::MAX, |job| find_job_deadline_ms(job, execution, self.config.tier, now))
+        });
+
+        // A job with waiting regions never sleeps.
+        let mut visited = due_jobs.iter().filter_map(|job_id| self.executions.get(job_id));
+        if visited.any(|execution| execution.regions.is_any_waiting() && !execution.is_over()) {
+            self.schedule_waiting_jobs(now);
+        }
+    }
+
+    fn visit_job(&mut self, job_id: &JobId, now: u64) {
+        self.advance_job_lifecycle(job_id, now);
+        self.collect_job_garbage_if_due(job_id, now);
+        self.monitor_job(job_id, now);
+    }
+
+    fn assert_other_jobs_have_no_work(&mut self, due_jobs: &[JobId], now: u64) {
+        let sleeping_jobs: Vec<JobId> = self.executions.keys().filter(|id| !due_jobs.contains(id)).cloned().collect();
+        let effect_count = self.outbox.effects().len();
+        for job_id in sleeping_jobs {
+            self.visit_job(&job_id, now);
+            let missed = &self.outbox.effects()[effect_count..];
+            assert!(missed.is_empty(), "job `{job_id}` sleeps although it has work: {missed:?}");
+        }
     }
 
     fn advance_site_upgrade(&mut self, now: u64) {
@@ -131,6 +178,30 @@ impl LeaderCore {
             self.outbox.propose_job_event(job_id, event_kind::AUTOSCALE, message, now);
         }
     }
+}
+
+/// When a job that was just visited needs its next visit, unless it changes before. `now` means the next tick.
+fn find_job_deadline_ms(job: &JobRecord, execution: &JobExecution, tier: Tier, now: u64) -> u64 {
+    let has_ended = job.state.has_ended() && execution.is_over();
+    let just_runs = execution.is_in_steady_state()
+&& is_running_unchanged(job)
+&& job.parts != SitePartsMode::Claimed
+&& job.scoring.next.is_none()
+&& !job.id.is_preview()
+// The reports of sites can end a job without waking it.
+&& !has_operators_at_sites(job);
+    if !(has_ended || just_runs) || execution.prefetch.is_in_progress() {
+        return now;
+    }
+
+    let checkpoints = &execution.checkpoints;
+    let deadlines_ms = [
+        checkpoints.machine().next_trigger_ms().filter(|_| !has_ended),
+        execution.sweep.next_sweep_ms(choose_sweep_interval_ms(job, checkpoints.config().interval_ms, tier)),
+        execution.next_evaluation_ms(job),
+        execution.models.next_retry_ms(now),
+    ];
+    deadlines_ms.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
 fn time_until_job_needs_tick_ms(execution: &JobExecution, now: u64) -> u64 {

@@ -8,14 +8,16 @@
 //! An epoch is a checkpoint's id. A manifest lists a checkpoint's state files. To retire a checkpoint is to remove it
 //! from the decision log, which is the coordinators' replicated log.
 
+use super::change::is_running_unchanged;
 use super::checkpoint_history::{CheckpointHistory, CheckpointView, checkpoint_cause_name};
 use super::context::JobContext;
-use super::idle_checkpoints::{IDLE_INTERVAL_DEFAULT_MS, IdleCheckpoints, NEVER_SKIP_MS};
+use super::idle_checkpoints::{IdleCheckpoints, choose_default_idle_interval_ms};
 use super::plans::{list_all_subtasks, list_committing_subtasks};
 use super::restore_point::RestorePoint;
 use crate::checkpoint_machine::{Action, CheckpointCause, CheckpointMachine, Event, ManifestParts};
+use crate::leader::core::config::LeaderConfig;
 use crate::leader::core::effects::LeaderEffect;
-use crate::meta::{CheckpointRecord, JobRecord, JobState, MetaCommand};
+use crate::meta::{CheckpointRecord, JobRecord, MetaCommand};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{Epoch, OperatorId};
@@ -34,6 +36,9 @@ const INTERVAL_DEFAULT_MS: u64 = 10_000;
 /// Checkpoint ids (epochs) are reserved in the replicated log in blocks of this size, so one log entry serves many
 /// checkpoints. A new leader skips at most this many ids.
 const EPOCH_BLOCK_SIZE: u64 = 32;
+
+/// Long checkpoint intervals start at multiples of this time, so that jobs share wake-ups and writes to the log.
+const ALIGNMENT_MS: u64 = 1_000;
 
 /// The leader's state of one job's checkpoints.
 pub struct JobCheckpoints {
@@ -102,7 +107,13 @@ impl PendingCheckpoint {
 }
 
 impl JobCheckpoints {
-    pub fn new(job: &JobRecord, plan: &Plan, options: &JobConfig, tier: Tier, last_used_epoch: Epoch) -> Self {
+    pub fn new(
+        job: &JobRecord,
+        plan: &Plan,
+        options: &JobConfig,
+        leader: &LeaderConfig,
+        last_used_epoch: Epoch,
+    ) -> Self {
         let mut config = options.checkpoints.config(Some(INTERVAL_DEFAULT_MS));
         // A job that streams rows between edge sites and their parent gets checkpoints even if its checkpoint
         // interval is 0, because sites only delete buffered rows after a checkpoint.
@@ -110,7 +121,7 @@ impl JobCheckpoints {
             config.interval_ms.get_or_insert(INTERVAL_DEFAULT_MS);
         }
 
-        let default_idle_interval_ms = if tier <= Tier::Gateway { IDLE_INTERVAL_DEFAULT_MS } else { NEVER_SKIP_MS };
+        let default_idle_interval_ms = choose_default_idle_interval_ms(job, plan, config.interval_ms, leader);
         JobCheckpoints {
             machine: create_paused_machine(&config, job, plan, last_used_epoch),
             config,
@@ -134,15 +145,25 @@ impl JobCheckpoints {
     }
 
     /// Feeds an event to the state machine. A periodic checkpoint that is due is skipped if the job is idle.
-    pub fn step(&mut self, event: Event, job_state: JobState, now: u64) -> Vec<Action> {
+    pub fn step(&mut self, event: Event, job: &JobRecord, now: u64) -> Vec<Action> {
+        if self.idle.has_resumed() {
+            self.machine.restart_interval_at(now.saturating_sub(self.config.interval_ms.unwrap_or(0)));
+        }
+
         let is_due = self.machine.next_periodic_ms().is_some_and(|due_ms| due_ms <= now)
             && self.in_flight.is_none()
-            && job_state == JobState::Running;
+            && is_running_unchanged(job);
         if self.idle.decide_whether_to_skip(is_due, self.config.retained, now) {
-            self.machine.postpone(now);
+            self.restart_interval(now);
         }
 
         self.machine.step(event, now)
+    }
+
+    fn restart_interval(&mut self, now: u64) {
+        let is_aligned =
+            self.config.interval_ms.is_some_and(|ms| ms >= INTERVAL_DEFAULT_MS && ms.is_multiple_of(ALIGNMENT_MS));
+        self.machine.restart_interval_at(if is_aligned { now - now % ALIGNMENT_MS } else { now });
     }
 
     /// Starts tracking a checkpoint that the state machine has triggered. It serves all queued savepoints.
@@ -150,6 +171,10 @@ impl JobCheckpoints {
         if self.suspension != SuspendPhase::None {
             // The process exits after this checkpoint, so no other may follow.
             self.machine.pause();
+        }
+
+        if !context.config.is_single_job_process() {
+            self.restart_interval(context.now);
         }
 
         let checkpoint = PendingCheckpoint {
@@ -269,6 +294,7 @@ impl JobCheckpoints {
     pub fn abort_checkpoint(&mut self, epoch: Epoch, reason: &str, now: u64) -> Option<PendingCheckpoint> {
         let checkpoint = self.in_flight.take_if(|checkpoint| checkpoint.epoch == epoch)?;
         self.history.upsert_entry(checkpoint.to_history_entry(Some(Err(reason.to_string())), now));
+        self.idle.record_failure();
         Some(checkpoint)
     }
 
@@ -376,6 +402,11 @@ impl JobCheckpoints {
 
     pub fn history(&self) -> &CheckpointHistory {
         &self.history
+    }
+
+    /// Whether periodic checkpoints are being skipped, because nothing happens in the job.
+    pub fn is_job_idle(&self) -> bool {
+        self.idle.is_skipping()
     }
 
     pub fn last_skipped_ms(&self) -> u64 {

@@ -10,7 +10,7 @@ use super::diagnostics::JobDiagnostics;
 use super::metrics::ExecutionMetrics;
 use super::models::ModelSwitch;
 use super::notices::NoticeReporter;
-use super::plans::list_subtasks_of_operators;
+use super::plans::{has_operators_at_sites, list_subtasks_of_operators};
 use super::prefetch::StatePrefetch;
 use super::regions::FailoverRegions;
 use super::sharing::SharingState;
@@ -20,11 +20,11 @@ use crate::leader::core::config::LeaderConfig;
 use crate::leader::core::leadership::is_feature_level_supported;
 use crate::meta::{ClusterMetadata, JobRecord, RunTotals};
 use ef_proto::features::CLUSTER;
-use ef_proto::ids::{Epoch, JobId, SubtaskId};
+use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::job_config::{JobConfig, RestartTracker, SchedulingOptions};
 use ef_proto::plan::{Plan, TaskGraph};
 use ef_proto::rpc::SubtaskLoad;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// How much longer than the heartbeat timeout a new leader waits for workers, which must first notice that the old
@@ -33,9 +33,6 @@ const FAILOVER_MS: u64 = 5_000;
 
 /// The feature level from which a cluster can have several coordinators.
 const FAILOVER_FEATURE_LEVEL: u32 = 1;
-
-/// The in-memory state of every active job, and of those that ended under this leader.
-pub type JobExecutions = BTreeMap<JobId, JobExecution>;
 
 /// The leader's in-memory state of one job. A new leader rebuilds it from the decision log and the workers' reports.
 pub struct JobExecution {
@@ -65,6 +62,11 @@ pub struct JobExecution {
     pub diagnostics: JobDiagnostics,
     pub stalls: StallDetector,
     pub notices: NoticeReporter,
+
+    /// Whether the next tick visits the job.
+    pub(super) is_awake: bool,
+    /// The job's earliest entry in the queue of deadlines.
+    pub(super) queued_deadline_ms: Option<u64>,
 }
 
 /// How far a job has progressed towards ending.
@@ -124,7 +126,7 @@ impl JobExecution {
             // An earlier leader may have used every epoch that it reserved, so continue after the reserved range.
             None => job.reserved.max(last_completed),
         };
-        let checkpoints = JobCheckpoints::new(job, &plan, &options, config.tier, last_used_epoch);
+        let checkpoints = JobCheckpoints::new(job, &plan, &options, config, last_used_epoch);
 
         let mut restarts = RestartTracker::new(options.restart);
         if previous.is_none() {
@@ -151,6 +153,8 @@ impl JobExecution {
             notices: NoticeReporter::new(totals),
             plan: Arc::new(plan),
             tasks,
+            is_awake: false,
+            queued_deadline_ms: None,
         };
 
         if let Some(previous) = previous {
@@ -184,6 +188,17 @@ impl JobExecution {
             && !self.change.is_proposed()
             && !self.change.has_started()
             && self.end == JobEndPhase::None
+    }
+
+    /// When the job's metrics are to be evaluated. None: not before a worker reports new ones.
+    pub fn next_evaluation_ms(&self, job: &JobRecord) -> Option<u64> {
+        let is_idle = self.checkpoints.is_job_idle()
+            && self.is_in_steady_state()
+            && self.scheduling.autoscale.is_none()
+            && !has_operators_at_sites(job);
+        let is_stalled = self.stalls.current_stall().is_some() || self.stalls.reported_stall_message().is_some();
+        let is_settled = CLUSTER && (is_idle || job.state.has_ended()) && !is_stalled && self.metrics.is_settled();
+        (!is_settled).then(|| self.metrics.next_rate_update_ms())
     }
 
     /// Whether the job shares no worker with other jobs.

@@ -30,6 +30,8 @@ pub struct ExecutionMetrics {
     /// When `rows_per_second` was last computed, and the totals at that time.
     measured_ms: u64,
     measured_rows: JobRowCounts,
+    /// Whether a subtask has reported since then.
+    has_new_loads: bool,
 }
 
 /// Rows that a job's sources have read, and that its sinks have received.
@@ -57,6 +59,7 @@ impl ExecutionMetrics {
         }
 
         self.loads.insert(load.subtask, load.clone());
+        self.has_new_loads = true;
     }
 
     /// Forgets the metrics of a subtask that is restarting, except for its counts of lost rows.
@@ -67,13 +70,18 @@ impl ExecutionMetrics {
         }
     }
 
-    /// Computes the rows per second, once a second. Returns whether it has.
-    pub fn update_rates_if_due(&mut self, plan: &Plan, now: u64) -> bool {
-        let elapsed_ms = now.saturating_sub(self.measured_ms);
-        if elapsed_ms < RATE_INTERVAL_MS {
-            return false;
-        }
+    pub fn next_rate_update_ms(&self) -> u64 {
+        self.measured_ms + RATE_INTERVAL_MS
+    }
 
+    /// Whether an update of the rates would change nothing.
+    pub fn is_settled(&self) -> bool {
+        !self.has_new_loads && self.rows_per_second.input == 0 && self.rows_per_second.output == 0
+    }
+
+    /// Computes the rows per second since the last call.
+    pub fn update_rates(&mut self, plan: &Plan, now: u64) {
+        let elapsed_ms = now.saturating_sub(self.measured_ms).max(1);
         let rows = self.count_rows(plan);
         // The first measurement has no earlier one to compare with.
         if self.measured_ms > 0 {
@@ -84,7 +92,7 @@ impl ExecutionMetrics {
         }
         self.measured_ms = now;
         self.measured_rows = rows;
-        true
+        self.has_new_loads = false;
     }
 
     pub fn rows_per_second(&self) -> JobRowCounts {

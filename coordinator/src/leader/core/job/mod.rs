@@ -9,6 +9,7 @@ pub mod checkpoints;
 mod context;
 pub mod diagnostics;
 mod execution;
+mod executions;
 mod idle_checkpoints;
 pub mod metrics;
 pub mod models;
@@ -22,4 +23,5 @@ pub mod stall_detection;
 pub mod sweep_schedule;
 
 pub use context::JobContext;
-pub use execution::{JobEndPhase, JobExecution, JobExecutions, ParsedJob};
+pub use execution::{JobEndPhase, JobExecution, ParsedJob};
+pub use executions::JobExecutions;

@@ -95,6 +95,11 @@ impl ModelSwitch {
         self.rejections.iter().map(|rejection| rejection.versions.clone()).collect()
     }
 
+    /// When versions that a worker could not fetch may be tried again.
+    pub fn next_retry_ms(&self, now: u64) -> Option<u64> {
+        self.rejections.iter().map(|rejection| rejection.retry_at_ms).filter(|retry_ms| *retry_ms > now).min()
+    }
+
     pub fn is_interrupted(&self) -> bool {
         self.is_interrupted
     }

@@ -1,5 +1,6 @@
 //! Questions that the leader asks about a job's plan.
 
+use crate::meta::JobRecord;
 use ef_proto::compact::CompactCollect;
 use ef_proto::connector::{BridgeSourceOptions, SourceConnector};
 use ef_proto::ids::{OperatorId, SubtaskId};
@@ -28,6 +29,10 @@ pub fn list_committing_subtasks(plan: &Plan) -> BTreeSet<SubtaskId> {
 /// None if the plan has no operators.
 pub fn highest_parallelism(plan: &Plan) -> Option<u32> {
     plan.operators.iter().map(|operator| operator.parallelism).max()
+}
+
+pub fn has_operators_at_sites(job: &JobRecord) -> bool {
+    job.part.as_ref().is_some_and(|split| !split.places.is_empty())
 }
 
 pub fn is_source(operator: &PlanOperator) -> bool {

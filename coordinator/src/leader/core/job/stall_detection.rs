@@ -172,7 +172,8 @@ impl StallDetector {
         let interval_ms = config.interval_ms.filter(|ms| *ms > 0)?.max(config.min_pause_ms);
         let last_success_ms =
             job.latest_checkpoint().map_or(0, |checkpoint| checkpoint.completed_at_ms).max(job.since_ms);
-        let waited_ms = now.saturating_sub(last_success_ms.max(self.last_blocked_ms));
+        let waited_ms =
+            now.saturating_sub(last_success_ms.max(self.last_blocked_ms).max(checkpoints.last_skipped_ms()));
         if waited_ms < FAILING_CHECKPOINTS_MS.max(3 * interval_ms) {
             return None;
         }

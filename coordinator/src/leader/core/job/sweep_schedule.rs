@@ -30,9 +30,14 @@ impl SweepSchedule {
         self.last_sweep_ms = now;
     }
 
+    /// None if no sweep is waiting to start.
+    pub fn next_sweep_ms(&self, sweep_interval_ms: u64) -> Option<u64> {
+        (self.is_requested && !self.is_in_progress).then_some(self.last_sweep_ms + sweep_interval_ms)
+    }
+
     /// Returns whether a requested sweep should start now, and if so clears the request.
     pub fn take_due_request(&mut self, sweep_interval_ms: u64, now: u64) -> bool {
-        if !self.is_requested || self.is_in_progress || now.saturating_sub(self.last_sweep_ms) < sweep_interval_ms {
+        if self.next_sweep_ms(sweep_interval_ms).is_none_or(|due_ms| now < due_ms) {
             return false;
         }
 

@@ -113,7 +113,7 @@ impl SlotPlanner<'_> {
         is_selected: &dyn Fn(&JobId, &JobExecution) -> bool,
     ) {
         let mut occupied: BTreeSet<&WorkerId> = BTreeSet::new();
-        for (job_id, execution) in self.executions {
+        for (job_id, execution) in self.executions.iter() {
             if execution.is_over() || !is_selected(job_id, execution) {
                 continue;
             }

@@ -62,8 +62,9 @@ impl<'a> SlotPlanner<'a> {
     /// The jobs with waiting regions: by priority, then in the order of submission.
     pub fn list_jobs_to_schedule(&self) -> Vec<JobId> {
         let mut queue = Vec::new();
-        for (job_id, execution) in self.executions {
+        for (job_id, execution) in self.executions.iter() {
             if execution.regions.is_any_waiting()
+                && !execution.is_over()
                 && let Some(job) = self.meta.jobs.get(job_id)
                 && !job.is_paused_for_parent()
             {
