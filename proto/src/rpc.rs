@@ -340,6 +340,10 @@ pub enum CoordinatorMessageBody {
         site_connected: bool,
         /// Whether the coordinator understands [`WorkerMessage::ShuttingDown`]. Older versions do not.
         drains: bool,
+        /// For how many heartbeats in a row the worker may omit the subtasks of an idle deployment. Always 0 from older
+        /// versions, which expect all subtasks in each heartbeat.
+        #[serde(default)]
+        omittable_heartbeats: u32,
     },
     /// The coordinator rejects the worker's connection, and the stream ends.
     Refused(Error),

@@ -328,6 +328,7 @@ impl From<&CoordinatorMessage> for wire::Order {
                 ended_jobs,
                 site_connected,
                 drains,
+                omittable_heartbeats,
             } => order::Body::Welcome(wire::Welcome {
                 heartbeat_interval_ms: *heartbeat_interval_ms,
                 heartbeat_timeout_ms: *heartbeat_timeout_ms,
@@ -335,6 +336,7 @@ impl From<&CoordinatorMessage> for wire::Order {
                 ended_jobs: ended_jobs.clone(),
                 site_connected: *site_connected,
                 drains: *drains,
+                omittable_heartbeats: *omittable_heartbeats,
             }),
             CoordinatorMessageBody::Refused(error) => order::Body::Refused(error.into()),
             CoordinatorMessageBody::Prefetch(request) => order::Body::Prefetch(request.as_ref().into()),
@@ -359,6 +361,7 @@ impl TryFrom<wire::Order> for CoordinatorMessage {
                 ended_jobs: welcome.ended_jobs,
                 site_connected: welcome.site_connected,
                 drains: welcome.drains,
+                omittable_heartbeats: welcome.omittable_heartbeats,
             },
             order::Body::Refused(fault) => CoordinatorMessageBody::Refused(nested(fault, "refused")?),
             order::Body::Prefetch(request) => CoordinatorMessageBody::Prefetch(Box::new(nested(request, "prefetch")?)),

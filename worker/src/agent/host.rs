@@ -5,6 +5,7 @@
 //! No queue blocks on another: an agent whose command queue is full is dropped, and reports are taken from the state
 //! machine only when the stream to the coordinator has capacity for them.
 
+mod activity;
 mod agents;
 mod heartbeat;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use crate::exchange::NetworkExchange;
 use crate::metrics::LabelledMetrics;
 use crate::secrets::SecretResolver;
 use crate::task;
+use activity::DeploymentActivity;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
 use ef_proto::rpc::{self, AgentCommand, WorkerHello, WorkerMessage};
@@ -193,6 +195,7 @@ struct RunningAgent {
     commands: mpsc::Sender<AgentCommand>,
     subtask_metrics: Arc<Mutex<Vec<LabelledMetrics>>>,
     clock: Arc<DeploymentClock>,
+    activity: DeploymentActivity,
 }
 
 /// An event that the controller (agent) of a job's tasks sends to the worker's main loop.
@@ -224,6 +227,8 @@ struct HostLoop<'a> {
     /// When the next heartbeat is due. None until the coordinator has sent its `Welcome`.
     heartbeat_at: Option<Instant>,
     last_cpu_sample: CpuSample,
+    /// The CPU usage in the last heartbeat, in thousandths of a core.
+    cpu_millis: u32,
     logged_errors: BTreeSet<String>,
     shared_metrics: Option<SharedTaskMetrics>,
     on_ready: Option<&'a mut (dyn FnMut() + Send)>,
@@ -265,6 +270,7 @@ impl<'a> HostLoop<'a> {
             },
             session: CoordinatorSession::new(host.identity),
             last_cpu_sample: CpuSample::measure(&host.clock),
+            cpu_millis: 0,
             clock: host.clock,
             logs: host.logs,
             agents: BTreeMap::new(),
@@ -341,6 +347,8 @@ impl<'a> HostLoop<'a> {
     fn on_coordinator_welcome(&mut self, heartbeat_interval_ms: u64) {
         if !self.is_welcomed() {
             tracing::info!("the coordinator has accepted this worker");
+            // A new leader has no metrics yet.
+            self.agents.values_mut().for_each(|agent| agent.activity.mark_active());
         }
         self.logged_errors.clear();
         self.heartbeat_interval = Duration::from_millis(heartbeat_interval_ms.max(HEARTBEAT_MIN_MS));

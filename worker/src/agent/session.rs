@@ -152,6 +152,9 @@ pub struct CoordinatorSession {
     reports_in_outbox: BTreeSet<QueuedReport>,
     /// Whether the coordinator moves the tasks of a worker that is shutting down.
     coordinator_supports_drain: bool,
+    omittable_heartbeats: u32,
+    /// The earliest time by which cancelled tasks should have exited.
+    exit_deadline_ms: Option<u64>,
     /// While the worker is draining: when it shuts down at the latest.
     drain_deadline_ms: Option<u64>,
     is_shut_down: bool,
@@ -172,6 +175,8 @@ impl CoordinatorSession {
             outbox: VecDeque::new(),
             reports_in_outbox: BTreeSet::new(),
             coordinator_supports_drain: false,
+            omittable_heartbeats: 0,
+            exit_deadline_ms: None,
             drain_deadline_ms: None,
             is_shut_down: false,
             deleted_sites: Vec::new(),
@@ -181,6 +186,7 @@ impl CoordinatorSession {
 
     /// Processes one event. The returned actions must be executed in order.
     pub fn step(&mut self, event: Event, now_ms: u64) -> Vec<Action> {
+        let may_stop_tasks = !is_checkpoint_progress(&event) || self.drain_deadline_ms.is_some();
         let mut actions = Vec::new();
         match event {
             Event::Connected => self.reset_stream_state(HandshakeState::Open),
@@ -216,7 +222,16 @@ impl CoordinatorSession {
         {
             self.shut_down(now_ms, &mut actions);
         }
+
+        if may_stop_tasks {
+            self.exit_deadline_ms = self.deployments.values().filter_map(TrackedDeployment::exit_deadline_ms).min();
+        }
         actions
+    }
+
+    /// For how many heartbeats in a row the coordinator lets this worker omit an idle deployment.
+    pub fn omittable_heartbeats(&self) -> u32 {
+        self.omittable_heartbeats
     }
 
     /// Whether all tasks have been cancelled for good. The process may exit once they have stopped.
@@ -226,7 +241,7 @@ impl CoordinatorSession {
 
     /// When a `Tick` is needed next.
     pub fn next_tick_ms(&self) -> Option<u64> {
-        self.deployments.values().filter_map(TrackedDeployment::exit_deadline_ms).chain(self.drain_deadline_ms).min()
+        self.exit_deadline_ms.into_iter().chain(self.drain_deadline_ms).min()
     }
 
     /// The number of deployed jobs (or parts of jobs) whose tasks have not exited yet.
@@ -291,9 +306,11 @@ impl CoordinatorSession {
                 mut ended_jobs,
                 site_connected,
                 drains,
+                omittable_heartbeats,
                 ..
             } => {
                 self.coordinator_supports_drain = drains;
+                self.omittable_heartbeats = omittable_heartbeats;
                 self.handshake = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 actions.push(Action::Welcomed { heartbeat_interval_ms });
@@ -326,5 +343,18 @@ impl CoordinatorSession {
                 }
             },
         }
+    }
+}
+
+/// These events are frequent and change no deployment's stage, so they need no pass over all deployments.
+fn is_checkpoint_progress(event: &Event) -> bool {
+    match event {
+        Event::Message(CoordinatorMessage { body: CoordinatorMessageBody::Command { command, .. }, .. }) => {
+            matches!(command, AgentCommand::Trigger { .. } | AgentCommand::Complete { .. })
+        }
+        Event::Agent { event, .. } => {
+            matches!(event, rpc::DeploymentReport::Acked { .. } | rpc::DeploymentReport::Committed { .. })
+        }
+        _ => false,
     }
 }

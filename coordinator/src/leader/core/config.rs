@@ -4,6 +4,9 @@ use crate::meta::access::SharedToken;
 use ef_proto::placement::Tier;
 use std::collections::BTreeMap;
 
+/// The metrics of an idle job are at most this old.
+const IDLE_METRICS_INTERVAL_MS: u64 = 5_000;
+
 /// The settings of the coordinator's state machine: timeouts, the checkpoint location, and this coordinator's tier and
 /// site.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +61,12 @@ impl LeaderConfig {
     /// Whether this process runs only the job of one SQL file, and resumes it at its next start.
     pub(super) fn is_single_job_process(&self) -> bool {
         self.alone
+    }
+
+    /// For how many heartbeats in a row a worker may omit an idle deployment. Rates expire with the heartbeat timeout.
+    pub(super) fn count_omittable_heartbeats(&self) -> u32 {
+        let interval_ms = IDLE_METRICS_INTERVAL_MS.min(self.heartbeat_timeout_ms / 2);
+        (interval_ms / self.heartbeat_interval_ms.max(1)).saturating_sub(1) as u32
     }
 
     /// Whether this coordinator is itself a site of another one.

@@ -35,6 +35,7 @@ pub struct RegisteredWorker {
     pub last_seen_ms: u64,
     /// The worker's heartbeat has timed out, and its tasks were declared failed.
     pub is_lost: bool,
+    /// The last heartbeat, without its subtasks.
     pub load: WorkerLoad,
     /// Rows per second that the worker's sources read between its last two heartbeats.
     pub rows_in_per_second: u64,
@@ -157,18 +158,11 @@ impl WorkerRegistry {
         }
     }
 
-    pub fn record_load(
-        &mut self,
-        id: &WorkerId,
-        load: WorkerLoad,
-        count_source_rows: impl Fn(&WorkerLoad) -> u64,
-        now: u64,
-    ) {
+    pub fn record_load(&mut self, id: &WorkerId, load: WorkerLoad, new_source_rows: u64, now: u64) {
         let Some(worker) = self.workers.get_mut(id) else { return };
         let elapsed_ms = now.saturating_sub(worker.last_heartbeat_ms).max(1);
-        let new_rows = count_source_rows(&load).saturating_sub(count_source_rows(&worker.load));
 
-        worker.rows_in_per_second = new_rows * 1000 / elapsed_ms;
+        worker.rows_in_per_second = new_source_rows * 1000 / elapsed_ms;
         worker.load = load;
         worker.last_heartbeat_ms = now;
     }

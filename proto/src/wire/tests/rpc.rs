@@ -236,6 +236,7 @@ fn order(g: &mut RandomPlanGenerator) -> CoordinatorMessage {
             ended_jobs: g.list(3, RandomPlanGenerator::text),
             site_connected: g.flag(),
             drains: g.flag(),
+            omittable_heartbeats: g.flag().into(),
         },
         2 => CoordinatorMessageBody::Prefetch(Box::new(PrefetchRequest {
             job: JobId(g.text()),

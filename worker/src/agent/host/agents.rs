@@ -47,12 +47,16 @@ impl HostLoop<'_> {
             lock(shared_metrics).insert((id.job.clone(), region), metrics.clone());
         }
 
-        self.agents.insert(id.clone(), RunningAgent { number, commands, subtask_metrics: metrics, clock });
+        self.agents.insert(
+            id.clone(),
+            RunningAgent { number, commands, subtask_metrics: metrics, clock, activity: Default::default() },
+        );
         self.send_command_to_agent(id, AgentCommand::Deploy(request))
     }
 
     pub(super) fn send_command_to_agent(&mut self, id: DeploymentId, command: AgentCommand) -> Option<session::Event> {
-        let agent = self.agents.get(&id)?;
+        let agent = self.agents.get_mut(&id)?;
+        agent.activity.mark_active();
         if agent.commands.try_send(command).is_ok() {
             return None;
         }
@@ -68,7 +72,7 @@ impl HostLoop<'_> {
         // An agent that did not accept a command has already been dropped.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
-            self.send_heartbeat();
+            self.send_final_metrics(id);
             self.agents.remove(id);
             tracing::info!(job = %id.job, region = id.region, incarnation = %id.incarnation, "the job's tasks on this worker have ended");
         }

@@ -107,6 +107,7 @@ impl Stream {
                 ended_jobs: vec![],
                 site_connected: false,
                 drains: true,
+                omittable_heartbeats: 0,
             },
         )
         .await;
@@ -233,6 +234,7 @@ async fn connector_data_of_cancelled_jobs_is_deleted() {
         ended_jobs,
         site_connected: false,
         drains: true,
+        omittable_heartbeats: 0,
     };
     stream.send(1, welcome).await;
     // The worker executes commands in order, so its response to this one proves that it has handled the previous one.

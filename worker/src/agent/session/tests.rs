@@ -82,6 +82,7 @@ impl SessionFixture {
             ended_jobs: vec![],
             site_connected: false,
             drains: true,
+            omittable_heartbeats: 0,
         };
         let actions = self.step(Event::Message(CoordinatorMessage { term: 5, body: welcome }));
         assert_eq!(actions, [Action::Welcomed { heartbeat_interval_ms: 1000 }]);
@@ -279,6 +280,7 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
         ended_jobs: vec![],
         site_connected: false,
         drains: true,
+        omittable_heartbeats: 0,
     };
     assert!(matches!(&talk.step(Event::Message(CoordinatorMessage { term: 6, body: old }))[..], [Action::Hangup(_)]));
     assert_eq!(talk.session.build_hello().term, 7);
@@ -295,6 +297,7 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
         ended_jobs: vec!["j".into(), "other".into()],
         site_connected: false,
         drains: true,
+        omittable_heartbeats: 0,
     };
     let welcomed = Action::Welcomed { heartbeat_interval_ms: 1 };
     let actions = talk.step(Event::Message(CoordinatorMessage { term: 5, body: welcome() }));
@@ -316,6 +319,7 @@ fn sites_are_reported_only_on_change() {
             ended_jobs: vec![],
             site_connected: connected,
             drains: true,
+            omittable_heartbeats: 0,
         };
         let actions = talk.step(Event::Message(CoordinatorMessage { term: 5, body: welcome }));
         actions.into_iter().find(|action| matches!(action, Action::Sites { .. }))

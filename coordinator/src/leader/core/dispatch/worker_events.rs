@@ -5,7 +5,7 @@
 
 use crate::leader::SessionId;
 use crate::leader::core::LeaderCore;
-use crate::leader::core::job::JobExecutions;
+use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::plans::is_source;
 use crate::leader::core::workers::{WorkerDeployment, list_deployments_on_worker};
 use crate::meta::MetaCommand;
@@ -13,7 +13,9 @@ use ef_proto::counters::Counter;
 use ef_proto::error::Error;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, WorkerId};
-use ef_proto::rpc::{AgentCommand, CoordinatorMessageBody, DeploymentReport, WorkerHello, WorkerLoad, WorkerMessage};
+use ef_proto::rpc::{
+    AgentCommand, CoordinatorMessageBody, DeploymentReport, SubtaskLoad, WorkerHello, WorkerLoad, WorkerMessage,
+};
 
 impl LeaderCore {
     pub(super) fn handle_worker_connected(&mut self, session: SessionId, hello: WorkerHello, now: u64) {
@@ -62,6 +64,7 @@ impl LeaderCore {
             site_connected: !are_all_sites_offline,
             // Whether this coordinator moves tasks off a worker that announces its shutdown.
             drains: CLUSTER,
+            omittable_heartbeats: self.config.count_omittable_heartbeats(),
         };
         self.workers.send_message(worker, welcome, &mut self.outbox);
     }
@@ -110,13 +113,15 @@ impl LeaderCore {
 
     fn record_heartbeat(&mut self, worker: &WorkerId, mut load: WorkerLoad, now: u64) {
         let job_count = self.executions.len();
-        for subtask_load in &mut load.subtasks {
+        let mut new_source_rows = 0;
+        for subtask_load in &mut std::mem::take(&mut load.subtasks) {
             if let Some(execution) = self.executions.get_mut(&subtask_load.deployment.job) {
+                new_source_rows += count_new_source_rows(subtask_load, execution);
                 execution.record_subtask_load(subtask_load, job_count, now);
             }
         }
 
-        self.workers.record_load(worker, load, |load| count_rows_read_by_sources(load, &self.executions), now);
+        self.workers.record_load(worker, load, new_source_rows, now);
     }
 
     fn handle_deployment_report(&mut self, reporter: WorkerDeployment, report: DeploymentReport, now: u64) {
@@ -168,14 +173,14 @@ impl LeaderCore {
     }
 }
 
-fn count_rows_read_by_sources(worker_load: &WorkerLoad, executions: &JobExecutions) -> u64 {
-    let mut rows = 0;
-    for load in &worker_load.subtasks {
-        if let Some(execution) = executions.get(&load.deployment.job)
-            && execution.plan.operator(load.subtask.operator).is_some_and(is_source)
-        {
-            rows += load.counts[Counter::RowsIn];
-        }
+/// The rows that a source has read since its previous report. 0 for other operators.
+fn count_new_source_rows(load: &SubtaskLoad, execution: &JobExecution) -> u64 {
+    if !execution.plan.operator(load.subtask.operator).is_some_and(is_source)
+        || !execution.is_from_current_attempt(load)
+    {
+        return 0;
     }
-    rows
+
+    let previous = execution.metrics.subtask_load(&load.subtask).filter(|old| old.deployment == load.deployment);
+    load.counts[Counter::RowsIn].saturating_sub(previous.map_or(0, |old| old.counts[Counter::RowsIn]))
 }

@@ -175,7 +175,7 @@ proptest! {
                 Op::Welcome { term } => {
                     // The coordinator sends a `Welcome` only after it has received the `WorkerHello`.
                     while world.pull(&mut session) {}
-                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true };
+                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true, omittable_heartbeats: 0 };
                     let mut actions = session.step(Event::Message(CoordinatorMessage { term, body }), world.now);
                     if actions == [Action::PersistTerm(term)] {
                         world.term = term;
