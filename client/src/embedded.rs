@@ -319,6 +319,7 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
         term: 0,
         deployments: Vec::new(),
         prefetches: false,
+        reads_packs: ef_proto::features::CLUSTER,
     }
 }
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 mod contents;
+pub mod pack;
 #[cfg(test)]
 mod tests;
 
@@ -82,7 +83,7 @@ pub enum KeyedStateLayout {
     RocksDb,
 }
 
-/// An immutable file of keyed state in the store.
+/// An immutable file of keyed state in the store. For a small file that shares its object with others, see [`pack`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StateFile {
     /// Path relative to the job's root in the store.
@@ -95,8 +96,9 @@ pub struct StateFile {
 
 impl StateFile {
     /// Whether this is one of RocksDB's sorted files, which later checkpoints reuse and which are never written to.
+    /// A packed file does not count, because it has no object of its own to reuse or link.
     pub fn is_sst(&self) -> bool {
-        self.name.ends_with(".sst")
+        self.name.ends_with(".sst") && !self.is_packed()
     }
 }
 

@@ -64,6 +64,9 @@ pub struct WorkerHello {
     /// Whether the worker understands a [`PrefetchRequest`]. Older versions do not.
     #[serde(default)]
     pub prefetches: bool,
+    /// Whether the worker can restore state files from packs. Older versions cannot.
+    #[serde(default)]
+    pub reads_packs: bool,
 }
 
 /// A group of one job's tasks that were started together on a worker, with their lifecycle phase, as the worker reports it.

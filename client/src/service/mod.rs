@@ -169,6 +169,7 @@ impl Service {
             term: 0,
             deployments: Vec::new(),
             prefetches: false,
+            reads_packs: CLUSTER,
         };
 
         let time = clock.clone();

@@ -34,8 +34,9 @@ fn operator(state: &OperatorState) -> OperatorStateDescription {
 
 /// The size of an operator's state: its files plus the data inlined in the manifest.
 pub(super) fn bytes(state: &OperatorState) -> u64 {
-    let of =
-        |subtask: &SubtaskState| subtask.blob.len() as u64 + subtask.keyed.iter().map(|file| file.bytes).sum::<u64>();
+    let of = |subtask: &SubtaskState| {
+        subtask.blob.len() as u64 + subtask.keyed.iter().map(|file| file.content_bytes()).sum::<u64>()
+    };
     state.subtasks.iter().map(of).sum()
 }
 

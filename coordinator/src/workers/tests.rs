@@ -30,6 +30,7 @@ pub(crate) fn hello(worker: &str) -> WorkerHello {
         term: 3,
         deployments: Vec::new(),
         prefetches: true,
+        reads_packs: true,
     }
 }
 

@@ -31,7 +31,7 @@ pub use lock::FileLock;
 pub use options::StoreOptions;
 pub use space::{DiskSpace, space, taken, writable};
 pub use sync::{replace_file, sync, sync_directory, write_and_rename};
-pub use transfer::{fetch, send};
+pub use transfer::{fetch, fetch_range, send};
 
 use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;

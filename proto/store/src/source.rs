@@ -83,7 +83,7 @@ impl StateFileReader {
         Ok(content.freeze())
     }
 
-    async fn read(&self, range: Range<u64>) -> Result<Bytes> {
+    pub async fn read(&self, range: Range<u64>) -> Result<Bytes> {
         match &self.origin {
             ContentOrigin::Object(root) => self.read_object(root, range).await,
             ContentOrigin::File(path) => {

@@ -28,6 +28,12 @@ pub async fn fetch(from: &StoreRoot, file: &StateFile, into: &Path) -> Result<()
     write(StateFileReader::new(ContentOrigin::Object(from.clone()), file), out, failed).await.map(drop)
 }
 
+/// Reads a range of a state file's object. The caller must verify the content.
+pub async fn fetch_range(from: &StoreRoot, file: &StateFile, range: std::ops::Range<u64>) -> Result<bytes::Bytes> {
+    let _permit = flight::permit((range.end - range.start).min(PART_BYTES as u64) as usize).await;
+    StateFileReader::new(ContentOrigin::Object(from.clone()), file).read(range).await
+}
+
 /// Checks whether a state file's object exists, and whether it has the expected content.
 pub async fn find(root: &StoreRoot, file: &StateFile) -> Result<Option<CreateOutcome>> {
     if !root.exists(&file.path).await? {

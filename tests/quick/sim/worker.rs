@@ -115,6 +115,7 @@ fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> Work
         term,
         deployments: Vec::new(),
         prefetches: false,
+        reads_packs: false,
     }
 }
 

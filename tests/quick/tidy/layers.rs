@@ -39,7 +39,7 @@ const PROTO: &[(&str, &[&str])] = &[
     ("features", &["error"]),
     ("zone", &["features"]),
     ("counters", &["compact"]),
-    ("checkpoint", &["model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire"]),
+    ("checkpoint", &["model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire", "features"]),
     (
         "rpc",
         &[

@@ -4,6 +4,7 @@
 //! The run can be cancelled at any time, even while its state is being restored. `Stopped` is reported once all task
 //! threads, and any thread that is still building tasks, have ended.
 
+mod packing;
 #[cfg(test)]
 mod tests;
 mod uploads;
@@ -29,6 +30,7 @@ use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport};
 use ef_store::{RetryBudget, StoreLocation, StoreOptions};
+use packing::{PackedOperator, list_packed_operators};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -72,6 +74,7 @@ pub struct DeploymentAgent {
     /// Set if the job will never resume after these tasks end; see `SubtaskContext::is_last_run`.
     is_final_run: Arc<AtomicBool>,
     stage: AgentStage,
+    packed_operators: Vec<PackedOperator>,
     /// The job's next set of model versions, while it is being loaded in the background.
     pending_model_load: Option<PendingModelLoad>,
     /// Whether the tasks have already failed or been cancelled. Later errors are only consequences of that.
@@ -121,6 +124,7 @@ impl DeploymentAgent {
             task_event_sender: Some(task_events),
             subtask_metrics: metrics.clone(),
             stage: AgentStage::Idle,
+            packed_operators: Vec::new(),
             pending_model_load: None,
             is_stopping: false,
         };
@@ -287,6 +291,10 @@ impl DeploymentAgent {
     fn start_deploying(&mut self, request: DeployRequest) {
         // A duplicate `DeployRequest` is ignored.
         let Some(task_events) = self.task_event_sender.take() else { return };
+        if CLUSTER {
+            self.packed_operators = list_packed_operators(&request);
+        }
+
         let id = self.id.clone();
         let is_final_run = self.is_final_run.clone();
         let AgentContext { config, memory, clock, exchange, bridges, .. } = self.agent_context.clone();

@@ -346,7 +346,7 @@ impl CoordinatorSession {
     }
 }
 
-/// These events are frequent and change no deployment's stage, so they need no pass over all deployments.
+/// These events are frequent and change no deployment's stage, so they need no scan of all deployments.
 fn is_checkpoint_progress(event: &Event) -> bool {
     match event {
         Event::Message(CoordinatorMessage { body: CoordinatorMessageBody::Command { command, .. }, .. }) => {

@@ -1,10 +1,12 @@
 //! Brings a checkpoint's files to local disk: from the worker's own copies, by a hard link from a local store, or by a
 //! download. Each file's length and CRC32 are verified.
 
+use super::packs::extract_packed_file;
 use super::upload::{PARALLEL_TRANSFERS, compute_length_and_crc32, run_blocking};
 use super::{DownloadedState, JobStateCopies, tempdir};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_store::StoreRoot;
 use futures::{StreamExt, TryStreamExt};
@@ -14,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// with the checkpoint that is being restored.
 pub async fn download(
     root: &StoreRoot,
-    state: SubtaskState,
+    mut state: SubtaskState,
     directory: PathBuf,
     copies: Option<(JobStateCopies, Epoch)>,
 ) -> Result<DownloadedState> {
@@ -23,7 +25,7 @@ pub async fn download(
 
     // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
     let downloads = state.keyed.clone().into_iter().map(|file| {
-        let target = directory.path().join(&file.name);
+        let target = directory.path().join(find_local_name(&file));
         link_or_download_file(root.clone(), file, target, copies.clone())
     });
     let downloaded = futures::stream::iter(downloads).buffer_unordered(PARALLEL_TRANSFERS).try_collect::<()>().await;
@@ -33,6 +35,11 @@ pub async fn download(
         ErrorCode::NotFound => Error::corrupt(error.message),
         _ => error,
     })?;
+
+    for file in state.keyed.iter_mut().filter(|file| file.is_packed()) {
+        file.bytes = file.content_bytes();
+        file.name = find_local_name(file).to_owned();
+    }
     Ok(DownloadedState { state, directory })
 }
 
@@ -62,9 +69,14 @@ pub async fn prefetch_missing_files(
     futures::stream::iter(downloads).buffer_unordered(PARALLEL_TRANSFERS).try_collect().await
 }
 
+fn find_local_name(file: &StateFile) -> &str {
+    file.parse_pack_entry().map_or(&file.name, |entry| entry.name)
+}
+
 fn check_file_names(files: &[StateFile]) -> Result<()> {
     for file in files {
-        let is_plain_name = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
+        let name = find_local_name(file);
+        let is_plain_name = !name.is_empty() && !name.contains(['/', '\\']) && !name.starts_with('.');
         if !is_plain_name {
             return Err(Error::corrupt(format!(
                 "the checkpoint names a state file `{}`; a plain name is expected, not a path",
@@ -86,6 +98,10 @@ async fn link_or_download_file(
     target: PathBuf,
     copies: Option<(JobStateCopies, Epoch)>,
 ) -> Result<()> {
+    if CLUSTER && file.is_packed() {
+        return extract_packed_file(&root, &file, target).await;
+    }
+
     // Only SSTs are hard-linked: they are immutable, and RocksDB deletes only its own link.
     let copies = if file.is_sst() { copies } else { None };
     let path_in_store = match &root.local {

@@ -7,6 +7,7 @@ mod download;
 pub mod durable;
 mod local_copies;
 pub mod memory;
+pub mod packs;
 pub mod restore;
 mod rewrite;
 #[cfg(feature = "rocksdb")]

@@ -93,6 +93,10 @@ async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: U
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     match content {
+        // A restored file no longer has its position in the pack, so the checkpoint could not be read.
+        StagedContent::Reused(file) if file.is_packed() && file.parse_pack_entry().is_none() => {
+            Err(Error::new(ErrorCode::Internal, format!("the packed state file `{name}` cannot be reused")))
+        }
         StagedContent::Reused(file) => Ok(UploadedFile { file, needs_sync: false }),
         StagedContent::Bytes(bytes) => {
             let file = StateFile { path, name, bytes: bytes.len() as u64, crc32: crc32fast::hash(&bytes) };

@@ -4,10 +4,12 @@
 use super::{AgentStage, DeploymentAgent};
 use crate::error::Result;
 use crate::metrics::StallReporter;
+use crate::state::packs::PackUploader;
 use crate::state::{JobStateCopies, StagedSnapshot, StoreRoot, UploadOrigin, upload};
 use crate::task::{SubtaskSnapshot, TaskControlMessage};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::{DeploymentReport, SubtaskStallKind};
 use std::pin::{Pin, pin};
@@ -36,6 +38,11 @@ impl DeploymentAgent {
         let copies = self.local_state_copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
         let SubtaskSnapshot { subtask, blob, staged_files: staged, state_summary: contents, watermark } = snapshot;
+        let pack = match self.packed_operators.iter_mut().find(|operator| operator.id == subtask.operator) {
+            Some(operator) if CLUSTER => operator.join_pack(epoch, &job.checkpoint_store, uploads),
+            _ => None,
+        };
+
         let Some(staged) = staged else {
             let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
@@ -61,7 +68,7 @@ impl DeploymentAgent {
 
         let upload_task = tokio::spawn(async move {
             let sequence = staged.sequence;
-            let upload = upload_boxed(checkpoint_store.clone(), staged, origin, copies);
+            let upload = upload_boxed(checkpoint_store.clone(), staged, origin, copies, pack);
             let report = match await_reporting_stalls(upload, || checkpoint_store.last_error(), &stall_reporter).await {
                 Ok(state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
@@ -123,6 +130,10 @@ fn upload_boxed(
     staged: StagedSnapshot,
     origin: UploadOrigin,
     copies: Option<JobStateCopies>,
+    pack: Option<PackUploader>,
 ) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {
-    Box::pin(async move { upload(&root, staged, origin, copies).await })
+    match pack {
+        Some(pack) if CLUSTER => Box::pin(pack.upload_snapshot(staged, origin, copies)),
+        _ => Box::pin(async move { upload(&root, staged, origin, copies).await }),
+    }
 }

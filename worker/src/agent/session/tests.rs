@@ -22,6 +22,7 @@ fn identity(term: u64) -> WorkerHello {
         term,
         deployments: Vec::new(),
         prefetches: true,
+        reads_packs: true,
     }
 }
 

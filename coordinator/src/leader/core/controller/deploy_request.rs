@@ -3,8 +3,9 @@
 
 use super::JobController;
 use crate::leader::core::job::plans::receives_from_sites;
-use ef_proto::checkpoint::Manifest;
+use ef_proto::checkpoint::{Manifest, pack};
 use ef_proto::connector::SourceConnector;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_proto::plan::{ON_TRIAL, OperatorKind, Plan};
 use ef_proto::rpc::{AgentCommand, DeployRequest, RegionPlacement};
@@ -58,17 +59,28 @@ impl JobController<'_> {
         Manifest { operators: operators.cloned().collect(), ..manifest.clone() }
     }
 
-    /// Adds to the stored plan whether the job's SQL can still be rolled back, and which sites its windows wait for.
+    /// Any worker may have to restore the job's checkpoints, so all must be able to read packs.
+    fn should_write_packs(&self) -> bool {
+        self.execution.plan.operators.iter().any(|operator| operator.parallelism >= pack::PARALLELISM_MIN)
+            && self.context.workers.iter().all(|(_, worker)| worker.hello.reads_packs || worker.is_lost)
+    }
+
+    /// Adds to the stored plan whether the job's SQL can still be rolled back, whether small state files are packed,
+    /// and which sites its windows wait for.
     fn encode_plan_for_workers(&self) -> Vec<u8> {
         let job = self.context.job;
         let is_on_trial = self.context.can_roll_back_revision();
         let has_sites = job.part.is_some();
-        let needs_additions = is_on_trial || has_sites;
+        let writes_packs = CLUSTER && self.should_write_packs();
+        let needs_additions = is_on_trial || has_sites || writes_packs;
         if !needs_additions {
             return job.plan.clone();
         }
         let Ok(mut plan) = Plan::decode(&job.plan) else { return job.plan.clone() };
 
+        if writes_packs {
+            plan.config.insert(pack::WRITES_PACKS.into(), "true".into());
+        }
         if is_on_trial {
             plan.config.insert(ON_TRIAL.into(), "true".into());
         }

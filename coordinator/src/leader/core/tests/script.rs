@@ -401,6 +401,7 @@ impl ScriptedCluster {
             term: worker.term,
             deployments: worker.held.iter().map(held).collect(),
             prefetches: true,
+            reads_packs: !worker.lacks_packs,
         }
     }
 

@@ -268,7 +268,7 @@ pub(super) fn checkpointed_state_bytes(execution: &JobExecution, operator: Opera
         .iter()
         .filter(|state| state.id == operator)
         .flat_map(|state| &state.subtasks)
-        .map(|subtask| subtask.blob.len() as u64 + subtask.keyed.iter().map(|file| file.bytes).sum::<u64>())
+        .map(|subtask| subtask.blob.len() as u64 + subtask.keyed.iter().map(|file| file.content_bytes()).sum::<u64>())
         .sum()
 }
 
