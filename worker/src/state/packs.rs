@@ -26,9 +26,6 @@ const SUBTASK_FILES_MAX: usize = 16;
 /// A pack is written once it has this size, which needs no multipart upload.
 const PACK_BYTES: usize = 4 << 20;
 
-/// How long a pack waits for another subtask. A stalled one must not keep the others from acknowledging.
-const LINGER: Duration = Duration::from_secs(1);
-
 /// A subtask reads its files only when this queue has capacity for them, which bounds their memory.
 const QUEUE_CAPACITY: usize = 4;
 
@@ -54,10 +51,11 @@ struct SmallFile {
 }
 
 impl PackUploader {
-    /// Also returns the future that writes the packs, for the caller to spawn.
-    pub fn new(root: StoreRoot) -> (PackUploader, impl Future<Output = ()> + Send) {
+    /// Also returns the future that writes the packs, for the caller to spawn. A pack waits at most `linger` for the
+    /// next subtask.
+    pub fn new(root: StoreRoot, linger: Duration) -> (PackUploader, impl Future<Output = ()> + Send) {
         let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        (PackUploader { root: root.clone(), requests }, write_packs(root, receiver))
+        (PackUploader { root: root.clone(), requests }, write_packs(root, receiver, linger))
     }
 
     /// Packs the small files of a snapshot, and uploads the others as usual.
@@ -119,13 +117,13 @@ fn read_if_small(content: &StagedContent, bytes_max: u64) -> Result<Option<Bytes
     }
 }
 
-async fn write_packs(root: StoreRoot, mut receiver: mpsc::Receiver<PackRequest>) {
+async fn write_packs(root: StoreRoot, mut receiver: mpsc::Receiver<PackRequest>, linger: Duration) {
     while let Some(first) = receiver.recv().await {
         let origin = first.origin;
         let mut pack = PackBuilder { content: MAGIC.to_vec(), offsets: HashMap::new(), subtasks: Vec::new() };
         pack.add_files(first);
         while pack.content.len() < PACK_BYTES
-            && let Ok(Some(request)) = tokio::time::timeout(LINGER, receiver.recv()).await
+            && let Ok(Some(request)) = tokio::time::timeout(linger, receiver.recv()).await
         {
             pack.add_files(request);
         }

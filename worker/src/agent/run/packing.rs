@@ -6,7 +6,11 @@ use ef_proto::checkpoint::pack::{PARALLELISM_MIN, WRITES_PACKS};
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::DeployRequest;
+use std::time::Duration;
 use tokio::task::AbortHandle;
+
+/// How long a pack waits for another subtask. A stalled one must not keep the others from acknowledging.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// An operator whose small state files are packed.
 pub(super) struct PackedOperator {
@@ -62,7 +66,7 @@ impl PackedOperator {
             return None;
         }
         if epoch > self.epoch {
-            let (uploader, writer) = PackUploader::new(root.clone());
+            let (uploader, writer) = PackUploader::new(root.clone(), LINGER);
             uploads.retain(|(_, upload)| !upload.is_finished());
             uploads.push((epoch, tokio::spawn(writer).abort_handle()));
             self.epoch = epoch;

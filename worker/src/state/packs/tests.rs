@@ -28,7 +28,7 @@ fn stage_files(contents: &[Vec<u8>]) -> StagedSnapshot {
 }
 
 async fn upload_all(root: &StoreRoot, snapshots: Vec<StagedSnapshot>) -> Vec<SubtaskState> {
-    let (uploader, writer) = PackUploader::new(root.clone());
+    let (uploader, writer) = PackUploader::new(root.clone(), Duration::MAX);
     let uploads: Vec<_> = (0..)
         .zip(snapshots)
         .map(|(subtask, staged)| uploader.clone().upload_snapshot(staged, build_origin(subtask, 1), None))
@@ -37,7 +37,7 @@ async fn upload_all(root: &StoreRoot, snapshots: Vec<StagedSnapshot>) -> Vec<Sub
     tokio::join!(futures::future::try_join_all(uploads), writer).0.expect("uploads")
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn small_files_of_64_subtasks_become_one_object() {
     let root = create_root();
     let snapshots = (0..64).map(|subtask| stage_files(&[vec![subtask; 100], vec![255; 7_000]])).collect();
@@ -48,9 +48,9 @@ async fn small_files_of_64_subtasks_become_one_object() {
     assert_eq!(path::state_file_origin(&states[0].keyed[0].path), Some((Incarnation(1), Epoch(1))));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn stalled_subtask_does_not_hold_back_the_others() {
-    let (uploader, writer) = PackUploader::new(create_root());
+    let (uploader, writer) = PackUploader::new(create_root(), Duration::ZERO);
     tokio::spawn(writer);
     for subtask in 0..2 {
         let staged = stage_files(&[vec![subtask as u8]]);
