@@ -86,9 +86,10 @@ impl LeaderCore {
             job.map_or(u64::MAX, |job| find_job_deadline_ms(job, execution, self.config.tier, now))
         });
 
-        // A job with waiting regions never sleeps.
+        // An active job with waiting regions never sleeps.
         let mut visited = due_jobs.iter().filter_map(|job_id| self.executions.get(job_id));
-        if visited.any(|execution| execution.regions.is_any_waiting() && !execution.is_over()) {
+        if visited.any(|JobExecution { regions, .. }| regions.is_any_waiting() && !regions.is_any_in_restart_delay(now))
+        {
             self.schedule_waiting_jobs(now);
         }
     }

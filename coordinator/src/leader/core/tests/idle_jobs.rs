@@ -86,9 +86,9 @@ fn run_random_events(seed: u64, visits_all_jobs: bool) -> Vec<String> {
         match rng.random_range(0..200) {
             0..20 => report_rows(&mut cluster, &job, step),
             20..24 => {
-                drop(cluster.ask(LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job, dry_run: false })))
+                _ = cluster.ask(LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job, dry_run: false }))
             }
-            24..26 => drop(cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false }))),
+            24..26 => _ = cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false })),
             26..28 => cluster.fails("w1", COUNTS, "broken"),
             28..30 => cluster.stop_log(),
             30..50 => cluster.start_log(),
