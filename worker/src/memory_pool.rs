@@ -145,11 +145,13 @@ impl Ledger {
         let limit_bytes = self.capacity_bytes.saturating_sub(others_bytes).max(fair_bytes).max(balance.share_bytes);
 
         // A borrower that was asked may be blocked, for example by its sink. The others cannot wait for it forever.
-        let is_far_overdrawn = self.used_bytes.saturating_sub(self.capacity_bytes) > self.capacity_bytes / 4;
-        let must_spill = is_far_overdrawn && balance.reclaim == Reclaim::Spill && used_bytes > limit_bytes;
+
+        let tolerated_bytes = self.capacity_bytes / if balance.reclaim == Reclaim::Spill { 4 } else { 2 };
+        let is_far_overdrawn = self.used_bytes.saturating_sub(self.capacity_bytes) > tolerated_bytes;
+        let cannot_wait = is_far_overdrawn && used_bytes > limit_bytes;
 
         let is_chosen = self.used_bytes > self.capacity_bytes && self.ask_borrowers(index);
-        MemoryGrant { limit_bytes, is_exceeded: is_chosen || must_spill }
+        MemoryGrant { limit_bytes, is_exceeded: is_chosen || cannot_wait }
     }
 
     /// Asks as many borrowers as cover the overdraft. Returns whether the account `reporter` is among them.
@@ -209,10 +211,15 @@ mod tests {
 
     #[test]
     fn blocked_borrower_does_not_let_others_grow_without_bound() {
-        let pool = MemoryPool::new(1_000);
-        let [blocked, growing] = [10, 10].map(|share| pool.open_account(share, Reclaim::Spill));
-        blocked.report_usage(1_000);
-        assert_eq!([250, 251].map(|bytes| growing.report_usage(bytes).is_exceeded), [false, true]);
+        for (reclaim, most_bytes) in [(Reclaim::Spill, 250), (Reclaim::Fail, 500)] {
+            let pool = MemoryPool::new(1_000);
+            let blocked = pool.open_account(10, Reclaim::Spill);
+            let growing = pool.open_account(10, reclaim);
+            blocked.report_usage(1_000);
+
+            assert!(!growing.report_usage(most_bytes).is_exceeded);
+            assert!(growing.report_usage(most_bytes + 1).is_exceeded);
+        }
     }
 
     #[test]

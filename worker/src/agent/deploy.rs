@@ -182,6 +182,7 @@ struct TaskBuilder<'a> {
     state_transfer: StateTransfer,
     stores: StateStoreFactory,
     memory_pool: MemoryPool,
+    stateful_subtasks: usize,
     /// The bytes of the pool that are guaranteed to each stateful subtask.
     memory_share: usize,
     batch_budget: BatchBudget,
@@ -243,6 +244,7 @@ impl<'a> TaskBuilder<'a> {
             downloaded_states: restored,
             state_transfer: transfer,
             stores,
+            stateful_subtasks,
             memory_pool: context.memory.pool.clone(),
             memory_share,
             batch_budget: BatchBudget::from_job_memory(memory_bytes),

@@ -238,7 +238,7 @@ pub trait StreamOperator: Send {
         self.keyed_state().is_some_and(|state| state.needs_clock_ticks())
     }
 
-    /// Passes the size above which the operator may be asked to spill: before the first row, and when it changes.
+    /// Passes the size above which the operator may be asked to spill: before the first row, and after each measurement.
     fn set_memory_share(&mut self, _bytes: usize) {}
 
     /// Whether results are due at exact processing times. Other operators get fewer ticks while their input is silent.

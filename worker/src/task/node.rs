@@ -232,9 +232,7 @@ impl TaskNode {
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
     pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
         self.release_rows_while_idle(now_ms)?;
-        if !self.needs_start_call {
-            self.enforce_memory_limit(0)?;
-        }
+        self.check_memory_on_tick(now_ms)?;
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let result = sink.on_clock(now_ms);

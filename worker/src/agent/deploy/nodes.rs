@@ -63,7 +63,7 @@ impl<'a> TaskBuilder<'a> {
         let outputs = self.build_outputs(op, subtask, subtasks)?;
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         if op.kind.has_state() {
-            node.charge_state_to(&self.memory_pool);
+            node.charge_state_to(&self.memory_pool, self.stateful_subtasks);
         }
         node.batch_budget = self.batch_budget;
         node.in_flight = self.in_flight.clone();

@@ -79,7 +79,7 @@ impl TaskNode {
         operator.snapshot_watermark().filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME))
     }
 
-    fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+    pub(super) fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
         match &mut self.body {
             OperatorOrSink::Operator(operator) => operator.checkpoint_publisher(),
             OperatorOrSink::Sink(_) => None,

@@ -29,6 +29,9 @@ impl TaskNode {
             update_operator_metrics(operator.as_ref(), &self.outputs.metrics);
             operator.report_metrics(&self.outputs.metrics);
         }
+        if self.is_input_complete {
+            self.release_completed_state();
+        }
         self.end_outputs()
     }
 
