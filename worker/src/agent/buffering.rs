@@ -104,6 +104,8 @@ pub(super) fn choose_watermark_overtaking(
     Ok(match &receiver.kind {
         OperatorKind::WindowAggregate(aggregate) => match (&aggregate.window, aggregate.phase, aggregate.time) {
             (WindowKind::Attached { .. }, ..) | (.., TimeDomain::Processing) => WatermarkOvertaking::Never,
+            // A row that is on time may still touch a session which the watermark ends.
+            (WindowKind::Session { .. }, ..) => WatermarkOvertaking::Never,
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
                 // A partial aggregate ends with the end of its slice and its row count.
                 let zone = WindowTimeZone::from_name(aggregate.zone.as_deref())?;

@@ -279,6 +279,8 @@ fn frame_rows(frame: &StreamElement) -> usize {
     }
 }
 
+const FRAMES_WITHOUT_CREDIT_MAX: usize = 8;
+
 impl<C> GateSender<C> {
     /// Returns a sender for another channel of the same input gate.
     pub fn for_channel(&self, channel: usize) -> GateSender<C> {
@@ -298,7 +300,9 @@ impl<C> GateSender<C> {
             let credit_bytes = state.credit_bytes;
             let queue = &mut state.queues[self.channel];
             let is_short = || rows == 0 || queue.rows + rows <= queue.debloater.queue_rows(steady_ms());
-            if queue.bytes == 0 || queue.bytes + bytes <= credit_bytes && is_short() {
+            // One batch may exceed a small credit. The watermark and the barrier after it must not wait for that.
+            let is_exempt = bytes == 0 && queue.frames.len() < FRAMES_WITHOUT_CREDIT_MAX;
+            if is_exempt || queue.bytes == 0 || queue.bytes + bytes <= credit_bytes && is_short() {
                 queue.rows += rows;
                 self.shared.enqueue_frame(state, self.channel, frame, bytes);
                 return Ok(());
