@@ -28,7 +28,7 @@ mod writes;
 
 use memory::MetadataReservation;
 pub use memory::RocksSharedMemory;
-use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes};
+use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes, partition_metadata};
 use writes::PendingWrites;
 
 /// The bytes of writes after which the database's files are counted again.
@@ -49,6 +49,7 @@ pub struct RocksStore {
     key_groups: Range<u16>,
     shared_memory: Arc<RocksSharedMemory>,
     cached_metadata: MetadataReservation,
+    is_metadata_partitioned: bool,
     writes: PendingWrites,
     lookup_count: u64,
     snapshot_count: u64,
@@ -84,6 +85,7 @@ impl RocksStore {
             db: Arc::new(db),
             cached_metadata: MetadataReservation::new(shared_memory.clone()),
             writes: PendingWrites::new(directory.path(), &FILE_OPTIONS, shared_memory.memtable_bytes),
+            is_metadata_partitioned: false,
             lookup_count: 0,
             directory,
             db_uid,
@@ -108,7 +110,12 @@ impl RocksStore {
 
     fn reserve_cache_for_metadata(&mut self) -> Result<()> {
         let files = self.db.live_files().unavailable(|| "cannot list RocksDB's files".into())?;
-        self.cached_metadata.resize(files.iter().map(estimate_metadata_bytes).sum());
+        let fits_in_cache = self.cached_metadata.resize(files.iter().map(estimate_metadata_bytes).sum());
+        if !fits_in_cache && !self.is_metadata_partitioned {
+            self.writes.file_options =
+                partition_metadata(&self.db).unavailable(|| "cannot change RocksDB's options".into())?;
+            self.is_metadata_partitioned = true;
+        }
         Ok(())
     }
 }

@@ -80,7 +80,13 @@ impl KeySlots {
     }
 
     pub fn encode_store_key(&self, slot: u32, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key_group(self.table.key_hash(slot), self.max_parallelism).to_be_bytes());
+        self.encode_store_key_in_group(key_group(self.table.key_hash(slot), self.max_parallelism), slot, out);
+    }
+
+    /// Like [`KeySlots::encode_store_key`], without hashing the key again.
+    #[inline]
+    pub fn encode_store_key_in_group(&self, key_group: u16, slot: u32, out: &mut Vec<u8>) {
+        out.extend_from_slice(&key_group.to_be_bytes());
         out.extend_from_slice(self.prefix);
         self.table.encode(slot, out);
     }

@@ -38,10 +38,10 @@ impl<V: KeyedValues> KeyedState<V> {
 
         let mut sorted = SortedStoreKeys::default();
         let mut value = Vec::new();
-        for slots in key_groups {
+        for (key_group, slots) in key_groups.into_iter().enumerate() {
             sorted.clear();
             for slot in slots {
-                sorted.push(slot, |out| self.keys.encode_store_key(slot, out));
+                sorted.push(slot, |out| self.keys.encode_store_key_in_group(key_group as u16, slot, out));
             }
             sorted.sort();
 

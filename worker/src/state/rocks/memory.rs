@@ -7,8 +7,8 @@ use crate::memory_pool::{MemoryAccount, MemoryPool, Reclaim};
 use rocksdb::{Cache, LruCacheOptions, WriteBufferManager};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A block that is larger than its shard is never cached, and the files of release 0.2 have filters of megabytes.
-const SHARD_BYTES_MIN: usize = 16 << 20;
+/// A block that is larger than its shard is never cached, and a file's filter can have many megabytes.
+const SHARD_BYTES_MIN: usize = 64 << 20;
 const SHARD_BITS_MAX: u32 = 6;
 
 /// The block cache and the memtable budget of a worker.
@@ -46,8 +46,9 @@ impl RocksSharedMemory {
         }
     }
 
+    /// Also reserves memory for what spills and compactions hold briefly: sorted keys, buffers and new filters.
     pub(super) fn report_cache_usage(&self) {
-        self.account.report_usage(self.cache.get_usage());
+        self.account.report_usage(self.cache.get_usage() + self.base_bytes);
     }
 }
 
@@ -59,18 +60,22 @@ pub(super) struct MetadataReservation {
 
 impl MetadataReservation {
     pub(super) fn new(shared: Arc<RocksSharedMemory>) -> MetadataReservation {
+        shared.report_cache_usage();
         MetadataReservation { shared, bytes: 0 }
     }
 
-    pub(super) fn resize(&mut self, bytes: usize) {
+    /// Returns whether the cache can hold the metadata of all databases even after it has grown by half. By then,
+    /// compactions have rewritten today's files.
+    pub(super) fn resize(&mut self, bytes: usize) -> bool {
         let shared = &self.shared;
         let mut metadata_bytes = shared.metadata_bytes.lock().unwrap_or_else(PoisonError::into_inner);
         *metadata_bytes = *metadata_bytes - self.bytes + bytes;
         self.bytes = bytes;
 
-        let capacity = (shared.base_bytes + *metadata_bytes).min(shared.pool.spillable_capacity_bytes() / 2);
-        shared.cache.clone().set_capacity(capacity);
+        let capacity_max = shared.pool.spillable_capacity_bytes() / 2;
+        shared.cache.clone().set_capacity((shared.base_bytes + *metadata_bytes).min(capacity_max));
         shared.report_cache_usage();
+        shared.base_bytes + *metadata_bytes / 2 * 3 <= capacity_max
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::memory::RocksSharedMemory;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, DBCompactionStyle, DBCompressionType, Env, LiveFile, LogLevel, Options,
+    BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType, Env, LiveFile, LogLevel, Options,
     UniversalCompactOptions,
 };
 use std::sync::LazyLock;
@@ -19,20 +19,14 @@ const SORTED_RUNS: i32 = 8;
 const CHANGED_PERCENT_MAX: i32 = 50;
 
 const BLOCK_BYTES: usize = 4 << 10;
+/// The size of a partition of a filter or an index.
+const PARTITION_BYTES: usize = 16 << 10;
 const FILTER_BITS_PER_KEY: usize = 10;
 /// A typical entry of a file's index, which has one for each block.
 const INDEX_ENTRY_BYTES: usize = 24;
 
 /// The options of files that are written outside a database.
-pub(super) static FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| {
-    let mut tables = build_table_options();
-    tables.disable_cache();
-
-    let mut options = Options::default();
-    options.set_block_based_table_factory(&tables);
-    options.set_compression_type(COMPRESSION);
-    options
-});
+pub(super) static FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| build_file_options(build_table_options()));
 
 /// Keys and counters compress poorly, and each point lookup would have to decompress a block.
 const COMPRESSION: DBCompressionType = DBCompressionType::None;
@@ -46,15 +40,36 @@ fn build_table_options() -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
     // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.
     tables.set_block_size(BLOCK_BYTES);
+    tables.set_metadata_block_size(PARTITION_BYTES);
     tables.set_format_version(6);
     tables.set_bloom_filter(FILTER_BITS_PER_KEY as f64, false);
     tables.set_optimize_filters_for_memory(true);
 
-    // A lookup that misses the cache then reads a part of a file's filter and index, instead of megabytes.
-    tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    tables.set_partition_filters(true);
-    tables.set_metadata_block_size(32 << 10);
     tables
+}
+
+fn build_file_options(mut tables: BlockBasedOptions) -> Options {
+    tables.disable_cache();
+
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&tables);
+    options.set_compression_type(COMPRESSION);
+    options
+}
+
+/// Makes the database partition the filters and indexes of its new files, and returns the equal options for files that
+/// are written outside it. A lookup that misses the cache then reads kilobytes instead of megabytes, but one that hits
+/// it takes about twice as long.
+pub(super) fn partition_metadata(db: &DB) -> Result<&'static Options, rocksdb::Error> {
+    static PARTITIONED_FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| {
+        let mut tables = build_table_options();
+        tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        tables.set_partition_filters(true);
+        build_file_options(tables)
+    });
+
+    db.set_options(&[("block_based_table_factory", "{index_type=kTwoLevelIndexSearch;partition_filters=true}")])?;
+    Ok(&PARTITIONED_FILE_OPTIONS)
 }
 
 pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Result<Options, rocksdb::Error> {

@@ -5,7 +5,7 @@
 //! groups are deleted from it. After scaling out, several subtasks therefore refer to the same objects in the
 //! checkpoint store. After scaling in, the entries of the remaining subtasks are rewritten into new files.
 
-use super::options::{FILE_OPTIONS, SST_BYTES};
+use super::options::SST_BYTES;
 use super::{RocksSharedMemory, RocksStore, index_ssts_by_name};
 use crate::error::{ErrorContext, Result};
 use crate::state::{CONTINUE_SCAN, DownloadedState, KeyedStateStore, restore};
@@ -49,6 +49,7 @@ impl RocksStore {
         store.confirmed_ssts = index_ssts_by_name(base.state.keyed.clone());
 
         store.trim_key_groups(&base.state.key_groups, &key_groups)?;
+        store.reserve_cache_for_metadata()?;
         store.ingest_entries_as_ssts(&downloads, &key_groups)?;
         store.reserve_cache_for_metadata()?;
         Ok(store)
@@ -99,7 +100,7 @@ impl RocksStore {
                 }
                 if writer.is_none() {
                     paths.push(self.directory.path().join(format!("{:06}.ingest", paths.len())));
-                    let next = SstFileWriter::create(&FILE_OPTIONS);
+                    let next = SstFileWriter::create(self.writes.file_options);
                     next.open(paths.last().expect("just pushed")).unavailable(error_context)?;
                     writer = Some(next);
                 }

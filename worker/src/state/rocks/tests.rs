@@ -412,3 +412,17 @@ fn sorted_spill_becomes_one_file() {
     assert_eq!(files.len(), 1);
     assert!(files[0].size > 5_000 * VALUE.len());
 }
+
+#[test]
+fn metadata_that_outgrows_the_cache_is_partitioned() {
+    let mut world = World::new();
+    world.shared = Arc::new(RocksSharedMemory::new(&MemoryPool::new(64 << 10)));
+    let (mut store, state) = filled(&mut world);
+    let tables = store.db.property_value("rocksdb.aggregated-table-properties").expect("reads").expect("exists");
+    assert!(tables.contains("# index partitions"), "{tables}");
+
+    let mut restored = world.open(0..GROUPS, &[state]);
+    let model = contents(&mut store);
+    assert_eq!(model.len(), ENTRIES as usize);
+    check_lookups(&mut restored, &model, &mut SmallRng::seed_from_u64(1));
+}

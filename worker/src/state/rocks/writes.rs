@@ -48,7 +48,7 @@ pub(super) struct PendingWrites {
     unsorted_bytes_max: usize,
     file: Option<OpenFile>,
     file_path: PathBuf,
-    file_options: &'static Options,
+    pub(super) file_options: &'static Options,
     write_options: WriteOptions,
     /// The bytes that were passed to RocksDB. The store resets this count.
     pub(super) written_bytes: usize,
