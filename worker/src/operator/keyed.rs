@@ -7,13 +7,13 @@
 //! Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64, or `NEVER`), the entry.
 
 use super::state::{KeySlots, KeyedState, KeyedValues, SpilledTimers, StateTtl};
+use super::timer_queue::TimerQueue;
 use super::value_bytes::truncated_value_error;
 pub use super::value_bytes::{put_bytes, take_bytes, take_i64, take_slice, take_u32};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::keys::prefetch;
 use crate::state::{HAS_DISK_STORES, KeyedStateStore};
-use std::collections::BTreeSet;
 
 /// The state that an operator keeps for one key, which may be due at an event time like a timer.
 pub trait KeyedStateEntry: Default {
@@ -57,7 +57,7 @@ struct EntrySlot<E> {
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
     /// The (due time, slot) of each key in memory that has a timer.
-    timers: BTreeSet<(i64, u32)>,
+    timers: TimerQueue,
     /// The timers of the entries that were spilled to disk. An entry may have been reloaded since.
     spilled_timers: SpilledTimers,
     heap_bytes: usize,
@@ -118,7 +118,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
-        for (due_ms, slot) in std::mem::take(&mut self.timers) {
+        for (due_ms, slot) in std::mem::take(&mut self.timers).iter_due(i64::MAX) {
             self.spilled_timers.push(due_ms, |out| keys.encode_key(slot, out));
             self.spilled_timers.flush_if_full(store)?;
         }
@@ -140,7 +140,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn memory_bytes(&self) -> usize {
-        let timer_bytes = self.timers.len() * TIMER_BYTES + self.spilled_timers.memory_bytes();
+        let timer_bytes = self.timers.memory_bytes() + self.spilled_timers.memory_bytes();
         self.heap_bytes + self.slots.capacity() * size_of::<EntrySlot<E>>() + timer_bytes
     }
 }
@@ -159,13 +159,9 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
             return;
         }
 
-        match previous_ms {
-            // Most timers are removed because they are due, which needs no search.
-            Some(previous_ms) if self.timers.first() == Some(&(previous_ms, slot)) => _ = self.timers.pop_first(),
-            Some(previous_ms) => _ = self.timers.remove(&(previous_ms, slot)),
-            None => {}
+        if let Some(previous_ms) = previous_ms {
+            self.timers.remove((previous_ms, slot));
         }
-
         if let Some(due_ms) = due_ms {
             self.timers.insert((due_ms, slot));
         }
@@ -200,7 +196,7 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// The event time of the earliest timer of any key.
     pub fn earliest_timer_ms(&self) -> Option<i64> {
-        let in_memory_ms = self.values.timers.first().map(|(due_ms, _)| *due_ms);
+        let in_memory_ms = self.values.timers.earliest_ms();
         in_memory_ms.into_iter().chain(self.values.spilled_timers.earliest_ms()).min()
     }
 
@@ -208,13 +204,13 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     /// in chunks. Before calling again, the operator must postpone each of these timers and call `remove_empty_keys`.
     /// When no more are due, this removes the empty keys itself and returns None. Earlier slots become invalid.
     pub fn next_due_slots(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
-        self.spill_before_loading_due_keys(until_ms, store)?;
         loop {
-            let due = self.values.timers.range(..=(until_ms, u32::MAX));
-            let slots: Vec<u32> = due.map(|(_, slot)| *slot).take(BATCH_ROWS).collect();
+            let due = self.values.timers.iter_due(until_ms);
+            let slots: Vec<u32> = due.map(|(_, slot)| slot).take(BATCH_ROWS).collect();
             if !slots.is_empty() {
                 return Ok(Some(slots));
             }
+            self.spill_before_loading_due_keys(until_ms, store)?;
 
             // Loading a spilled key puts its timer into `timers`, where the next round finds it.
             let has_loaded_keys = self.load_spilled_due_keys(until_ms, store)?;
@@ -246,14 +242,18 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     ) -> Result<Option<(Vec<u32>, i64)>> {
         self.spill_before_loading_due_keys(until_ms, store)?;
         loop {
-            let due = self.values.timers.range(..=(until_ms, u32::MAX));
-            let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
+            let due = self.values.timers.iter_due(until_ms);
+            let (times, slots): (Vec<i64>, Vec<u32>) = due.take(BATCH_ROWS).unzip();
             // If the chunk is full, more keys may be due from its last timer on, so it covers only the time until then.
             let until_ms = times.get(BATCH_ROWS - 1).copied().unwrap_or(until_ms);
             let is_spilled_key_earlier =
                 self.values.spilled_timers.earliest_ms().is_some_and(|spilled_ms| spilled_ms < until_ms);
             if !slots.is_empty() && !is_spilled_key_earlier {
                 return Ok(Some((slots, until_ms)));
+            }
+            // Spilling the due keys that were just loaded would never end.
+            if slots.is_empty() {
+                self.spill_before_loading_due_keys(until_ms, store)?;
             }
 
             // Loading a spilled key puts its timer into `timers`, where the next round finds it.
@@ -286,9 +286,6 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 /// The size of a stored value's header, which holds the time of the last change and the time of the key's timer.
 const HEADER_BYTES: usize = 16;
 const DUE_TIME_OFFSET: usize = 8;
-
-/// The memory of one timer in a B-tree whose nodes are half full, as ascending times leave them.
-const TIMER_BYTES: usize = 32;
 
 /// How many keys ahead an entry is prefetched.
 const PREFETCH_DISTANCE: usize = 16;

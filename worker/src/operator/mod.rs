@@ -61,6 +61,7 @@ mod time_order;
 mod time_segments;
 mod time_series;
 mod timed_batch;
+mod timer_queue;
 pub mod top_n;
 #[cfg(feature = "vision")]
 mod track;
