@@ -7,6 +7,7 @@ use super::{CompiledExpr, EvalContext, all_set};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
+use ef_proto::compact::CompactSort;
 use ef_proto::plan::Calc;
 use ef_proto::schema::{DataType, Schema};
 
@@ -41,7 +42,7 @@ impl CompiledCalc {
             expr.visit_columns(&mut |index| used.push(index));
         }
 
-        used.sort_unstable();
+        used.compact_sort();
         used.dedup();
         let filter = calc.filter.as_ref().map(|filter| CompiledExpr::compile(filter, input)).transpose()?;
         if let Some(filter) = &filter

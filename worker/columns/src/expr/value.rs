@@ -1,5 +1,6 @@
 //! The result of a node of a compiled expression: a column, or a constant for all rows. Also the helpers with which
 //! kernels read and build columns. Constants are expanded per row only if a caller needs a column.
+//! Loops over rows are compiled once per kernel. The work per batch is never inlined, so that kernels share its code.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
@@ -88,6 +89,20 @@ pub(crate) fn typed<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, ty: &DataTy
     Arc::new(array.with_data_type(ty.to_arrow()))
 }
 
+#[inline(never)]
+fn finish_column<T: ArrowPrimitiveType>(values: Vec<T::Native>, nulls: Option<NullBuffer>, ty: &DataType) -> ArrayRef {
+    typed(PrimitiveArray::<T>::new(values.into(), nulls), ty)
+}
+
+/// The values of a binary operator's arguments.
+enum Operands<'a, N> {
+    ConstantRight(&'a [N], N),
+    ConstantLeft(N, &'a [N]),
+    Columns(&'a [N], &'a [N]),
+}
+
+type OperandsLoop<'a, N> = &'a dyn Fn(Operands<'_, N>) -> Vec<N>;
+
 /// Applies `f` to every pair of values. `f` must tolerate the arbitrary values stored in NULL positions.
 pub(crate) fn zip<T: ArrowPrimitiveType>(
     left: &ColumnOrConstant,
@@ -96,27 +111,38 @@ pub(crate) fn zip<T: ArrowPrimitiveType>(
     rows: usize,
     f: impl Fn(T::Native, T::Native) -> T::Native,
 ) -> ArrayRef {
+    let compute = |operands: Operands<'_, T::Native>| -> Vec<T::Native> {
+        match operands {
+            Operands::ConstantRight(l, r) => l.iter().map(|l| f(*l, r)).collect(),
+            Operands::ConstantLeft(l, r) => r.iter().map(|r| f(l, *r)).collect(),
+            Operands::Columns(l, r) => l.iter().zip(r).map(|(l, r)| f(*l, *r)).collect(),
+        }
+    };
+    apply_to_operands::<T>(left, right, ty, rows, &compute)
+}
+
+#[inline(never)]
+fn apply_to_operands<T: ArrowPrimitiveType>(
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
+    ty: &DataType,
+    rows: usize,
+    compute: OperandsLoop<'_, T::Native>,
+) -> ArrayRef {
     let l = left.primitive::<T>();
     let r = right.primitive::<T>();
     if left.is_null_constant() || right.is_null_constant() {
         return nulls(ty, rows);
     }
 
-    let array: PrimitiveArray<T> = match (left.is_constant(), right.is_constant()) {
-        (false, true) => {
-            let r = r.value(0);
-            l.unary(|l| f(l, r))
-        }
-        (true, false) => {
-            let l = l.value(0);
-            r.unary(|r| f(l, r))
-        }
-        _ => {
-            let values: Vec<T::Native> = l.values().iter().zip(r.values()).map(|(l, r)| f(*l, *r)).collect();
-            PrimitiveArray::new(values.into(), NullBuffer::union(l.nulls(), r.nulls()))
-        }
+    let left_values: &[T::Native] = l.values();
+    let right_values: &[T::Native] = r.values();
+    let (operands, validity) = match (left.is_constant(), right.is_constant()) {
+        (false, true) => (Operands::ConstantRight(left_values, right_values[0]), l.nulls().cloned()),
+        (true, false) => (Operands::ConstantLeft(left_values[0], right_values), r.nulls().cloned()),
+        _ => (Operands::Columns(left_values, right_values), NullBuffer::union(l.nulls(), r.nulls())),
     };
-    typed(array, ty)
+    finish_column::<T>(compute(operands), validity, ty)
 }
 
 /// Applies `f` to every pair of non-NULL values, stopping at the first error.
@@ -171,12 +197,26 @@ pub(crate) fn try_map<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
         value.unwrap_or_default()
     };
     let values: Vec<B::Native> = array.values().iter().map(take).collect();
-    let refused = (!total).then(|| {
-        let refused = |row| array.is_valid(row) && f(array.value(row)).is_none();
-        BooleanBuffer::collect_bool(array.len(), refused)
-    });
-    let refused = refused.filter(|rows| rows.count_set_bits() > 0);
-    (PrimitiveArray::new(values.into(), array.nulls().cloned()), refused)
+    let refused: Option<Vec<bool>> = (!total).then(|| array.values().iter().map(|value| f(*value).is_none()).collect());
+    finish_mapping::<B>(values, array.nulls(), refused)
+}
+
+#[inline(never)]
+fn finish_mapping<T: ArrowPrimitiveType>(
+    values: Vec<T::Native>,
+    nulls: Option<&NullBuffer>,
+    refused: Option<Vec<bool>>,
+) -> (PrimitiveArray<T>, Option<BooleanBuffer>) {
+    let refused = refused.and_then(|refused| mask_refused_rows(&refused, nulls));
+    (PrimitiveArray::new(values.into(), nulls.cloned()), refused)
+}
+
+/// Returns the refused rows that are not NULL, if there are any.
+#[inline(never)]
+fn mask_refused_rows(refused: &[bool], nulls: Option<&NullBuffer>) -> Option<BooleanBuffer> {
+    let is_refused = |row: usize| refused[row] && nulls.is_none_or(|nulls| nulls.is_valid(row));
+    let mask = BooleanBuffer::collect_bool(refused.len(), is_refused);
+    (mask.count_set_bits() > 0).then_some(mask)
 }
 
 /// Builds a string column. The closure appends a row to the earlier ones in the buffer, and returns false for NULL.
@@ -199,6 +239,11 @@ pub(crate) fn build_texts(
         offsets.push(i32::try_from(bytes.len()).map_err(|_| "the strings of one batch are longer than 2 GiB")?);
     }
 
+    finish_texts(offsets, bytes, nulls)
+}
+
+#[inline(never)]
+fn finish_texts(offsets: Vec<i32>, bytes: Vec<u8>, mut nulls: NullBufferBuilder) -> Result<ArrayRef, String> {
     let strings = StringArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), nulls.finish());
     Ok(Arc::new(strings.map_err(|_| "the bytes are not UTF-8, so they cannot form a string")?))
 }
@@ -244,16 +289,25 @@ pub(crate) fn write_joined<T>(
 pub(crate) fn build<T: ArrowPrimitiveType>(
     rows: usize,
     ty: &DataType,
-    mut value: impl FnMut(usize) -> Result<Option<T::Native>, String>,
+    value: impl FnMut(usize) -> Result<Option<T::Native>, String>,
 ) -> Result<ArrayRef, String> {
-    let mut values = vec![T::Native::default(); rows];
+    let (values, nulls) = collect_values(rows, value)?;
+    Ok(finish_column::<T>(values, nulls, ty))
+}
+
+#[inline(always)]
+fn collect_values<N: Copy + Default>(
+    rows: usize,
+    mut value: impl FnMut(usize) -> Result<Option<N>, String>,
+) -> Result<(Vec<N>, Option<NullBuffer>), String> {
+    let mut values = vec![N::default(); rows];
     let mut nulls = NullBufferBuilder::new(rows);
     for (row, slot) in values.iter_mut().enumerate() {
         let value = value(row)?;
         nulls.append(value.is_some());
         *slot = value.unwrap_or_default();
     }
-    Ok(typed(PrimitiveArray::<T>::new(values.into(), nulls.finish()), ty))
+    Ok((values, nulls.finish()))
 }
 
 /// A reader that returns signed integers, dates, times and timestamps as i64, without converting their unit or zone.
@@ -360,20 +414,21 @@ pub(crate) fn of_ticks(ticks: Int64Array, ty: &DataType) -> Result<ArrayRef, Str
 pub(crate) fn from_longs(
     rows: usize,
     ty: &DataType,
-    mut value: impl FnMut(usize) -> Result<Option<i64>, String>,
+    value: impl FnMut(usize) -> Result<Option<i64>, String>,
 ) -> Result<ArrayRef, String> {
+    let (values, nulls) = collect_values(rows, value)?;
+    finish_longs(values, nulls, ty)
+}
+
+#[inline(never)]
+fn finish_longs(values: Vec<i64>, nulls: Option<NullBuffer>, ty: &DataType) -> Result<ArrayRef, String> {
+    let longs = Int64Array::new(values.into(), nulls);
     match ty {
-        DataType::Int8 => build::<Int8Type>(rows, ty, |row| Ok(value(row)?.map(|v| v as i8))),
-        DataType::Int16 => build::<Int16Type>(rows, ty, |row| Ok(value(row)?.map(|v| v as i16))),
-        DataType::Int32 => build::<Int32Type>(rows, ty, |row| Ok(value(row)?.map(|v| v as i32))),
-        DataType::Date => build::<Date32Type>(rows, ty, |row| Ok(value(row)?.map(|v| v as i32))),
-        DataType::Time => build::<Time32MillisecondType>(rows, ty, |row| Ok(value(row)?.map(|v| v as i32))),
-        DataType::Int64 => build::<Int64Type>(rows, ty, value),
-        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => match unit {
-            TimestampUnit::Milli => build::<TimestampMillisecondType>(rows, ty, value),
-            TimestampUnit::Micro => build::<TimestampMicrosecondType>(rows, ty, value),
-            TimestampUnit::Nano => build::<TimestampNanosecondType>(rows, ty, value),
-        },
+        DataType::Int8 => Ok(typed(longs.unary::<_, Int8Type>(|v| v as i8), ty)),
+        DataType::Int16 => Ok(typed(longs.unary::<_, Int16Type>(|v| v as i16), ty)),
+        DataType::Int32 => Ok(typed(longs.unary::<_, Int32Type>(|v| v as i32), ty)),
+        DataType::Int64 => Ok(typed(longs, ty)),
+        DataType::Date | DataType::Time | DataType::Timestamp(_) | DataType::TimestampLtz(_) => of_ticks(longs, ty),
         other => Err(format!("{other} is not represented as an integer")),
     }
 }

@@ -10,7 +10,7 @@ mod time;
 use super::value::{ColumnOrConstant, Kernel, masked, nulls, row_of, try_map};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, ListArray, MapArray, PrimitiveArray, StructArray, UInt32Array};
-use arrow_buffer::NullBuffer;
+use arrow_buffer::{BooleanBuffer, NullBuffer};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
@@ -61,8 +61,14 @@ fn convert<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     if !safe && let Some(row) = refused.set_indices().next() {
         return Err(format!("{} cannot be cast to {to}", show(array.value(row))));
     }
-    let (_, values, nulls) = output.into_parts();
-    Ok(PrimitiveArray::new(values, NullBuffer::union(nulls.as_ref(), Some(&NullBuffer::new(!&refused)))))
+    Ok(set_rows_to_null(output, refused))
+}
+
+/// Not inlined, so that all casts to a type share its code.
+#[inline(never)]
+fn set_rows_to_null<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, rows: BooleanBuffer) -> PrimitiveArray<T> {
+    let (_, values, nulls) = array.into_parts();
+    PrimitiveArray::new(values, NullBuffer::union(nulls.as_ref(), Some(&NullBuffer::new(!&rows))))
 }
 
 /// Returns the kernel of a cast, or an error if there is no such cast.
