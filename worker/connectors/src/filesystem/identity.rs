@@ -21,6 +21,7 @@
 
 use super::listing::{FileCodec, InodeId, ListedFile};
 use super::names;
+use ef_proto::compact::CompactSort;
 use std::collections::{HashMap, HashSet};
 
 /// Two different files are assumed never to begin with this many equal bytes by coincidence.
@@ -278,7 +279,7 @@ fn kinds(
 
     let mut open: Vec<usize> = (0..found.len()).filter(is_open).collect();
     // Sort originals before their copies.
-    open.sort_by_key(|f| (found[*f].length().is_none(), found[*f].file.path.len()));
+    open.compact_sort_by_key(|f| (found[*f].length().is_none(), found[*f].file.path.len()));
     let mut new_by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
 
     for f in open {

@@ -2,6 +2,7 @@
 
 use crate::error::{Error, ErrorContext, Result};
 use crate::journal::read_at;
+use ef_proto::compact::CompactSort;
 use ef_proto::connector::FileCompression;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -151,7 +152,7 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePo
         return Err(Error::invalid(format!("path \"{path}\": {what}")));
     }
 
-    paths.sort_unstable();
+    paths.compact_sort();
     paths.dedup();
     let mut files = Vec::with_capacity(paths.len());
     for path in paths {

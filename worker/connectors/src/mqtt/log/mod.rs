@@ -13,6 +13,7 @@ use crate::journal::{
     CHUNK_HEAD, DurableLog, JournalLimits, JournalOpenReport, JournalStorage, JournalSyncMode, JournalWriteResult,
     RecoveredItem,
 };
+use ef_proto::compact::CompactCollect;
 use record::UnreleasedPacketIds;
 use std::io;
 
@@ -46,7 +47,8 @@ impl<D: JournalStorage> IngestLog<D> {
             DurableLog::open_with(disk, new_id, size, JournalSyncMode::Each, &mut |found| match found {
                 // The file header stores only the packet ids, not the fingerprints of their messages.
                 RecoveredItem::Head(ids) => {
-                    outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
+                    outstanding =
+                        ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).compact_collect();
                 }
                 RecoveredItem::Chunk(chunk) => {
                     let mut at = CHUNK_HEAD;
