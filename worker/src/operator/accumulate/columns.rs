@@ -46,6 +46,12 @@ pub fn as_f64<'a>(column: &'a ArrayRef, buffer: &'a mut Vec<f64>) -> Result<&'a 
 pub fn build_column_from_integers(ty: &DataType, values: impl Iterator<Item = Option<i64>>) -> Result<ArrayRef> {
     let (valid, values): (Vec<bool>, Vec<i64>) =
         values.map(|value| (value.is_some(), value.map_or(0, |value| wrap_to_integer_width(value, ty)))).unzip();
+    convert_integers(ty, valid, values)
+}
+
+/// Neither generic nor inlined, so that all accumulators share its code.
+#[inline(never)]
+fn convert_integers(ty: &DataType, valid: Vec<bool>, values: Vec<i64>) -> Result<ArrayRef> {
     match ty {
         DataType::Decimal { .. } => {
             let unit = 10i128.pow(decimal_scale(ty).max(0) as u32);
@@ -75,6 +81,15 @@ fn wrap_to_integer_width(value: i64, ty: &DataType) -> i64 {
 pub fn build_column_from_doubles(ty: &DataType, values: impl Iterator<Item = Option<f64>>) -> Result<ArrayRef> {
     match ty {
         DataType::Float64 => Ok(Arc::new(values.collect::<Float64Array>())),
+        _ => convert_doubles(ty, values.collect()),
+    }
+}
+
+/// Builds a column of a type other than DOUBLE. Neither generic nor inlined, so that all accumulators share its code.
+#[inline(never)]
+fn convert_doubles(ty: &DataType, values: Vec<Option<f64>>) -> Result<ArrayRef> {
+    let values = values.into_iter();
+    match ty {
         DataType::Float32 => {
             Ok(Arc::new(values.map(|value| value.map(|value| value as f32)).collect::<Float32Array>()))
         }

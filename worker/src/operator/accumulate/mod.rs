@@ -14,6 +14,7 @@ use crate::operator::percentiles::PercentileFractions;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::BooleanBuffer;
+use ef_proto::compact::CompactSort;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use std::any::Any;
 
@@ -150,7 +151,7 @@ impl GroupAccumulators {
     pub fn list_input_columns(aggregates: &[AggregateCall]) -> Vec<usize> {
         let mut columns: Vec<usize> =
             aggregates.iter().flat_map(|call| call.arg.into_iter().chain(call.filter)).collect();
-        columns.sort_unstable();
+        columns.compact_sort();
         columns.dedup();
         columns
     }

@@ -9,6 +9,7 @@ use super::blob::WindowAggregateBlob;
 use super::slice_state::TimeSpan;
 use super::{OperatorContext, WindowAggregateOperator};
 use crate::error::Result;
+use ef_proto::compact::{CompactCollect, CompactSort};
 use std::collections::BTreeSet;
 
 /// A due time that makes the next clock tick look for ended windows.
@@ -32,7 +33,7 @@ impl EarlyFiredWindows {
     /// A window counts as fired only if all checkpointed subtasks with rows in it had fired it. Otherwise it is emitted
     /// again. Without `is_sliced`, the stored spans are whole windows, which may overlap.
     pub(super) fn restore(&mut self, subtasks: &[WindowAggregateBlob], is_sliced: bool) {
-        self.windows = subtasks.iter().flat_map(|subtask| &subtask.early_fired).copied().collect();
+        self.windows = subtasks.iter().flat_map(|subtask| &subtask.early_fired).copied().compact_collect();
         self.windows.retain(|window| !subtasks.iter().any(|subtask| has_unfired_rows(subtask, *window, is_sliced)));
     }
 
@@ -98,7 +99,7 @@ impl WindowAggregateOperator {
         }
 
         // A window was listed once for each of its slices.
-        ended_windows.sort_unstable();
+        ended_windows.compact_sort();
         ended_windows.dedup();
         EarlyFiringSchedule { ended_windows, next_due_ms: next_due }
     }

@@ -15,6 +15,7 @@ use crate::frame::BATCH_ROWS;
 use crate::keys::KeyTable;
 use crate::operator::OperatorContext;
 use crate::operator::accumulate::GroupAccumulators;
+use crate::state::HAS_DISK_STORES;
 use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -167,7 +168,7 @@ impl WindowAggregateOperator {
         }
 
         consume(self, &slice, context)?;
-        if self.uses_disk_store {
+        if HAS_DISK_STORES && self.uses_disk_store {
             slice.delete_from_store(span, self.max_parallelism, context.store)?;
         }
 

@@ -44,7 +44,11 @@ impl WindowAggregateOperator {
         }
         self.restore_progress(&subtasks);
 
-        if self.uses_disk_store { self.register_spilled_slices(&subtasks) } else { self.load_all_slices(store) }
+        if HAS_DISK_STORES && self.uses_disk_store {
+            self.register_spilled_slices(&subtasks)
+        } else {
+            self.load_all_slices(store)
+        }
     }
 
     /// Resumes from the subtask that had fired the fewest windows.

@@ -12,6 +12,7 @@ use super::{SliceAssignBuffers, WindowAggregateOperator, timestamp_units_per_ms}
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
 use crate::operator::accumulate::GroupAccumulators;
+use crate::state::HAS_DISK_STORES;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
@@ -257,7 +258,7 @@ impl WindowAggregateOperator {
             }
         }
 
-        if self.uses_disk_store {
+        if HAS_DISK_STORES && self.uses_disk_store {
             slice.mark_dirty(groups, first_sequence);
         }
         Ok(())

@@ -8,6 +8,8 @@
 //! For example, in 2026 one row from 2036 among current rows is rejected. If all rows are from 2036, the fifth row and
 //! those after it are plausible.
 
+use ef_proto::compact::CompactSort;
+
 /// Rejected times are adopted only once there are this many recent ones.
 const REJECTED_ROWS_TO_ADOPT: u64 = 5;
 
@@ -105,7 +107,7 @@ impl FutureTimestampFilter {
     /// Takes a new reference time from a batch's rejected times. Returns the greatest of them that is now plausible.
     fn adopt_rejected_times(&mut self, times_ms: &mut [i64], now_ms: i64) -> Option<i64> {
         // Use the median, so that a time far ahead of even these rows is still rejected.
-        times_ms.sort_unstable();
+        times_ms.compact_sort();
         self.reference_ms = Some(times_ms[(times_ms.len() - 1) / 2]);
 
         let plausible_max_ms = self.max_plausible_time_ms(now_ms);
