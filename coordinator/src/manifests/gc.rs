@@ -17,6 +17,7 @@
 //! savepoint uses only epochs higher than the savepoint's, or its own files could collide with the copied ones.
 
 use ef_proto::checkpoint::{Manifest, path};
+use ef_proto::compact::CompactCollect;
 use ef_proto::ids::Epoch;
 use std::collections::{BTreeSet, HashSet};
 
@@ -41,7 +42,7 @@ pub fn sweep(
     on_disk: Vec<Epoch>,
     last_completed: Option<Epoch>,
 ) -> CheckpointGarbage {
-    let epochs: BTreeSet<Epoch> = retained.iter().map(|manifest| manifest.epoch).collect();
+    let epochs: BTreeSet<Epoch> = retained.iter().map(|manifest| manifest.epoch).compact_collect();
     // Without the latest checkpoint's manifest it is unknown which files may be reused, so delete nothing.
     if last_completed.is_some_and(|last| !epochs.contains(&last)) {
         return CheckpointGarbage::default();

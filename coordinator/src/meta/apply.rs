@@ -17,6 +17,12 @@ impl ClusterMetadata {
     pub fn apply(&mut self, command: MetaCommand) {
         match command {
             MetaCommand::Submit(submitted) => self.submit(*submitted),
+            // A standalone binary has no API, and so no tokens, other workers or child sites.
+            MetaCommand::Access(_)
+            | MetaCommand::Cordon { .. }
+            | MetaCommand::Site { .. }
+            | MetaCommand::DeleteSite { .. }
+                if !Feature::Site.is_built() => {}
             MetaCommand::Cordon { worker, cordoned } => {
                 if cordoned {
                     self.cordoned.insert(worker);

@@ -34,6 +34,7 @@ pub use saved_state::JobEndpoints;
 pub use scoring::{JobModelVersions, ModelAssignmentChange};
 pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, list_sites_and_descendants};
 
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::placement::Tier;
@@ -149,7 +150,7 @@ impl ClusterMetadata {
         // An ended preview job (a trial run of SQL) retains no checkpoints, because no job resumes from it.
         let of = self.jobs.get(job).filter(|job| !(job.id.is_preview() && job.state.has_ended()));
         let retained = of.into_iter().flat_map(|job| &job.checkpoints).map(|record| record.epoch);
-        retained.chain(self.copied_from(job)).collect()
+        retained.chain(self.copied_from(job)).compact_collect()
     }
 
     /// Whether another job can resume where this one ended: from its savepoint, from the checkpoint at which it was suspended,

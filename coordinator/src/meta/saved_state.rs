@@ -1,6 +1,7 @@
 //! The state that ended jobs have saved, and which new job would leave it behind.
 
 use super::{ClusterMetadata, JobRecord, JobState, SavepointRecord, SavepointState, SitePartsMode};
+use ef_proto::compact::CompactSort;
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::plan::{OperatorKind, Plan};
 use std::collections::BTreeSet;
@@ -88,7 +89,7 @@ impl ClusterMetadata {
     pub fn list_user_jobs(&self) -> Vec<&JobRecord> {
         let mut jobs: Vec<&JobRecord> =
             self.jobs.values().filter(|job| !job.id.is_preview() && job.job_id_at_parent().is_none()).collect();
-        jobs.sort_by_key(|job| std::cmp::Reverse(job.submitted_at_ms));
+        jobs.compact_sort_by_key(|job| std::cmp::Reverse(job.submitted_at_ms));
         jobs
     }
 

@@ -5,6 +5,7 @@ use super::effects::LeaderEffect;
 use super::job::sweep_schedule::{SWEEP_INTERVAL_MIN_MS, SweepSchedule};
 use super::outbox::Outbox;
 use crate::meta::ClusterMetadata;
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 use std::collections::BTreeSet;
@@ -23,7 +24,8 @@ pub struct GarbageCollector {
 
 impl GarbageCollector {
     pub fn enqueue_ended_jobs(&mut self, meta: &ClusterMetadata) {
-        self.unswept_jobs = meta.jobs.values().filter(|job| job.state.has_ended()).map(|job| job.id.clone()).collect();
+        self.unswept_jobs =
+            meta.jobs.values().filter(|job| job.state.has_ended()).map(|job| job.id.clone()).compact_collect();
     }
 
     pub fn pop_job_to_sweep(&mut self, now: u64) -> Option<JobId> {

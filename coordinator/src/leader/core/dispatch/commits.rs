@@ -140,6 +140,7 @@ impl LeaderCore {
             }
 
             // Workers and sites.
+            MetaCommand::Site { .. } | MetaCommand::DeleteSite { .. } if !Feature::Site.is_built() => {}
             MetaCommand::Access(change) => {
                 if let AccessChange::RevokeMember(member) = *change {
                     self.disconnect_revoked_member(member, now);
