@@ -13,6 +13,7 @@ use crate::embedded::{self, Version};
 use crate::service;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use ef_coordinator::planner::PlannedJob;
+use ef_proto::compact::CompactCollect;
 use ef_proto::features::Feature;
 use ef_proto::plan::Plan;
 use ef_worker::agent::LogBufferLayer;
@@ -90,7 +91,7 @@ fn start(job: Job) -> Result<(), Exit> {
     let (newest, earlier) =
         planned.split_first().ok_or_else(|| Exit::Failed("this binary contains no job plan to run".into()))?;
     let args = parse(&job, &newest.plan);
-    let given: BTreeMap<String, String> = args.define.iter().cloned().collect();
+    let given: BTreeMap<String, String> = args.define.iter().cloned().compact_collect();
     let values = variables::values(&job, &given).map_err(Exit::Usage)?;
     let bind = |planned: &PlannedJob| variables::bind(planned.plan.clone(), &values).map_err(Exit::Usage);
     if args.explain {

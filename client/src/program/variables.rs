@@ -5,6 +5,7 @@
 //! interpreted as SQL.
 
 use super::file::Job;
+use ef_proto::compact::CompactCollect;
 use ef_proto::connector::{DeferredOptions, OptionError};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::secret::TemplateReference;
@@ -27,7 +28,10 @@ pub fn as_written(text: &str) -> String {
 }
 
 pub(super) fn defaults(job: &Job) -> Values {
-    job.variables.iter().filter_map(|variable| Some((variable.name.clone(), variable.default.clone()?))).collect()
+    job.variables
+        .iter()
+        .filter_map(|variable| Some((variable.name.clone(), variable.default.clone()?)))
+        .compact_collect()
 }
 
 /// The variables' default values, overridden by those from the command line.
@@ -70,7 +74,8 @@ pub(super) fn check_complete(job: &Job, values: &Values) -> Result<(), String> {
 /// Substitutes the values of SQL variables into the plan. Variables without a value keep their placeholders.
 pub fn bind(mut plan: Plan, values: &Values) -> Result<Plan, String> {
     for mut given in std::mem::take(&mut plan.given) {
-        let filled: Values = given.options.iter().map(|(key, text)| (key.clone(), fill(text, values))).collect();
+        let filled: Values =
+            given.options.iter().map(|(key, text)| (key.clone(), fill(text, values))).compact_collect();
         if filled != given.options {
             (given.options, given.revealed) = (filled, Vec::new());
             if let Some(operator) = plan.operators.iter_mut().find(|operator| operator.id == given.operator) {
