@@ -31,15 +31,23 @@ impl OverWindowOperator {
         self.move_pending_rows_to_state(context.store)?;
 
         // Rows in the store take several rounds, to bound memory.
+        let mut has_just_spilled = false;
+        let mut needed_bytes = 0;
         loop {
             self.load_spilled_due_keys(until_ms, context.store)?;
+            if has_just_spilled {
+                needed_bytes = self.state.memory_bytes();
+            }
             self.emit_round(due_pending.take(), until_ms, context)?;
             self.state.remove_empty_keys();
 
             if self.state.values.earliest_due_ms().is_none_or(|due_ms| due_ms > until_ms) {
                 return Ok(());
             }
-            if self.exceeds_memory_share() {
+            // A key whose accumulators alone exceed the share would be written and loaded again in every round.
+            has_just_spilled =
+                self.exceeds_memory_share() && self.state.memory_bytes() > needed_bytes + self.memory_share / 4;
+            if has_just_spilled {
                 self.spill_rows_and_keys(context.store)?;
             }
         }

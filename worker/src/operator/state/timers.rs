@@ -2,7 +2,7 @@
 //!
 //! Timers are written in sorted runs to scratch files, and only the head of each run stays in memory. They are not part
 //! of a checkpoint: each stored value has its due time, so a restore rebuilds the queue. A timer is never deleted, so
-//! it only says that the key may be due; the key's value decides.
+//! it only means that the key may be due; the key's value decides.
 //!
 //! A timer is its due time (u64 BE, sign bit flipped) and the key. In a file, its length (u32 LE) precedes it.
 
