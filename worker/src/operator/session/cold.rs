@@ -36,7 +36,10 @@ pub fn extract_grouping_key(store_key: &[u8]) -> Result<Option<&[u8]>> {
 #[derive(Default)]
 pub struct SpilledSessionTimers {
     queue: SpilledTimers,
-    record_count: u64,
+    last_sequence: u64,
+    /// The number of records in the queue, and of those that cancel a timer.
+    pub record_count: u64,
+    cancel_count: u64,
     /// The earliest time of the records that the queue may not show yet.
     earliest_unflushed_ms: Option<i64>,
     /// The slot and the timer's time of each key that was loaded, and whose timer is not cancelled yet.
@@ -62,12 +65,15 @@ impl SpilledSessionTimers {
 
     /// Sets the timer of an encoded key that leaves memory with this stored value. An empty value cancels it.
     pub fn set_timer(&mut self, key: &[u8], due_ms: i64, value: &[u8], store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.last_sequence += 1;
         self.record_count += 1;
+        self.cancel_count += u64::from(value.is_empty());
+
         self.earliest_unflushed_ms = Some(self.earliest_unflushed_ms.map_or(due_ms, |earliest| earliest.min(due_ms)));
         self.queue.push(due_ms, |out| {
             out.extend_from_slice(&(key.len() as u32).to_be_bytes());
             out.extend_from_slice(key);
-            out.extend_from_slice(&(!self.record_count).to_be_bytes());
+            out.extend_from_slice(&(!self.last_sequence).to_be_bytes());
             out.extend_from_slice(&(value.len() as u32).to_be_bytes());
             if value.len() <= COPY_BYTES_MAX {
                 out.extend_from_slice(value);
@@ -98,6 +104,62 @@ impl SpilledSessionTimers {
         Ok(())
     }
 
+    /// Rewrites the queue once two thirds of it are obsolete. Otherwise it would grow with every spill for as long as
+    /// no timer is due.
+    pub fn drop_cancelled_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        // Each cancellation makes two records obsolete.
+        if self.cancel_count * 3 <= self.record_count {
+            return Ok(());
+        }
+
+        self.flush(store)?;
+        let mut live_timers = SpilledTimers::default();
+        let mut live_count = 0;
+        let mut record = Vec::new();
+        while let Some((due_ms, _)) = self.take_next_timer(i64::MAX, &mut record)? {
+            live_timers.push(due_ms, |out| out.append(&mut record));
+            live_timers.flush_if_full(store)?;
+            live_count += 1;
+        }
+
+        self.queue = live_timers;
+        self.record_count = live_count;
+        self.flush(store)
+    }
+
+    /// Removes the earliest timer that is due by `time` and not cancelled, and appends its record to `out`. Returns its
+    /// time and the size of its value.
+    fn take_next_timer(&mut self, time: i64, out: &mut Vec<u8>) -> Result<Option<(i64, usize)>> {
+        let start = out.len();
+        while let Some((due_ms, encoded)) = self.queue.peek_earliest()
+            && due_ms <= time
+        {
+            out.extend_from_slice(encoded);
+            let newest = TimerRecord::take_from(&mut &out[start..]).ok_or_else(truncated_record_error)?;
+            self.remove_earliest_records(due_ms, newest.key)?;
+            if newest.value_bytes > 0 {
+                return Ok(Some((due_ms, newest.value_bytes)));
+            }
+            out.truncate(start);
+        }
+        Ok(None)
+    }
+
+    /// Removes all records with this time and key from the front of the queue.
+    fn remove_earliest_records(&mut self, due_ms: i64, key: &[u8]) -> Result<()> {
+        while let Some((record_ms, mut encoded)) = self.queue.peek_earliest() {
+            let record = TimerRecord::take_from(&mut encoded).ok_or_else(truncated_record_error)?;
+            if record_ms != due_ms || record.key != key {
+                break;
+            }
+
+            self.record_count -= 1;
+            self.cancel_count -= u64::from(record.value_bytes == 0);
+            self.queue.remove_earliest()?;
+        }
+        Ok(())
+    }
+
     /// Removes the earliest timers that are due by `time`, until their values fill a batch or exceed `bytes_max`.
     /// Returns their records, for [`DueKeys::parse`]; none if no timer is due.
     pub fn take_due_records(
@@ -113,26 +175,12 @@ impl SpilledSessionTimers {
         let mut records = Vec::new();
         let mut key_count = 0;
         let mut value_bytes = 0;
-        let mut previous_due_ms = None;
-        let mut previous_key = Vec::new();
-        while let Some((due_ms, encoded)) = self.queue.peek_earliest()
-            && due_ms <= time
+        while key_count < BATCH_ROWS
+            && value_bytes <= bytes_max
+            && let Some((_, bytes)) = self.take_next_timer(time, &mut records)?
         {
-            let record = TimerRecord::take_from(&mut { encoded }).ok_or_else(truncated_record_error)?;
-            let is_newest = previous_due_ms != Some(due_ms) || previous_key != record.key;
-            // Stop only between keys, or the next call would take an older record for the newest.
-            if is_newest && (key_count == BATCH_ROWS || value_bytes > bytes_max) {
-                break;
-            }
-
-            if is_newest && record.value_bytes > 0 {
-                records.extend_from_slice(encoded);
-                key_count += 1;
-                value_bytes += record.value_bytes;
-            }
-            previous_due_ms = Some(due_ms);
-            record.key.clone_into(&mut previous_key);
-            self.queue.remove_earliest()?;
+            key_count += 1;
+            value_bytes += bytes;
         }
         Ok(records)
     }

@@ -370,6 +370,7 @@ impl KeyedValues for SessionWindowValues {
 
     fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.spilled_timers.cancel_timers_of_loaded_keys(keys, store)?;
+        self.spilled_timers.drop_cancelled_timers(store)?;
 
         let mut key = Vec::new();
         let mut value = Vec::new();

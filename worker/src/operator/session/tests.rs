@@ -288,3 +288,20 @@ fn restored_timer_entries_are_deleted() {
     restored.on_watermark(109, &mut out.scope()).unwrap();
     assert_eq!(rows_of(&out.sink.main).len(), 1);
 }
+
+#[test]
+fn spilled_timers_stay_bounded_without_watermarks() {
+    let (mut operator, rows) = counting();
+    let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
+    operator.restore(&mut out.store, &[]).unwrap();
+    for round in 0..60 {
+        let first_key = round % 5 * 20;
+        operator.on_batch(0, rows(first_key..first_key + 20, round / 10), &mut out.scope()).unwrap();
+        operator.spill(&mut out.store).unwrap();
+        assert!(operator.state.values.spilled_timers.record_count <= 300);
+    }
+
+    operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
+    let fired = rows_of(&out.sink.main);
+    assert!(fired.len() == 100 && fired.iter().all(|row| row[1] == TestValue::Int(12)));
+}
