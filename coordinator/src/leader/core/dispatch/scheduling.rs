@@ -12,12 +12,24 @@ use ef_proto::ids::{Epoch, JobId};
 use ef_proto::job_config::JobPriority;
 use std::sync::Arc;
 
+/// With more jobs, only ticks schedule them. A round takes time for each job, and all jobs may ask for one at once, as
+/// when their worker shuts down.
+const EAGERLY_SCHEDULED_JOBS_MAX: usize = 32;
+
 impl LeaderCore {
-    /// Assigns workers to every waiting region that may start now: by priority, then in the order of submission.
+    /// Schedules now or at the next tick, which a waiting job always gets.
     pub(super) fn schedule_waiting_jobs(&mut self, now: u64) {
+        if !CLUSTER || self.executions.len() <= EAGERLY_SCHEDULED_JOBS_MAX {
+            self.run_scheduling_round(now);
+        }
+    }
+
+    /// Assigns workers to every waiting region that may start now: by priority, then in the order of submission.
+    pub(super) fn run_scheduling_round(&mut self, now: u64) {
         // Slot usage is counted once, and each placement updates it. A job that must avoid some workers is placed on a
         // restricted copy instead, after which the usage is counted again.
         let mut cached_workers: Option<Vec<WorkerView>> = None;
+        let has_isolated_jobs = CLUSTER && self.slot_planner().has_isolated_jobs(now);
 
         for job_id in self.slot_planner().list_jobs_to_schedule() {
             let is_ready = self.job_controller(&job_id, now).is_some_and(|mut job| job.prepare_for_deployment());
@@ -30,7 +42,9 @@ impl LeaderCore {
             }
 
             let workers = cached_workers.get_or_insert_with(|| planner.list_workers_with_slot_usage(None));
-            let mut restricted = if CLUSTER { planner.restrict_workers_for_job(&job_id, workers, now) } else { None };
+            let is_restricted = CLUSTER && (has_isolated_jobs || planner.has_blocked_workers(&job_id, now));
+            let mut restricted =
+                if is_restricted { planner.restrict_workers_for_job(&job_id, workers, now) } else { None };
             let usable_workers = restricted.as_mut().unwrap_or(workers);
             match planner.place_waiting_regions(&job_id, usable_workers) {
                 Ok(placement) => {

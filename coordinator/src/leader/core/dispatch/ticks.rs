@@ -75,7 +75,7 @@ impl LeaderCore {
             self.visit_job(job_id, now);
         }
         if !CLUSTER {
-            return self.schedule_waiting_jobs(now);
+            return self.run_scheduling_round(now);
         }
 
         if cfg!(debug_assertions) && self.executions.len() <= CHECKED_JOBS_MAX {
@@ -90,7 +90,7 @@ impl LeaderCore {
         let mut visited = due_jobs.iter().filter_map(|job_id| self.executions.get(job_id));
         if visited.any(|JobExecution { regions, .. }| regions.is_any_waiting() && !regions.is_any_in_restart_delay(now))
         {
-            self.schedule_waiting_jobs(now);
+            self.run_scheduling_round(now);
         }
     }
 

@@ -13,6 +13,15 @@ use std::collections::BTreeSet;
 type IsolationRule<'a> = &'a dyn Fn(&JobExecution) -> bool;
 
 impl SlotPlanner<'_> {
+    /// Whether any job must run alone, or is suspected of crashing workers.
+    pub fn has_isolated_jobs(&self, now: u64) -> bool {
+        self.executions.values().any(|execution| is_isolated_or_suspected(execution, now))
+    }
+
+    pub fn has_blocked_workers(&self, job_id: &JobId, now: u64) -> bool {
+        self.executions.get(job_id).is_some_and(|execution| !execution.blocklist.list_blocked_workers(now).is_empty())
+    }
+
     /// The workers for the waiting regions of a job, or None if it may use all. The job avoids those on which it keeps
     /// failing, as far as it fits on the others.
     pub fn restrict_workers_for_job(
@@ -61,7 +70,7 @@ impl SlotPlanner<'_> {
         workers: &[WorkerView],
         now: u64,
     ) -> Option<Vec<WorkerView>> {
-        if !self.executions.values().any(|execution| is_isolated_or_suspected(execution, now)) {
+        if !self.has_isolated_jobs(now) {
             return None;
         }
 

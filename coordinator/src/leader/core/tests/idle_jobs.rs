@@ -77,6 +77,22 @@ fn short_interval_or_idle_interval_of_zero_skips_nothing() {
     }
 }
 
+#[test]
+fn many_waiting_jobs_are_scheduled_together_at_the_next_tick() {
+    let mut cluster = ScriptedCluster::new();
+    let plan = plan("", 1, &[]);
+    for number in 0..40 {
+        cluster.submit(&format!("j{number}"), &plan);
+    }
+    cluster.pass(1_000);
+
+    cluster.start("w1", 100);
+    assert_eq!(cluster.lines("decide to deploy").len(), 0);
+    assert_eq!(cluster.core.tick_interval_ms(cluster.now), TICK_MS);
+    cluster.pass(TICK_MS);
+    assert_eq!(cluster.lines("decide to deploy").len(), 40);
+}
+
 fn run_random_events(seed: u64, visits_all_jobs: bool) -> Vec<String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut cluster = start_many_jobs();
