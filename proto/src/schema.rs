@@ -19,6 +19,7 @@ pub enum TimestampUnit {
 
 impl TimestampUnit {
     /// How many of this unit make one millisecond, such as 1,000 for microseconds.
+    #[inline]
     pub const fn per_milli(self) -> i64 {
         match self {
             TimestampUnit::Milli => 1,

@@ -144,7 +144,7 @@ impl CsvEncoder {
             TypedValuesView::Int32(v) => view::write_integer(out, v[row]),
             TypedValuesView::Int64(v) => view::write_integer(out, v[row]),
             TypedValuesView::Float32(v) => view::write_float(out, v[row]),
-            TypedValuesView::Float64(v) => view::write_double(out, v[row]),
+            TypedValuesView::Float64(v) => write_double(out, v[row]),
             TypedValuesView::Decimal(v, scale) => view::write_decimal(out, v[row], *scale),
             TypedValuesView::Bytes(v) => view::write_base64(out, v.value(row)),
             TypedValuesView::Date(v) => write_date(out, v[row] as i64),
@@ -165,6 +165,12 @@ impl CsvEncoder {
         }
         Some(())
     }
+}
+
+/// Within the large `match` of `write_field`, the compiler considers this code cold, and calls `memcpy` for each word.
+#[inline(never)]
+fn write_double(out: &mut Vec<u8>, value: f64) {
+    view::write_double(out, value);
 }
 
 impl super::RowEncoder for CsvEncoder {
