@@ -9,7 +9,7 @@ use crate::task::TaskResult;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 
-/// How often borrowed memory is measured without rows, so that nobody spills or fails for state that has been emitted.
+/// How often borrowed memory is measured without rows, so that no operator spills or fails for state that is gone.
 const BORROWER_CHECK_MS: u64 = 250;
 
 /// The memory of one operator's keyed state.
