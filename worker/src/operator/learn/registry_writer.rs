@@ -10,6 +10,7 @@ use crate::connector::sync::lock;
 use crate::error::{ErrorCode, Result};
 use crate::learn::validation::ValidationRows;
 use crate::metrics::StallReporter;
+use ef_proto::model::NEWEST_LEARNED;
 use ef_proto::plan::{Learn, PublishAction, PublishPolicy};
 use ef_proto::rpc::{InputWarning, SubtaskStallKind};
 use ef_proto::wire::generated::control::ModelVersion;
@@ -106,7 +107,8 @@ impl RegistryWriter {
         #[expect(clippy::disallowed_methods, reason = "if the version starts a rollout, the rollout is timed from now")]
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
 
-        if !staged.is_verdict_only() {
+        let repeated_number = self.find_repeated_version(staged, &verdict).await?;
+        if !staged.is_verdict_only() && repeated_number.is_none() {
             let number = self
                 .registry
                 .publish(staged.version.clone(), staged.file.clone(), &self.publish, &verdict, now_ms)
@@ -115,7 +117,8 @@ impl RegistryWriter {
             return Ok(number);
         }
 
-        match self.registry.version(model, *number).await {
+        let number = repeated_number.unwrap_or(*number);
+        match self.registry.version(model, number).await {
             // The number comes from sites, which may know more versions than a restored registry.
             Err(error) if error.code == ErrorCode::NotFound => {
                 tracing::warn!("sites have validated an unknown version: {error}")
@@ -123,11 +126,36 @@ impl RegistryWriter {
             Err(error) => return Err(error),
             Ok(_) => {
                 self.registry
-                    .append(model, author, now_ms, |change| change.apply_verdict(*number, &self.publish, &verdict))
+                    .append(model, author, now_ms, |change| change.apply_verdict(number, &self.publish, &verdict))
                     .await?;
             }
         }
-        Ok(*number)
+        Ok(number)
+    }
+
+    /// A federated learner stages an unchanged model again if its verdict no longer waits for the sites. Returns the
+    /// registered version that the verdict then belongs to, unless that already has the opposite one.
+    async fn find_repeated_version(&self, staged: &StagedModelVersion, verdict: &GateVerdict) -> Result<Option<u32>> {
+        if self.plan.federation.is_none() || staged.is_verdict_only() || staged.is_pending {
+            return Ok(None);
+        }
+
+        let model = &staged.version.model;
+        let state = match self.registry.latest(model).await {
+            Err(error) if error.code == ErrorCode::NotFound => return Ok(None),
+            latest_change => latest_change?.state.unwrap_or_default(),
+        };
+        let Some(&number) = state.aliases.get(NEWEST_LEARNED) else { return Ok(None) };
+
+        let is_undecided = number > state.learned;
+        let has_same_verdict =
+            number == state.learned && state.held_back.is_empty() == (*verdict == GateVerdict::Passed);
+        if !is_undecided && !has_same_verdict {
+            return Ok(None);
+        }
+
+        let newest = self.registry.version(model, number).await?;
+        Ok((newest.sha256 == staged.version.sha256 && newest.by == staged.version.by).then_some(number))
     }
 
     async fn decide_verdict(&self, staged: &StagedModelVersion) -> Result<GateVerdict> {
