@@ -127,14 +127,6 @@ impl Service {
         Arc::new(move || budget.space().map_or(0, |space| space.free))
     }
 
-    /// Lets new jobs with equal MQTT subscriptions share a session.
-    #[cfg(feature = "embedded")]
-    pub fn share_mqtt_sessions(&self) {
-        if let Some(directory) = &self.home.durable {
-            ef_worker::connector::mqtt::enable_session_sharing(directory);
-        }
-    }
-
     pub fn clocks(&self) -> RenewalClocks {
         let time = self.clock.clone();
         let wall = self.clock.clone();

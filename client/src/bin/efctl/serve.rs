@@ -157,11 +157,6 @@ async fn serve(
 
     let parent = given.clone().settle(&args.data_dir, nonce).await?;
     service.watch_disk(parent.as_ref());
-    // A site may be rolled back unattended, to a release that cannot resume a shared session.
-    if parent.is_none() {
-        service.share_mqtt_sessions();
-    }
-
     // If this process has a parent coordinator, take its tier, site and labels from the settings for the link to that
     // parent. The worker and the local coordinator both use them.
     let (tier, site, labels) = match &parent {

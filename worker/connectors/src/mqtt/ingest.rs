@@ -5,7 +5,6 @@
 //! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
 //! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`read_pause`]).
 
-mod fencing;
 mod grouping;
 mod handshake;
 mod read_pause;
@@ -58,8 +57,6 @@ const SUBSCRIBE_ID: u16 = 1;
 const UNSUBSCRIBE_ID: u16 = 2;
 /// Packet id of the first filter, if each filter has its own SUBSCRIBE.
 const FILTER_ID: u16 = 3;
-/// Packet id of the SUBSCRIBE packets of a fence. The one that requests retained messages has the next id.
-const FENCE_ID: u16 = u16::MAX - 1;
 
 /// How long a closing connection waits for the log, and then for the broker to close it.
 const LEAVE: Duration = Duration::from_millis(500);
@@ -168,11 +165,6 @@ impl MqttIngest {
         Ok(ingest)
     }
 
-    /// For a job that gets its messages from the connection and the log of a shared session.
-    pub fn without_connection(shared: Arc<SharedSlotState>) -> MqttIngest {
-        MqttIngest { shared, work: None, writer_thread: None, executor: None }
-    }
-
     /// Allows the records before `floor` to be deleted.
     pub fn trim(&self, floor: u64) {
         if floor <= self.shared.floor() {
@@ -273,10 +265,6 @@ impl Connection {
                     let since = self.now_ms();
                     let end = self.serve(link).await;
                     self.inbox.step(Event::Disconnected);
-                    if CLUSTER && let Some(fan_out) = self.shared.fan_out.get() {
-                        lock(&fan_out.fences).record_disconnect();
-                        fan_out.fence_ended.notify_all();
-                    }
                     self.shared.subscribed.set(false);
                     self.shared.wake_task();
                     if self.now_ms() - since >= GOOD_MS {
@@ -362,7 +350,6 @@ impl Connection {
                 link.out.extend(subscribe.take().into_iter().flatten());
             }
 
-            let fence_by = if CLUSTER && subscribe.is_none() { self.advance_fences(&mut link.out) } else { None };
             self.shed_old_filters(&mut link.out);
             if ef_proto::features::Feature::Telemetry.is_built() && subscribe.is_none() {
                 self.send_requests(&mut link.out);
@@ -396,7 +383,7 @@ impl Connection {
                 // Poll in order, so that the last branch's timer is not even set when the acknowledgements can be sent at once.
                 biased;
                 () = wake.wake.notified() => {}
-                () = at(leave_by.or(fence_by)) => {}
+                () = at(leave_by) => {}
                 () = at(write_by) => {}
                 Some(report) = self.reports.recv() => {
                     rest.after_sync();

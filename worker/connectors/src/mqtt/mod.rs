@@ -16,8 +16,6 @@ mod dedup;
 #[cfg(feature = "mqtt")]
 mod executor;
 #[cfg(feature = "mqtt")]
-mod fence;
-#[cfg(feature = "mqtt")]
 mod gather;
 #[cfg(feature = "mqtt")]
 mod identity;
@@ -52,8 +50,6 @@ mod reason;
 #[cfg(feature = "mqtt")]
 mod shared;
 #[cfg(feature = "mqtt")]
-mod sharing;
-#[cfg(feature = "mqtt")]
 mod sink;
 #[cfg(feature = "mqtt")]
 mod slot;
@@ -71,8 +67,6 @@ mod writer;
 mod writer_queue;
 
 pub(crate) use connector::MqttConnector;
-#[cfg(feature = "mqtt")]
-pub use sharing::{delete_unused_shared_logs, enable_session_sharing};
 #[cfg(feature = "mqtt")]
 pub use sink::MqttSinkWriter;
 #[cfg(feature = "mqtt")]

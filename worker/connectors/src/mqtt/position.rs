@@ -4,22 +4,18 @@
 //! A slot, in this module, is a client id with its session at the broker and its log. There are as many slots as the highest
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
 //! session and log are read.
-//!
-//! The state is JSON. Version 2 adds `"shared":true` to a slot, and is written only with that.
 
 use super::log::record::UnreleasedPacketIds;
 use crate::check_version;
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::MqttAckMode;
-use ef_proto::features::CLUSTER;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
-const SHARED_VERSION: u32 = 2;
 
 /// The checkpointed state of one broker session of an MQTT source: its log, read position and QoS 2 packet ids.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotPosition {
     pub slot: u32,
     /// Id of the on-disk message log. None: there is no log, because messages are acknowledged only after a checkpoint.
@@ -41,9 +37,6 @@ pub struct SlotPosition {
     /// running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<u64>,
-    /// The next messages are in the log of a session that several jobs share, and not in the session of `client`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub shared: bool,
 }
 
 impl SlotPosition {
@@ -85,8 +78,7 @@ pub fn write(
     decoder: Option<String>,
 ) -> Result<Vec<u8>> {
     let job = Some(job.to_owned());
-    let version = if slots.iter().any(|slot| slot.shared) { SHARED_VERSION } else { VERSION };
-    let position = Position { version, ack, filters: filters.to_vec(), slots, job, decoder };
+    let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job, decoder };
     serde_json::to_vec(&position).internal(|| "cannot encode or decode the position of an mqtt source".into())
 }
 
@@ -95,9 +87,7 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
     for blob in blobs {
         let position: Position =
             serde_json::from_slice(blob).corrupt(|| "cannot encode or decode the position of an mqtt source".into())?;
-        if !(CLUSTER && position.version == SHARED_VERSION) {
-            check_version("an mqtt source", position.version, VERSION)?;
-        }
+        check_version("an mqtt source", position.version, VERSION)?;
         if position.ack != ack {
             return Err(Error::invalid(
                 "option 'ack' was changed since the checkpoint; start fresh, or restore the option's \
@@ -133,17 +123,7 @@ mod tests {
     fn slot(slot: u32) -> SlotPosition {
         let (outstanding, fingerprints) = (vec![3, 9], vec![30, 90]);
         let client = Some(format!("edgeflow-j-1-{slot}"));
-        SlotPosition {
-            slot,
-            log: Some(7),
-            next: 10,
-            keep: 4,
-            outstanding,
-            fingerprints,
-            client,
-            unread: Some(0),
-            shared: false,
-        }
+        SlotPosition { slot, log: Some(7), next: 10, keep: 4, outstanding, fingerprints, client, unread: Some(0) }
     }
 
     fn restored(count: u32) -> RestoredMqttState {

@@ -4,11 +4,9 @@
 //! Without a log (acknowledgement on checkpoints) they exist nowhere else, so the connection is not read while the ring
 //! buffer is full.
 
-use super::fence::FenceTracker;
 use crate::error::Error;
 use crate::sync::lock;
 use ef_proto::error::{ErrorCode, ErrorKind};
-use ef_proto::features::CLUSTER;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -26,7 +24,7 @@ const COPIES_BYTES: usize = 320 << 10;
 const REQUESTS_MAX: usize = 1_000;
 
 /// A chunk of received MQTT messages, records `first..end` of the log, held in memory for the source's task.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct BufferedChunk {
     pub first: u64,
     pub end: u64,
@@ -89,19 +87,6 @@ pub struct SharedSlotState {
     pub lost: AtomicU64,
     /// The topics and payloads that the format sends to the table's publishers.
     pub requests: Mutex<Vec<(String, Vec<u8>)>>,
-    /// Set if several jobs share the session.
-    pub fan_out: OnceLock<Arc<SessionFanOut>>,
-}
-
-/// Connects a session with the jobs that share it. Each of them has a [`SharedSlotState`] of its own.
-#[derive(Debug)]
-pub struct SessionFanOut {
-    /// The jobs that get each new chunk.
-    pub followers: Mutex<Vec<Arc<SharedSlotState>>>,
-    pub fences: Mutex<FenceTracker>,
-    pub fence_ended: Condvar,
-    /// Bytes of the log that only lagging jobs need. They do not count against its limit, or one job could stall all.
-    pub lag_bytes: AtomicU64,
 }
 
 /// A boolean that one thread sets and others read.
@@ -136,7 +121,6 @@ impl SharedSlotState {
 
     /// Makes a chunk of messages available to the task. Only chunks that are on disk may be evicted from memory.
     pub fn publish(&self, chunk: BufferedChunk, is_on_disk: bool) {
-        let copy = CLUSTER.then(|| chunk.clone());
         let mut state = lock(&self.state);
         if is_on_disk && std::mem::replace(&mut state.synced, chunk.end) < self.wanted_sync() {
             self.synced.notify_all();
@@ -155,12 +139,6 @@ impl SharedSlotState {
 
         drop(state);
         self.wake_task();
-
-        if CLUSTER && let Some((fan_out, chunk)) = self.fan_out.get().zip(copy) {
-            for follower in lock(&fan_out.followers).iter() {
-                follower.publish(chunk.clone(), is_on_disk);
-            }
-        }
     }
 
     pub fn wake_task(&self) {
@@ -214,7 +192,7 @@ impl SharedSlotState {
 
     /// Takes the chunk that contains record `next`.
     pub fn take(&self, next: u64) -> Result<NextChunk, Error> {
-        self.record_read(next);
+        self.read.store(next, Ordering::Release);
         let mut state = lock(&self.state);
         if next >= state.readable {
             return match &state.failed {
@@ -246,14 +224,6 @@ impl SharedSlotState {
     pub fn fail(&self, error: Error) {
         lock(&self.state).failed.get_or_insert(error);
         self.wake_task();
-    }
-
-    pub fn failure(&self) -> Option<Error> {
-        lock(&self.state).failed.clone()
-    }
-
-    pub fn record_read(&self, next: u64) {
-        self.read.store(next, Ordering::Release);
     }
 
     pub fn read(&self) -> u64 {

@@ -1,7 +1,5 @@
 //! One broker session of the MQTT source: its on-disk log, its connection, its read position, and its known deduplication keys.
 
-mod member;
-
 use super::dedup::MqttDeduplicator;
 use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
@@ -11,17 +9,14 @@ use super::options::{KEYS_PART, has_default_expiry};
 use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
 use super::shared::NextChunk;
-use super::sharing::{self, SessionChoice};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::covered;
 use crate::journal::{CHUNK_HEAD, ChunkHeader, JournalDirectory, JournalLimits, JournalReader};
 use crate::log_takeover::{self, LogTakeover};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};
-use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
-use member::SharedReading;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
@@ -71,10 +66,6 @@ pub struct MqttSessionSlot {
     pub(super) snapshots: VecDeque<(Epoch, u64, u64)>,
     /// The oldest record that each of the last completed checkpoints needs.
     pub(super) floors: VecDeque<u64>,
-    /// Set while the job reads a session that it shares with others.
-    member: Option<Box<dyn SharedReading>>,
-    /// Held so that later jobs with the same subscription know that they are not alone.
-    _registration: Option<Arc<dyn Send + Sync>>,
 }
 
 impl MqttSessionSlot {
@@ -92,26 +83,10 @@ impl MqttSessionSlot {
         let directory = directory.filter(|_| options.ack == MqttAckMode::Log);
         let named = options.connection.client_id.is_some();
         let orphan = if place.is_last() && !named { orphan(options, place, number) } else { None };
-        let mut client_id = match &orphan {
+        let client_id = match &orphan {
             Some(orphan) => orphan.client_id.clone(),
             None => session(options, place, restored, number, directory.as_deref())?,
         };
-
-        let mut registration = None;
-        if CLUSTER
-            && number == 0
-            && let Some(directory) = &directory
-        {
-            match sharing::choose_session(directory, options, place, old, clock)? {
-                SessionChoice::Shared(member) => {
-                    return Ok(Self::open_shared(member, lane, options, place, subscription, clock));
-                }
-                SessionChoice::Inherited(client) if !named => client_id = client,
-                SessionChoice::Inherited(_) => {}
-                SessionChoice::Own(own) => registration = own,
-            }
-        }
-
         let name = format!("mqtt client `{client_id}`");
         let mut connection = options.connection.clone();
         let is_last = place.is_last();
@@ -187,8 +162,6 @@ impl MqttSessionSlot {
             acks,
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
-            member: None,
-            _registration: registration,
         })
     }
 
@@ -228,10 +201,6 @@ impl MqttSessionSlot {
         }
 
         let chunk = loop {
-            if self.has_left_shared_session() {
-                self.switch_to_own_session()?;
-            }
-
             let failed = match (self.ingest.shared.take(self.next)?, &mut self.reader) {
                 (NextChunk::Nothing, _) => return Ok(None),
                 (NextChunk::Chunk(chunk), _) => break chunk,
@@ -246,10 +215,7 @@ impl MqttSessionSlot {
                     ));
                 }
             };
-            // The shared log does not retain the records of a job that has just left it.
-            if !self.has_left_shared_session() {
-                self.leap(failed)?;
-            }
+            self.leap(failed)?;
         };
 
         let first = ChunkHeader::read(&chunk).map_or(self.next, |head| head.first);
@@ -479,8 +445,6 @@ fn session(
     let is_ours = restored.job.as_deref().is_none_or(|job| job == place.job);
     Ok(match (&old.client, adopted) {
         (_, LogTakeover::InUse(_)) => own,
-        // The worker that has the shared log may still create a session under the checkpointed id.
-        (_, LogTakeover::Missing) if CLUSTER && old.shared => own,
         (Some(client), LogTakeover::Moved { .. }) => client.clone(),
         (None, LogTakeover::Moved { job, operator }) => format!("edgeflow-{job}-{operator}-{slot}"),
         // Reuse the checkpointed client id if it is this job's own, or if the job that used it was stopped with this savepoint.

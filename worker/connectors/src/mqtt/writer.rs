@@ -9,11 +9,9 @@ use super::shared::{BufferedChunk, SharedSlotState};
 use crate::disk_budget::DiskBudget;
 use crate::journal::{ChunkHeader, DurableLog, JournalStorage};
 use crate::metrics::StallReporter;
-use ef_proto::features::CLUSTER;
 use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
@@ -87,10 +85,6 @@ impl<D: JournalStorage> IngestLogWriter<D> {
         budget.record_log_size(held, log.journal.size_bytes());
         let LogWriterRequest::Chunk(chunk, outstanding) = request else { return true };
         loop {
-            if CLUSTER && let Some(fan_out) = shared.fan_out.get() {
-                log.exempt_from_limit(fan_out.lag_bytes.load(Ordering::Relaxed));
-            }
-
             let floor = shared.floor();
             let free_bytes = budget.intake(log.journal.size_bytes(), unread(&log.journal, shared.read()));
             shared.has_headroom.set(free_bytes.min(log.free_bytes()) >= chunk.len() as u64 + HEADROOM_BYTES);

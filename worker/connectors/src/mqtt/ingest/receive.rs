@@ -1,7 +1,7 @@
 //! Handles the packets that a source's connection reads: new messages are recorded, and all other packets are responses
 //! to requests.
 
-use super::{CHUNK_BYTES, CUT_BYTES, Connection, FENCE_ID, FILTER_ID, SUBSCRIBE_ID};
+use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
 use crate::mqtt::link::{MqttConnectionError, READ_BYTES};
 use crate::mqtt::log::record::{IngestChunk, IngestRecord, IngestRecordKind, fingerprint};
@@ -10,9 +10,7 @@ use crate::mqtt::packet::{
     self, FRONT_BYTES, FixedHeader, MqttPacket, MqttProperties, MqttPropertyValue, MqttPublish, PACKET_BYTES, property,
 };
 use crate::mqtt::reason;
-use crate::sync::lock;
 use bytes::{Buf, BytesMut};
-use ef_proto::features::CLUSTER;
 
 impl Connection {
     /// Handles all complete packets of the input, as long as there is space for them.
@@ -86,13 +84,6 @@ impl Connection {
         cut: bool,
         received_ms: i64,
     ) -> std::result::Result<(), MqttConnectionError> {
-        if CLUSTER
-            && publish.qos > 0
-            && let Some(fan_out) = self.shared.fan_out.get()
-        {
-            lock(&fan_out.fences).record_message(publish.properties, self.inbox.next());
-        }
-
         if !self.filter_ids.is_empty() && self.is_copy(publish) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
@@ -187,14 +178,6 @@ impl Connection {
 
     /// Handles a SUBACK. A refused filter is an error, because its messages would be missing.
     fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), MqttConnectionError> {
-        if CLUSTER
-            && pkid >= FENCE_ID
-            && let Some(fan_out) = self.shared.fan_out.get()
-        {
-            lock(&fan_out.fences).record_response(codes.iter().all(|code| *code < 0x80));
-            return Ok(());
-        }
-
         let version = self.dialler.connection.version;
         let all = &self.subscription.filters;
         let asked = match pkid {
