@@ -77,6 +77,9 @@ pub struct OverWindowOperator {
     untimely: UntimelyRowCounts,
 }
 
+/// How many keys ahead their rows are prefetched.
+const PREFETCH_DISTANCE: usize = 6;
+
 impl OverWindowOperator {
     pub fn new(plan: &plan::Over, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<OverWindowOperator> {
         let row_format = RowFormat::of(&input.fields)
@@ -155,7 +158,11 @@ impl OverWindowOperator {
         let slots = self.state.find_or_load_slots(&keys, RowSelection::All(row_indexes.len()), store)?;
         let encoded = self.state.values.encode_rows(&columns)?;
 
-        for (((mut time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
+        let mut upcoming_slots = slots.iter().skip(PREFETCH_DISTANCE);
+        for (((mut time_ms, _), &slot), row) in rows.into_iter().zip(&slots).zip(&encoded) {
+            if let Some(upcoming) = upcoming_slots.next() {
+                self.state.values.keys[*upcoming as usize].prefetch_queue_end();
+            }
             let emitted_ms = self.state.values.keys[slot as usize].last_emitted_ms();
             if time_ms < emitted_ms && self.plan.time != TimeDomain::Processing {
                 if time_ms <= self.watermark {

@@ -89,7 +89,10 @@ impl OverWindowOperator {
         let can_split_output = due_pending.is_none();
 
         let mut slots = self.state.values.take_due_keys(until_ms).into_iter();
-        for slot in &mut slots {
+        while let Some(slot) = slots.next() {
+            if let Some(upcoming) = slots.as_slice().get(super::PREFETCH_DISTANCE) {
+                self.state.values.keys[*upcoming as usize].prefetch_newest_rows();
+            }
             let mut key = DueKey { slot, until_ms };
             if self.may_have_segments() && self.state.values.keys[slot as usize].segments.is_some() {
                 let mut store = self.open_segment_store(slot, context.store);

@@ -9,6 +9,7 @@
 //! waiting rows, the number of histories (u32), and for each its list, the number of its loaded rows (u32) and these.
 
 use crate::error::Result;
+use crate::keys::prefetch;
 use crate::operator::inline_bytes::InlineRow;
 use crate::operator::keyed::{put_bytes, take_i64, take_slice, take_u32};
 use crate::operator::row_format::RowFormat;
@@ -123,6 +124,23 @@ impl OverKeyState {
     #[inline]
     pub fn last_emitted_ms(&self) -> i64 {
         if self.emitted_rows == 0 { i64::MIN } else { self.rows[self.emitted_rows - 1].time_ms }
+    }
+
+    /// Prefetches the memory that buffering a row reads and writes.
+    #[inline]
+    pub fn prefetch_queue_end(&self) {
+        if let Some(last) = self.rows.back() {
+            let last = std::ptr::from_ref(last);
+            prefetch(last);
+            prefetch(last.wrapping_add(1));
+        }
+    }
+
+    /// Prefetches the newest rows, where [`OverKeyState::find_due_rows`] starts its search.
+    #[inline]
+    pub fn prefetch_newest_rows(&self) {
+        const PREFETCHED_ROWS: usize = 6;
+        self.rows.iter().rev().take(PREFETCHED_ROWS).for_each(|row| prefetch(row));
     }
 }
 
