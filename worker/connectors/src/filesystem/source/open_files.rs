@@ -36,6 +36,11 @@ impl FilesystemSource {
     }
 
     pub(super) fn of_partition(&self, partition: usize) -> Option<&InputFile> {
+        // The task asks after each file's last batch. Searching all files then would take quadratic time.
+        if self.closed_partitions.contains(&partition) {
+            return None;
+        }
+
         // A bounded source numbers its partitions like its files.
         let mut likeliest_first = self.inputs.get(partition).into_iter().chain(&self.inputs);
         likeliest_first.find(|input| input.partition.as_ref().is_some_and(|open| open.number == partition))
