@@ -76,11 +76,13 @@ pub fn divergence_error() -> Error {
 }
 
 /// The index of the highest score; the first one on a tie.
+#[inline]
 pub fn index_of_highest_score(scores: &[f64]) -> usize {
     (1..scores.len()).fold(0, |best, class| if scores[class] > scores[best] { class } else { best })
 }
 
 /// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
+#[inline]
 pub fn compute_prediction_loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> Option<f64> {
     Some(match learner.algorithm {
         LearningAlgorithm::StandardScaler => return None,
@@ -165,6 +167,7 @@ impl OnlineLearner {
     }
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
+    #[inline]
     pub fn parameter_count(&self) -> usize {
         let inputs = self.inputs;
         let classes = self.scores.len();
@@ -181,11 +184,13 @@ impl OnlineLearner {
 
     /// The number of leading values in the parameter vector that all algorithms have: the row count and the input
     /// scaler's statistics.
+    #[inline]
     fn head(&self) -> usize {
         1 + if self.learner.scales { 2 * self.inputs } else { 0 }
     }
 
     /// Standardizes a row. An input with zero variance becomes 0.
+    #[inline]
     fn scale(&mut self, parameters: &[f64], row: &[f64]) {
         if !self.learner.scales {
             return self.scaled.copy_from_slice(row);
@@ -195,16 +200,19 @@ impl OnlineLearner {
     }
 
     /// Whether the model has learned the rows that it needs to predict.
+    #[inline]
     pub fn is_warm(&self, parameters: &[f64]) -> bool {
         parameters.first().is_some_and(|rows| self.learner.anomalies.is_none_or(|it| *rows >= it.warm_up_rows as f64))
     }
 
     /// Whether the model is a baseline that learns no further rows.
+    #[inline]
     pub fn has_finished_learning(&self, parameters: &[f64]) -> bool {
         self.learner.anomalies.is_some_and(|it| it.adapt == BaselineAdaptation::Never) && self.is_warm(parameters)
     }
 
     /// Whether the model learns a row for which it has predicted these scores.
+    #[inline]
     pub fn should_learn_row(&self, scores: &[f64]) -> bool {
         match self.learner.anomalies {
             Some(AnomalySettings { adapt: BaselineAdaptation::Never, .. }) => false,
