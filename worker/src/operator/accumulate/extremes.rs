@@ -1,5 +1,5 @@
-//! Shrinks the state of MIN and MAX with retractions, which has every value. As long as none of some rows is retracted,
-//! their extreme can stand for all of them.
+//! Shrinks the state of MIN and MAX with retractions, which normally keep every value. For a segment of rows that stay in
+//! an OVER frame for now, it is enough to keep the segment's minimum or maximum.
 
 use super::factory::create_accumulator;
 use super::{AccumulatorRows, GroupAccumulators};
@@ -41,6 +41,7 @@ impl GroupAccumulators {
             };
             aggregate.accumulator.update(Some(values), &rows)?;
 
+            // An accumulator without retractions finds the extreme of these rows.
             let mut append_only = create_accumulator(&aggregate.call, false)?;
             append_only.resize(1);
             append_only
