@@ -26,6 +26,8 @@ COLD = 20.0
 PROBE = -1
 #: Lets each job complete the checkpoint after its probe.
 SETTLE_SECONDS = 12
+#: A job skips checkpoints only from its third interval without rows.
+IDLE_SETTLE_SECONDS = 30
 USAGE_TITLES = "RSS, MB", "threads", "open files"
 
 
@@ -87,6 +89,7 @@ def measure_idle_rules(suite: Suite) -> None:
     rules = range(suite.scale(1000))
     markdown.header("rules, each with its own topic", "% of a core", *USAGE_TITLES, "alarms afterwards")
     with start_rules(suite, suite.efctl.binary, [(f"readings/{rule}", [rule]) for rule in rules]) as (efctl, client):
+        time.sleep(IDLE_SETTLE_SECONDS)
         load = efctl.measure_load(lambda: time.sleep(suite.args.seconds))
         rss_mb, *counts = read_usage(efctl)
 
