@@ -433,7 +433,9 @@ impl<C> InputGate<C> {
         let queue = &mut state.queues[channel];
         let (frame, bytes) = queue.pop_frame();
         let waker = queue.record_consumed_bytes(bytes, credit_bytes);
-        if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
+        let rows = frame_rows(&frame);
+        let is_local_channel = queue.line.is_none();
+        if rows > 0 && is_local_channel {
             queue.rows = queue.rows.saturating_sub(rows);
             queue.debloater.record(rows, steady_ms());
         }

@@ -119,7 +119,10 @@ impl<'a> TaskBuilder<'a> {
             &mut self.send_queues,
         )?;
 
-        if CLUSTER && let (Hash(keys), Some(limits)) = (strategy, self.wiring.buffer_limits[edge_index]) {
+        if CLUSTER
+            && let Hash(keys) = strategy
+            && let Some(limits) = self.wiring.buffer_limits[edge_index]
+        {
             let overtaking =
                 choose_watermark_overtaking(self.plan, edge, find_operator(self.plan, edge.from)?, receiver)?;
             let exchange = Arc::new(Mutex::new(BufferedExchange {
