@@ -62,6 +62,9 @@ pub struct SegmentState {
     pub file: String,
     #[prost(bytes = "bytes", tag = "6")]
     pub inline: Bytes,
+    /// A random number that the commit marker repeats, if the rows were checkpointed before the marker was checked.
+    #[prost(uint64, optional, tag = "7")]
+    pub stamp: Option<u64>,
 }
 
 impl KafkaSinkState {
@@ -127,6 +130,7 @@ mod tests {
             crc32: 7,
             file: file.into(),
             inline: Bytes::from_static(b"rows"),
+            stamp: Some(epoch),
         };
         let slot = SlotState {
             id: "p-j-1-0-1".into(),

@@ -4,7 +4,7 @@
 //! that the task need not.
 
 use super::deliveries::{KafkaSinkFailure, marker_group};
-use super::mark::CommitPosition;
+use super::mark::{CommitMarker, CommitPosition};
 use super::refusal::RejectionRetryState;
 use super::slot::{Action, Event, SlotOutcome, TransactionSlot};
 use super::spool::SpoolSegment;
@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::ids::Epoch;
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -40,7 +41,16 @@ impl OwnedSlot {
 
     pub fn add(&mut self, segment: SpoolSegment) {
         self.rules.add(segment.epoch, segment.bytes);
+        if let Some(stamp) = segment.stamp {
+            self.rules.set_stamp(segment.epoch, stamp);
+        }
         self.segments.push_back(Arc::new(segment));
+    }
+
+    /// Adds rows that no checkpoint has yet.
+    pub fn stamp_and_add(&mut self, mut segment: SpoolSegment) {
+        segment.stamp = self.rules.unchecked().map(|_| RandomState::new().hash_one(segment.epoch));
+        self.add(segment);
     }
 }
 
@@ -302,7 +312,10 @@ fn execute(
     let started_ms = now_ms();
     match job.action {
         Action::Fence => target.fence(job.batch_bytes, stop).map(|()| Event::Fenced),
-        Action::ReadMarker => target.read_marker(&job.segments).map(Event::Marker),
+        Action::ReadMarker => Ok(match target.read_marker(&job.segments)? {
+            Some(CommitMarker { position, stamp: Some(stamp) }) => Event::StampedMarker(position, stamp),
+            marker => Event::Marker(marker.map(|marker| marker.position)),
+        }),
         Action::Commit { skip, upto } => {
             let sent = target.commit(skip, upto, &job.segments, stop);
             let took_ms = now_ms() - started_ms;
@@ -311,3 +324,6 @@ fn execute(
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

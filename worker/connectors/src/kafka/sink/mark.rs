@@ -13,6 +13,13 @@ pub struct CommitPosition {
     pub part: EpochPart,
 }
 
+/// A position that is committed in Kafka, with the stamp of the rows of its epoch, if they have one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommitMarker {
+    pub position: CommitPosition,
+    pub stamp: Option<u64>,
+}
+
 /// How much of the rows of one checkpoint epoch is committed in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EpochPart {

@@ -189,10 +189,11 @@ pub fn sink(
             job: place.job.clone(),
             topic: options.topic.clone(),
             inherited: false,
-            // After a restore from a backup, even a new id may have been used before.
+            // After a restore from a backup, even a new id may have been used before. A job without a checkpoint starts
+            // from scratch, so it ignores such a marker.
             rules: TransactionSlot::new(None, options.marker_lost, fresh.budget, bugs)
-                .restored_from(permitted, restore.permit.is_some().then_some(permitted))
-                .allow_rewind(options.allow_rewind),
+                .restored_from(permitted, Some(permitted))
+                .allow_rewind(options.allow_rewind || restore.permit.is_none()),
             segments: VecDeque::new(),
             tolerance: fresh.tolerance,
         });
@@ -383,7 +384,7 @@ impl Sink for ExactlyOnceKafkaSink {
             Error::new(crate::error::ErrorCode::Internal, "the Kafka sink has no transactional id of its own")
         })?;
         if let Some(segment) = segment {
-            own.add(segment);
+            own.stamp_and_add(segment);
         }
 
         let mut files = Vec::new();

@@ -3,8 +3,11 @@
 //! Such a row is rejected after its checkpoint, so it reaches the error table only with the next one. A job that
 //! crashes in between finds the commit marker beyond the row, and does not send the row again. Therefore the marker also
 //! lists the latest rows that were left out, and the restored job reports those that are in its checkpoint again.
+//!
+//! The list is `;rejected=` and entries `<letter><epoch>:<byte>`, separated by commas. It may end with the marker's
+//! stamp, as `i0:<stamp>`. No row has epoch 0, so a release without stamps skips that entry and can still use the marker.
 
-use super::mark::CommitPosition;
+use super::mark::{CommitMarker, CommitPosition};
 use super::record_fault::RecordFault;
 use std::collections::BTreeMap;
 
@@ -13,6 +16,8 @@ const LIST: &str = ";rejected=";
 
 /// Maximum length of the list. By default, brokers accept 4096 bytes of metadata ('offset.metadata.max.bytes').
 const LIST_BYTES_MAX: usize = 3800;
+
+const STAMP_EPOCH: u64 = 0;
 
 /// The letter that stands for each fault in the list.
 const LETTERS: [(char, RecordFault); 3] =
@@ -90,6 +95,28 @@ impl OmittedRows {
     }
 }
 
+/// The offset and the metadata that Kafka stores for a marker.
+pub fn format_marker(marker: CommitMarker, omitted: &OmittedRows) -> (i64, String) {
+    let (offset, mut metadata) = marker.position.to_offset();
+    omitted.write(marker.position, &mut metadata);
+
+    if let Some(stamp) = marker.stamp {
+        let separator = if metadata.contains(LIST) { "," } else { LIST };
+        metadata.push_str(&format!("{separator}i{STAMP_EPOCH}:{stamp}"));
+    }
+    (offset, metadata)
+}
+
+/// None: the metadata was written by a newer build.
+pub fn parse_marker(offset: i64, metadata: &str) -> Option<(CommitMarker, OmittedRows)> {
+    let (position, mut listed) = OmittedRows::read(metadata)?;
+    let position = CommitPosition::from_offset(offset, position)?;
+
+    let stamp_entry = listed.0.first_entry().filter(|entry| entry.key().epoch == STAMP_EPOCH);
+    let stamp = stamp_entry.map(|entry| entry.remove_entry().0.byte);
+    Some((CommitMarker { position, stamp }, listed))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::mark::EpochPart;
@@ -115,6 +142,18 @@ mod tests {
         assert_eq!(OmittedRows::read("next-epoch-bytes=9"), Some(("next-epoch-bytes=9", OmittedRows::default())));
         for malformed in [";rejected=", ";rejected=x7:0", ";rejected=t7", ";rejected=t7:0,"] {
             assert_eq!(OmittedRows::read(malformed), None, "{malformed}");
+        }
+    }
+
+    #[test]
+    fn stamp_reads_back_with_and_without_omitted_rows() {
+        let marker = CommitMarker { position: CommitPosition::whole(7), stamp: Some(42) };
+        let mut omitted = OmittedRows::default();
+        omitted.insert(RecordPosition { epoch: 6, byte: 900 }, RecordFault::Invalid);
+
+        for (omitted, metadata) in [(OmittedRows::default(), ";rejected=i0:42"), (omitted, ";rejected=i6:900,i0:42")] {
+            assert_eq!(format_marker(marker, &omitted), (7, metadata.to_owned()));
+            assert_eq!(parse_marker(7, metadata), Some((marker, omitted)));
         }
     }
 

@@ -15,12 +15,16 @@
 //! producer, because a late request of the first attempt could take effect inside the second. Instead the slot returns
 //! to step 1, with a new producer. It does the same after a transaction whose end may have been requested twice: the
 //! first request could end the next transaction.
+//!
+//! Checkpoints do not wait for step 2, and a job that is restored from a backup uses its epoch numbers again. So a
+//! checkpoint can hold other rows under the very epoch that the marker names. To distinguish them, rows that are
+//! checkpointed before step 2 get a random number, the stamp, and the marker that commits them repeats it.
 
 use super::budget::TransactionBudget;
 use super::mark::{CommitPosition, EpochPart};
 use crate::bugs::KafkaBugs as Bugs;
 use ef_proto::connector::MarkerLostPolicy;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 /// Interval at which the commit marker is rewritten. It is a consumer group offset, and offsets of groups without
@@ -76,6 +80,8 @@ impl fmt::Display for Action {
 pub enum Event {
     Fenced,
     Marker(Option<CommitPosition>),
+    /// A marker, and the stamp of the rows of its epoch.
+    StampedMarker(CommitPosition, u64),
     /// The transaction was committed with the rows up to this position, and took this long. `twice`: a duplicate
     /// request to end it may still reach Kafka.
     Committed {
@@ -114,6 +120,8 @@ pub struct TransactionSlot {
     phase: Phase,
     /// Epochs with rows that are not known to be in Kafka, in ascending order, with the bytes of each.
     pending: VecDeque<(u64, u64)>,
+    /// The stamps of the pending epochs that have one.
+    stamps: BTreeMap<u64, u64>,
     /// The sink's progress as last recorded in Kafka, in the consumer group offset that serves as commit marker.
     committed: Option<CommitPosition>,
     /// Rows up to this position are in Kafka, even if Kafka has since lost the offset that recorded it.
@@ -145,6 +153,7 @@ impl TransactionSlot {
         TransactionSlot {
             phase: Phase::Cold,
             pending: VecDeque::new(),
+            stamps: BTreeMap::new(),
             committed,
             reached: committed,
             settled: false,
@@ -185,6 +194,10 @@ impl TransactionSlot {
             "the epochs of a transactional id must be added in ascending order"
         );
         self.pending.push_back((epoch, bytes));
+    }
+
+    pub fn set_stamp(&mut self, epoch: u64, stamp: u64) {
+        self.stamps.insert(epoch, stamp);
     }
 
     /// The oldest epoch with rows that are not known to be in Kafka.
@@ -282,7 +295,8 @@ impl TransactionSlot {
                 self.phase = Phase::Fenced;
                 SlotOutcome::Nothing
             }
-            (Action::ReadMarker, Event::Marker(found)) => self.marker(found, now_ms),
+            (Action::ReadMarker, Event::Marker(found)) => self.marker(found, None, now_ms),
+            (Action::ReadMarker, Event::StampedMarker(found, stamp)) => self.marker(Some(found), Some(stamp), now_ms),
             (Action::Commit { skip, .. }, Event::Committed { upto, took_ms, twice }) => {
                 self.attempts = 0;
                 self.unchecked = None;
@@ -307,7 +321,18 @@ impl TransactionSlot {
         self.phase = Phase::Cold;
     }
 
-    fn marker(&mut self, found: Option<CommitPosition>, now_ms: u64) -> SlotOutcome {
+    /// Whether a marker was committed with this slot's pending rows of `epoch`.
+    fn is_own_marker(&self, epoch: u64, stamp: Option<u64>) -> bool {
+        if let Some(own_stamp) = self.stamps.get(&epoch) {
+            return stamp == Some(*own_stamp);
+        }
+
+        // Checkpoints of earlier releases have no stamps, so the epoch must do. A job that may write rows twice sends
+        // them again, rather than risk losing them.
+        !self.allows_rewind && Some(epoch) <= self.sent && self.pending.iter().any(|(pending, _)| *pending == epoch)
+    }
+
+    fn marker(&mut self, found: Option<CommitPosition>, stamp: Option<u64>, now_ms: u64) -> SlotOutcome {
         self.phase = Phase::Ready;
         let known_before = std::mem::replace(&mut self.settled, true);
         // Planted bugs: a transaction with an unknown result is treated as aborted.
@@ -315,17 +340,9 @@ impl TransactionSlot {
             return SlotOutcome::Nothing;
         }
 
-        // If the progress recorded in Kafka names an epoch that is still pending here, this job wrote it after the
-        // checkpoint. It is then no sign of a restore to an outdated checkpoint. But a job that is restored from a backup
-        // uses epoch numbers again, so an epoch that it cannot have sent yet does not count. After a second restart, not even
-        // that separates the two. A job that may write rows twice then sends them again, rather than lose them.
-        let ours = |found: CommitPosition| {
-            Some(found.epoch) <= self.sent && self.pending.iter().any(|(epoch, _)| *epoch == found.epoch)
-        };
-
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
-            && (self.allows_rewind || !ours(found))
+            && !self.is_own_marker(found.epoch, stamp)
         {
             if self.allows_rewind {
                 // The marker covers only the restored rows. It stays unchecked until a transaction has replaced it.
@@ -367,6 +384,7 @@ impl TransactionSlot {
         while self.oldest().is_some_and(|epoch| CommitPosition::whole(epoch) <= upto) {
             self.pending.pop_front();
         }
+        self.stamps.retain(|epoch, _| CommitPosition::whole(*epoch) > upto);
         self.committed = self.committed.max(Some(upto));
         self.reached = self.reached.max(Some(upto));
         SlotOutcome::Stored(upto)

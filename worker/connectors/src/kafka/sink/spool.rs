@@ -41,6 +41,8 @@ pub struct KafkaSpool {
 #[derive(Debug)]
 pub struct SpoolSegment {
     pub epoch: u64,
+    /// Distinguishes these rows from those that another run of the job had in the same epoch.
+    pub stamp: Option<u64>,
     pub rows: u64,
     pub bytes: u64,
     crc32: u32,
@@ -116,7 +118,16 @@ impl KafkaSpool {
         let rows = std::mem::take(&mut self.rows);
         let bytes = std::mem::take(&mut self.bytes);
         let held = self.held.clone();
-        Ok(Some(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) }))
+        Ok(Some(SpoolSegment {
+            epoch,
+            stamp: None,
+            rows,
+            bytes,
+            crc32,
+            content,
+            held,
+            is_intact: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -138,7 +149,7 @@ impl SpoolSegment {
         path: PathBuf,
         held: SpooledBytes,
     ) -> Result<SpoolSegment> {
-        let SegmentState { epoch, rows, bytes, crc32, file, inline } = state;
+        let SegmentState { epoch, rows, bytes, crc32, file, inline, stamp } = state;
         let content = if file.is_empty() {
             Content::Inline(inline)
         } else {
@@ -161,7 +172,7 @@ impl SpoolSegment {
         };
 
         held.fetch_add(bytes, Ordering::Relaxed);
-        Ok(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
+        Ok(SpoolSegment { epoch, stamp, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
     }
 
     /// The epoch's rows in the form that a checkpoint stores. `name`: the name of their file in the checkpoint, if there is one.
@@ -170,7 +181,15 @@ impl SpoolSegment {
             Content::Inline(bytes) => (String::new(), bytes.clone()),
             Content::File(_) => (name.to_owned(), Bytes::new()),
         };
-        SegmentState { epoch: self.epoch, rows: self.rows, bytes: self.bytes, crc32: self.crc32, file, inline }
+        SegmentState {
+            epoch: self.epoch,
+            rows: self.rows,
+            bytes: self.bytes,
+            crc32: self.crc32,
+            file,
+            inline,
+            stamp: self.stamp,
+        }
     }
 
     /// Bytes of rows that are held in memory, and stored inline in the checkpointed state.

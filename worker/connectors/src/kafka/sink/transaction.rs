@@ -4,8 +4,8 @@
 
 use super::super::client::{self, KafkaClientContext};
 use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity, marker_group};
-use super::mark::{CommitPosition, EpochPart};
-use super::omitted::{OmittedRows, RecordPosition};
+use super::mark::{CommitMarker, CommitPosition, EpochPart};
+use super::omitted::{OmittedRows, RecordPosition, format_marker, parse_marker};
 use super::producer::{KafkaPartitioner, number, partition_count, send};
 use super::record_fault::RecordFault;
 use super::spool::SpoolSegment;
@@ -61,6 +61,8 @@ pub struct TransactionalProducer {
     patience: CommitTimeouts,
     rejected: RejectedRows,
     omitted: OmittedRows,
+    /// The marker that was last read or sent. A refresh, which has no rows, repeats its stamp.
+    last_marker: Option<CommitMarker>,
     /// For fault injection in tests: the number of commits since a commit response was last dropped. None: no response
     /// is dropped.
     loses_after: Option<u32>,
@@ -97,6 +99,7 @@ impl TransactionalProducer {
             patience,
             rejected,
             omitted: OmittedRows::default(),
+            last_marker: None,
             loses_after: None,
             producer: None,
             group: None,
@@ -138,7 +141,7 @@ impl TransactionalProducer {
 
     /// Reads the commit marker, which records how far the rows are in Kafka; None: there is no marker.
     /// `segments`: the rows that are not known to be in Kafka.
-    pub fn read_marker(&mut self, segments: &[Arc<SpoolSegment>]) -> Done<Option<CommitPosition>> {
+    pub fn read_marker(&mut self, segments: &[Arc<SpoolSegment>]) -> Done<Option<CommitMarker>> {
         // This consumer never subscribes; it only reads the group's committed offset.
         let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
         let created = self.consumer_config.create_with_context(context);
@@ -174,6 +177,7 @@ impl TransactionalProducer {
             Offset::Offset(offset) => match parse_marker(offset, marker.metadata()) {
                 Some((mark, listed)) => {
                     self.reject_again(&listed, segments).map_err(KafkaSinkFailure::Forever)?;
+                    self.last_marker = Some(mark);
                     Ok(Some(mark))
                 }
                 None => {
@@ -241,7 +245,8 @@ impl TransactionalProducer {
         let group = self.group.take().ok_or_else(lost)?;
         let sent = self.send_rows(&producer, &group, skip, upto, segments, stop);
         let reached = sent.map_err(|failure| self.reject_refused(&producer, skip, segments).unwrap_or(failure))?;
-        let marker = self.marker(reached, &producer)?;
+        let mark = self.stamp_marker(reached, segments);
+        let marker = self.marker(mark, &producer)?;
         let (producer, group) = self.send_marker(producer, group, marker, stop)?;
         #[expect(
             clippy::disallowed_methods,
@@ -282,9 +287,16 @@ impl TransactionalProducer {
         failure
     }
 
-    fn marker(&self, mark: CommitPosition, producer: &BaseProducer<KafkaDeliveryReports>) -> Done<TopicPartitionList> {
-        let (offset, mut metadata) = mark.to_offset();
-        self.omitted.write(mark, &mut metadata);
+    fn stamp_marker(&mut self, position: CommitPosition, segments: &[Arc<SpoolSegment>]) -> CommitMarker {
+        let stamp = match segments.iter().find(|segment| segment.epoch == position.epoch) {
+            Some(segment) => segment.stamp,
+            None => self.last_marker.filter(|last| last.position == position).and_then(|last| last.stamp),
+        };
+        *self.last_marker.insert(CommitMarker { position, stamp })
+    }
+
+    fn marker(&self, mark: CommitMarker, producer: &BaseProducer<KafkaDeliveryReports>) -> Done<TopicPartitionList> {
+        let (offset, metadata) = format_marker(mark, &self.omitted);
         let mut marker = TopicPartitionList::new();
         let mut partition = marker.add_partition(&self.whose.topic, 0);
         partition.set_offset(Offset::Offset(offset)).map_err(|e| producer.context().why(&self.whose, &e))?;
@@ -371,7 +383,8 @@ impl TransactionalProducer {
             let _ = producer.flush(PIECE);
             // Rows of a failed transaction are purged. The next call returns the actual cause without blocking.
             let purged = error.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue);
-            let marker = self.marker(upto, producer)?;
+            let mark = self.stamp_marker(upto, segments);
+            let marker = self.marker(mark, producer)?;
             let cause = if purged { producer.send_offsets_to_transaction(&marker, group, PIECE).err() } else { None };
             return Err(deliveries.why(&self.whose, &cause.unwrap_or(error)));
         }
@@ -429,12 +442,6 @@ impl TransactionalProducer {
         abandoned_call.store(true, Ordering::Relaxed);
         Err(self.whose.not_answered(deliveries.context(), stop))
     }
-}
-
-/// Parses a commit marker into its position and the rows that it lists as left out. None: a newer build has written it.
-fn parse_marker(offset: i64, metadata: &str) -> Option<(CommitPosition, OmittedRows)> {
-    let (position, listed) = OmittedRows::read(metadata)?;
-    Some((CommitPosition::from_offset(offset, position)?, listed))
 }
 
 /// The position of the record that begins `byte` bytes after the start of the first segment.

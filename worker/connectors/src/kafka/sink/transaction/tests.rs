@@ -156,7 +156,7 @@ fn checkpointed_row_above_the_producers_limit_is_left_out_and_reported_again_aft
     let expected = [(large.clone(), why.to_owned())];
     assert_eq!((producer.context().delivered(), taken(&slot.rejected)), (3, expected.to_vec()));
 
-    let marker = slot.marker(reached, producer).expect("a marker");
+    let marker = slot.marker(CommitMarker { position: reached, stamp: None }, producer).expect("a marker");
     let (_, listed) = parse_marker(8, marker.elements()[0].metadata()).expect("it reads back");
     let mut restored = transactions(&cluster, CommitTimeouts::default());
     for _ in 0..2 {
@@ -184,6 +184,17 @@ fn invalid_row_is_rejected_only_when_it_is_alone_in_its_batch() {
     let without = commit(1, &[]);
     assert!(matches!(without, (Ok(_), 1)), "{without:?}");
     assert_eq!(slot.producer.expect("it is kept").context().delivered(), 2);
+}
+
+#[test]
+fn marker_has_the_stamp_of_its_epoch_also_after_a_refresh() {
+    let mut rows = segments(&[&["a"], &["b"]]);
+    Arc::get_mut(&mut rows[0]).expect("not shared").stamp = Some(42);
+    let mut slot = transactions(&cluster(), CommitTimeouts::default());
+
+    for (epoch, rows, stamp) in [(7, &rows[..1], Some(42)), (7, &[], Some(42)), (8, &rows[..], None), (8, &[], None)] {
+        assert_eq!(slot.stamp_marker(CommitPosition::whole(epoch), rows).stamp, stamp);
+    }
 }
 
 #[test]
