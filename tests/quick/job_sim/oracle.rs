@@ -5,6 +5,7 @@ mod calendar;
 mod joins;
 mod learners;
 mod models;
+mod outliers;
 mod patterns;
 mod rankings;
 mod time_series;

@@ -1,5 +1,6 @@
 //! Recomputes the outputs of learners from rows in the order of their arrival.
 
+use super::outliers::LearnedLabels;
 use super::{LONG_WINDOW_MS, STEP_MS, time};
 use crate::query::{Row, Training};
 use ef_worker::learn::monitor::{Monitor, MonitorKind, MonitorSettings};
@@ -7,17 +8,27 @@ use std::collections::BTreeSet;
 
 /// Predicts `v` from `v` modulo 3 before learning it, with the default rates of learning.md. Rows with 5 have no label.
 pub fn predict_by_gradient_descent(rows: &[Row]) -> Vec<Row> {
-    let mut weight = 0.0;
-    let mut intercept = 0.0;
+    let mut learned = LearnedLabels::default();
     let mut learn = |v: i64| {
-        let input = (v % 3) as f64;
-        let prediction: f64 = weight * input + intercept;
-        let gradient = if v == 5 { 0.0 } else { 2.0 * (prediction - v as f64) };
-        weight -= 0.01 * gradient * input;
-        intercept -= 0.01 * gradient;
+        let prediction = fit_and_predict(&learned.labels, v);
+        if v != 5 {
+            learned.screen_label(v);
+        }
         prediction.abs()
     };
     rows.iter().map(|row| Row { x: row.v.map(&mut learn), ..row.clone() }).collect()
+}
+
+fn fit_and_predict(labels: &[i64], v: i64) -> f64 {
+    let mut weight = 0.0;
+    let mut intercept = 0.0;
+    for &label in labels {
+        let input = (label % 3) as f64;
+        let gradient: f64 = 2.0 * (weight * input + intercept - label as f64);
+        weight -= 0.01 * gradient * input;
+        intercept -= 0.01 * gradient;
+    }
+    weight * (v % 3) as f64 + intercept
 }
 
 /// The z-score of each of one key's rows among the earlier ones, after a warm-up of three. A row with 7 begins a new warm-up.
