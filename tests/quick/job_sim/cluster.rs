@@ -5,6 +5,7 @@ use crate::connectors::OutsideSystems;
 use crate::inputs::Inputs;
 use crate::links::Link;
 use crate::models::Models;
+use crate::packs::{PackStore, UploadedSnapshot};
 use crate::planning::Location;
 use crate::scenario::{Feature, Scenario};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
@@ -55,6 +56,10 @@ pub struct Cluster {
     /// The acknowledgements of the checkpoint in progress.
     acknowledged: Option<BTreeMap<SubtaskId, SubtaskState>>,
     objects: BTreeMap<String, Vec<u8>>,
+    /// Replaces `objects` if the scenario has packs.
+    packs: Option<PackStore>,
+    /// Snapshots that wait for the other subtasks of their pack.
+    unpacked: Vec<SubtaskSnapshot>,
     /// The last watermark of each task's channels, in this attempt.
     watermarks: BTreeMap<(usize, usize), i64>,
     directory: tempfile::TempDir,
@@ -78,12 +83,15 @@ impl Cluster {
             location: Location::Cloud,
         };
 
+        let models = Models::new();
         Cluster {
             plan,
             outside,
             manifest: None,
             counters: CounterValues::default(),
-            models: Models::new(),
+            packs: scenario.has(Feature::Packs).then(|| PackStore::new(models.runtime.clone())),
+            unpacked: Vec::new(),
+            models,
             stop: None,
             ended: 0,
             is_checkpoint_wanted: false,
@@ -106,6 +114,7 @@ impl Cluster {
             self.counters.add(&subtask.metrics.counts());
         }
         self.acknowledged = None;
+        self.unpacked.clear();
         self.ended = 0;
         self.is_checkpoint_wanted = false;
         self.watermarks.clear();
@@ -160,7 +169,10 @@ impl Cluster {
             stop: self.stop,
             registry: self.models.registry.clone(),
             models: self.models.offered.clone(),
-            download: &|state, directory| Ok(self.download(state, directory)),
+            download: &|state, directory| match &self.packs {
+                Some(packs) => packs.download_state(state, directory),
+                None => Ok(self.download(state, directory)),
+            },
         };
         self.deployment = Some(SteppedDeployment::start(&self.plan, self.manifest.clone(), environment)?);
         self.models.wait_for_publishers();
@@ -299,7 +311,7 @@ impl Cluster {
     fn handle_event(&mut self, event: TaskToAgentEvent) -> Checked {
         match event {
             TaskToAgentEvent::Snapshot { epoch, nodes } if epoch == self.epoch => {
-                nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot))
+                nodes.into_iter().try_for_each(|snapshot| self.store_snapshot(snapshot))?
             }
             TaskToAgentEvent::Ended { subtasks } => self.ended += subtasks.len(),
             TaskToAgentEvent::CheckpointWanted => {
@@ -335,6 +347,7 @@ impl Cluster {
         if self.acknowledged.is_none() && self.deployment.is_some() {
             self.epoch = Epoch(self.epoch.0 + 1);
             self.acknowledged = Some(BTreeMap::new());
+            self.unpacked.clear();
             self.send_control(&TaskControlMessage::Trigger(self.epoch, self.models.generation));
         }
     }
@@ -366,9 +379,30 @@ impl Cluster {
         Ok(self.models.list_published())
     }
 
-    fn acknowledge(&mut self, snapshot: SubtaskSnapshot) {
+    fn store_snapshot(&mut self, snapshot: SubtaskSnapshot) -> Checked {
         let subtask = snapshot.subtask;
-        let state = self.upload(snapshot);
+        let Some(packs) = &self.packs else {
+            let state = self.upload(snapshot);
+            self.acknowledge(subtask, state);
+            return Ok(());
+        };
+
+        self.unpacked.push(snapshot);
+        let waiting = self.unpacked.iter().filter(|other| other.subtask.operator == subtask.operator).count();
+        if waiting < self.plan.operator(subtask.operator).expect("a planned operator").parallelism as usize {
+            return Ok(());
+        }
+
+        let snapshots = self.unpacked.extract_if(.., |other| other.subtask.operator == subtask.operator).collect();
+        let uploaded = packs.upload_snapshots(snapshots, Incarnation(self.incarnation), self.epoch)?;
+        for UploadedSnapshot { subtask, state, notification } in uploaded {
+            notification.iter().for_each(|message| self.send_control(message));
+            self.acknowledge(subtask, state);
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, subtask: SubtaskId, state: SubtaskState) {
         let subtasks = self.count_subtasks();
         let Some(acknowledged) = &mut self.acknowledged else { return };
         acknowledged.insert(subtask, state);

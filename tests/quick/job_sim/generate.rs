@@ -96,6 +96,18 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     }
 }
 
+/// Repeats one seed of each job with packs, if it restores state. Drawing that feature would change what all seeds mean.
+pub fn repeat_with_packs(scenario: &Scenario) -> Option<Scenario> {
+    let restores =
+        scenario.has(Feature::Restarts) || scenario.has(Feature::Kills) && scenario.has(Feature::Checkpoints);
+
+    (restores && scenario.schedule.is_multiple_of(SEEDS_PER_JOB)).then(|| {
+        let mut repeated = scenario.clone();
+        repeated.features.insert(Feature::Packs);
+        repeated
+    })
+}
+
 #[derive(Clone)]
 struct Generator {
     random: SmallRng,

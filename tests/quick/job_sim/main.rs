@@ -16,6 +16,7 @@ mod links;
 mod lookup;
 mod models;
 mod oracle;
+mod packs;
 mod planning;
 mod protocol;
 mod query;
@@ -31,7 +32,7 @@ mod table_copy;
 use checks::Failure;
 use coverage::Coverage;
 use ef_tests::seed::read_number;
-use generate::generate_scenario;
+use generate::{generate_scenario, repeat_with_packs};
 use query::Step;
 use scenario::Scenario;
 use shrink::FailingScenario;
@@ -58,15 +59,19 @@ fn every_seed_gives_exact_results() {
         }
 
         let scenario = generate_scenario(seed);
-        match simulate(&scenario) {
-            Ok(outcome) => coverage.record(&scenario, &outcome.first_plans),
-            Err(failure) => {
-                let mut failing = FailingScenario { scenario, failure };
-                if failed_seeds.len() < shrunk_max {
-                    failing.shrink();
+        let repeated = repeat_with_packs(&scenario);
+        for scenario in std::iter::once(scenario).chain(repeated) {
+            match simulate(&scenario) {
+                Ok(outcome) => coverage.record(&scenario, &outcome.first_plans),
+                Err(failure) => {
+                    let mut failing = FailingScenario { scenario, failure };
+                    if failed_seeds.len() < shrunk_max {
+                        failing.shrink();
+                    }
+                    report_failure(seed, &failing);
+                    failed_seeds.push(seed);
+                    break;
                 }
-                report_failure(seed, &failing);
-                failed_seeds.push(seed);
             }
         }
     }

@@ -46,6 +46,8 @@ pub enum Feature {
     SiteSinks,
     /// Each value of `k` occurs at one gateway, which runs the operators with that key.
     SiteKey,
+    /// The small state files of each operator share a pack.
+    Packs,
     /// A TTL that no key exceeds, which every query may have.
     LongTtl,
     /// The idle timeout is longer than most pauses.

@@ -471,4 +471,6 @@ impl<C> Drop for InputGate<C> {
 }
 
 #[cfg(test)]
+mod seeded_tests;
+#[cfg(test)]
 mod tests;
