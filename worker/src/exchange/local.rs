@@ -96,6 +96,8 @@ pub(super) struct GateState<C> {
     has_read_frame: bool,
     /// Set by the gate's waker: the next wait ends at once.
     is_woken: bool,
+    /// Set while the task waits without a thread.
+    parked_task: Option<Waker>,
     pub closed: bool,
 }
 
@@ -137,7 +139,10 @@ impl<C> SharedGate<C> {
     /// Releases the lock first, because the woken task would block on it at once.
     pub fn unlock_and_wake_receiver(&self, mut state: MutexGuard<'_, GateState<C>>) {
         let receiver = std::mem::replace(&mut state.receiver, ReceiverState::Running);
+        let parked_task = state.parked_task.take_if(|_| CLUSTER);
         drop(state);
+
+        parked_task.into_iter().for_each(Waker::wake);
         if receiver != ReceiverState::Running {
             self.readable.notify_one();
         }
@@ -254,6 +259,7 @@ pub fn create_input_gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C
                 pause: Duration::ZERO,
                 has_read_frame: false,
                 is_woken: false,
+                parked_task: None,
                 closed: false,
             }),
             readable: Condvar::new(),
@@ -389,6 +395,14 @@ impl<C> InputGate<C> {
         C: Send + 'static,
     {
         Waker::from(self.shared.clone())
+    }
+
+    /// Makes the next input of a gate without channels use `waker`. Returns false if there is input already.
+    pub fn park_task(&self, waker: &Waker) -> bool {
+        let mut state = self.shared.lock();
+        let is_empty = state.control.is_empty() && state.failed.is_none() && !state.is_woken;
+        state.parked_task = is_empty.then(|| waker.clone());
+        is_empty
     }
 
     /// The next control message; does not wait.

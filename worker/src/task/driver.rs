@@ -1,8 +1,10 @@
-//! Tasks as state machines, and the driver that runs one on its own thread. The other driver is
+//! Tasks as state machines, and the drivers that run one on its own thread or in turns on a pool. The other driver is
 //! `agent::SteppedDeployment`, whose caller schedules all tasks on one thread.
 
-use super::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskResult};
-use crate::exchange::GateInput;
+use super::{ProcessingTimeClock, TaskControlMessage, TaskResult};
+use crate::exchange::{GateInput, InputGate};
+use ef_proto::features::CLUSTER;
+use std::task::Waker;
 use std::time::Duration;
 
 /// A frame, a control message, or the end of a wait.
@@ -19,19 +21,50 @@ pub trait SteppedTask: Send {
 
     /// Handles one input, and returns how long the driver may wait for the next.
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration>;
+
+    /// The gate at which the task can currently wait without a thread. It must have no channels.
+    fn parkable_gate(&self) -> Option<&InputGate<TaskControlMessage>> {
+        None
+    }
 }
 
-/// Runs a task until it is cancelled or fails. After its inputs have ended, it still takes part in checkpoints.
-pub fn run_on_thread(mut task: Box<dyn SteppedTask>, clock: &ProcessingTimeClock) -> TaskExit {
-    let mut next_timeout = task.start(clock()).map(|()| Duration::ZERO);
+/// Starts a task, and runs it until it is cancelled, fails, or could wait in the pool that `find_pool` returns. After its
+/// inputs have ended, it still takes part in checkpoints.
+pub fn run_on_thread_until<P>(
+    task: &mut dyn SteppedTask,
+    clock: &ProcessingTimeClock,
+    mut find_pool: impl FnMut() -> Option<P>,
+) -> TaskResult<P> {
+    task.start(clock())?;
 
+    let mut timeout = Duration::ZERO;
     loop {
-        match next_timeout {
-            Ok(timeout) => {
-                let input = task.receive(timeout, &|_| false);
-                next_timeout = task.step(input, clock());
-            }
-            Err(exit) => return exit,
+        let input = task.receive(timeout, &|_| false);
+        timeout = task.step(input, clock())?;
+
+        if CLUSTER
+            && !timeout.is_zero()
+            && task.parkable_gate().is_some()
+            && let Some(pool) = find_pool()
+        {
+            return Ok(pool);
         }
     }
+}
+
+/// Resumes a waiting task, and runs it until it waits for `waker`. Returns the timeout of that wait.
+pub fn run_turn(task: &mut dyn SteppedTask, clock: &ProcessingTimeClock, waker: &Waker) -> TaskResult<Duration> {
+    let mut input = task.parkable_gate().map_or(GateInput::Timeout, |gate| gate.receive(&|_| true, Duration::ZERO));
+    loop {
+        let timeout = task.step(input, clock())?;
+        if !timeout.is_zero() && task.parkable_gate().is_some_and(|gate| gate.park_task(waker)) {
+            return Ok(timeout);
+        }
+        input = task.receive(timeout, &|_| false);
+    }
+}
+
+#[cfg(test)]
+pub fn run_on_thread(mut task: Box<dyn SteppedTask>, clock: &ProcessingTimeClock) -> super::TaskExit {
+    run_on_thread_until(task.as_mut(), clock, || None::<()>).expect_err("there is no pool")
 }

@@ -20,19 +20,23 @@ mod idle_release;
 mod in_flight;
 mod node;
 mod outputs;
+mod pool;
 pub mod position_file;
 mod source;
 mod tick_pace;
 
 pub use broadcast_preload::{TableEnd, TableLoad};
 pub use buffered_exchange::{BufferedExchange, FlushingTask, SharedExchange};
-pub use driver::{SteppedTask, TaskInput, run_on_thread};
+#[cfg(test)]
+pub use driver::run_on_thread;
+pub use driver::{SteppedTask, TaskInput, run_on_thread_until, run_turn};
 pub use event_time::{ParkedLateRows, SourceEventTime, calls_current_watermark};
 pub use gated::{InputGateTask, InputLayout};
 pub use idle_release::IdleRelease;
 pub use in_flight::InFlightBatches;
 pub use node::{OperatorOrSink, TaskNode};
 pub use outputs::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
+pub use pool::{PoolCandidate, TaskPool};
 pub use source::{SourceTask, SourceTaskState};
 
 use crate::error::Error;

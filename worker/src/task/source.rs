@@ -196,6 +196,11 @@ impl SteppedTask for SourceTask {
 
         self.stop_or_read_source(now_ms)
     }
+
+    fn parkable_gate(&self) -> Option<&InputGate<TaskControlMessage>> {
+        // A wait for a full sink counts as backpressure, which only `receive` measures.
+        (CLUSTER && self.state.wakes_task && !self.state.is_sink_full).then_some(&self.gate)
+    }
 }
 
 impl SourceTask {

@@ -16,7 +16,18 @@ thread_local! {
 
 /// A guard that marks this thread as running a task until it is dropped.
 #[must_use]
-pub struct TaskThreadGuard(Arc<OperatorMetrics>);
+pub struct TaskThreadGuard {
+    first: Arc<OperatorMetrics>,
+    /// What the task does after it has left this thread. None: it ends.
+    next_activity: Option<Counter>,
+}
+
+impl TaskThreadGuard {
+    /// Counts the task as idle until a thread registers for it again.
+    pub fn park_task(mut self) {
+        self.next_activity = Some(Counter::Idle);
+    }
+}
 
 /// Marks this thread as running the task that begins with this operator.
 pub fn register_task_thread(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
@@ -24,7 +35,7 @@ pub fn register_task_thread(first: Arc<OperatorMetrics>) -> TaskThreadGuard {
     TASK.set(Some(first.clone()));
     #[cfg(feature = "vision")]
     ef_columns::images::set_fault_handler(count_image_fault);
-    TaskThreadGuard(first)
+    TaskThreadGuard { first, next_activity: None }
 }
 
 /// Counts a fault for this thread's task, and logs the first of its kind.
@@ -48,7 +59,7 @@ fn count_image_fault(fault: ef_columns::images::ImageFault) {
 
 impl Drop for TaskThreadGuard {
     fn drop(&mut self) {
-        lock(&self.0.time.0).turn(None, now());
+        lock(&self.first.time.0).turn(self.next_activity, now());
         TASK.set(None);
     }
 }

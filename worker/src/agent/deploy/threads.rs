@@ -1,4 +1,5 @@
-//! Starts a thread for each task of a deployment, and reports a task's failure or panic to the agent.
+//! Starts a thread for each task of a deployment, and reports a task's failure or panic to the agent. In a process
+//! with many small jobs, source tasks soon move from their threads to the pool.
 //!
 //! The agent controls the tasks and forwards errors to the coordinator. So secrets are removed from a message first. An
 //! error is *private* if it may quote an image that must stay at this edge site; its message is only logged locally.
@@ -6,9 +7,15 @@
 use super::{BuiltTask, OperatorFailure, StartedTask, TaskBuilder};
 use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::metrics::{LabelledMetrics, OperatorMetrics, WithheldMessages, register_task_thread};
-use crate::task::{TaskExit, TaskToAgentEvent, run_on_thread};
-use ef_proto::features::Feature;
-use ef_proto::ids::OperatorId;
+use crate::task::{
+    PoolCandidate, ProcessingTimeClock, SteppedTask, TaskExit, TaskPool, TaskToAgentEvent, run_on_thread_until,
+    run_turn,
+};
+use ef_proto::features::{CLUSTER, Feature};
+use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::job_config::JobPriority;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 impl TaskBuilder<'_> {
     pub(super) fn start_threads(
@@ -36,17 +43,10 @@ impl TaskBuilder<'_> {
         let events = self.context.events.clone();
         let resources = self.resources.clone();
         let secrets = self.option_resolver.secrets_to_redact();
-        let task_metrics = metrics.clone();
         let priority = self.priority;
         let private_operators = self.list_operators_with_private_errors();
 
-        let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
-        let spawned = thread.spawn(move || {
-            crate::resources::prioritize_thread(priority);
-            let _span_guard = span.entered();
-            let _running = register_task_thread(task_metrics);
-            let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
-                .unwrap_or_else(|payload| TaskExit::Failed(root.operator, error_from_panic(payload.as_ref())));
+        let report_exit = Box::new(move |exit| {
             // Release the shared resources before `events`: the agent takes the closing of that channel as the end.
             drop(resources);
 
@@ -58,7 +58,9 @@ impl TaskBuilder<'_> {
             }
         });
 
-        if let Err(error) = spawned {
+        let runner = TaskRunner { root, clock, span, metrics: metrics.clone(), live: Some((task, report_exit)) };
+        let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
+        if let Err(error) = thread.spawn(move || runner.run(priority)) {
             let message = format!("cannot start a thread for {name}: {error}");
             return Err((root.operator, Error::new(ErrorCode::Unavailable, message)));
         }
@@ -71,6 +73,74 @@ impl TaskBuilder<'_> {
             return Vec::new();
         }
         self.plan.operators.iter().map(|op| op.id).filter(|id| self.plan.has_withheld_errors(*id)).collect()
+    }
+}
+
+type ReportExit = Box<dyn FnOnce(TaskExit) + Send>;
+
+/// A task with everything that a thread needs to run it.
+struct TaskRunner {
+    root: SubtaskId,
+    clock: ProcessingTimeClock,
+    span: tracing::Span,
+    metrics: Arc<OperatorMetrics>,
+    /// None once the task has ended.
+    live: Option<(Box<dyn SteppedTask>, ReportExit)>,
+}
+
+impl TaskRunner {
+    fn run(mut self, priority: JobPriority) {
+        crate::resources::prioritize_thread(priority);
+
+        // A source counts once, so that a single wide job keeps its threads.
+        let is_counted = self.root.index == 0;
+        let mut candidate = None;
+        let pool = self.drive_task(|task, clock| {
+            run_on_thread_until(task, clock, || {
+                // The nice value belongs to the thread.
+                if priority != JobPriority::Normal {
+                    return None;
+                }
+                if is_counted {
+                    candidate.get_or_insert_with(PoolCandidate::register);
+                }
+                TaskPool::find_if_worthwhile()
+            })
+        });
+
+        if CLUSTER && let Some(pool) = pool {
+            pool.add_task(Box::new(move |waker| {
+                let _counted_until_the_end = &candidate;
+                self.drive_task(|task, clock| run_turn(task, clock, waker))
+            }));
+        }
+    }
+
+    /// Runs `driver` on this thread. If the task ends, drops it, reports its exit and returns None.
+    fn drive_task<T>(
+        &mut self,
+        driver: impl FnOnce(&mut dyn SteppedTask, &ProcessingTimeClock) -> std::result::Result<T, TaskExit>,
+    ) -> Option<T> {
+        let (mut task, report_exit) = self.live.take()?;
+        let _span_guard = self.span.enter();
+        let running = register_task_thread(self.metrics.clone());
+
+        let clock = &self.clock;
+        let driven = catch_unwind(AssertUnwindSafe(move || driver(task.as_mut(), clock).map(|output| (task, output))))
+            .unwrap_or_else(|payload| Err(TaskExit::Failed(self.root.operator, error_from_panic(payload.as_ref()))));
+
+        match driven {
+            Ok((task, output)) => {
+                running.park_task();
+                self.live = Some((task, report_exit));
+                Some(output)
+            }
+            Err(exit) => {
+                drop(running);
+                report_exit(exit);
+                None
+            }
+        }
     }
 }
 
