@@ -7,7 +7,7 @@ use super::{lock, now_ms};
 use crate::insight::history::{MetricHistory, STEP_MS, write_line};
 use crate::leader::LeaderHandle;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -87,11 +87,7 @@ impl ChartFile {
                 self.append_budget = append_budget;
                 File::options().append(true).open(&self.path).and_then(|mut file| file.write_all(lines.as_bytes()))
             }
-            None => {
-                let all = lock(history).lines();
-                self.append_budget = all.len().max(SMALL_BYTES);
-                self.replace(&all)
-            }
+            None => self.replace(history).map(|bytes| self.append_budget = bytes.max(SMALL_BYTES)),
         };
 
         match &written {
@@ -107,10 +103,45 @@ impl ChartFile {
         }
     }
 
-    fn replace(&self, lines: &str) -> io::Result<()> {
+    /// Returns the size of the new file.
+    fn replace(&self, history: &Mutex<MetricHistory>) -> io::Result<usize> {
         let new = self.path.with_extension("new");
-        let replaced = std::fs::write(&new, lines).and_then(|()| std::fs::rename(&new, &self.path));
+        let replaced = write_history(&new, history).and_then(|bytes| std::fs::rename(&new, &self.path).map(|()| bytes));
         // If rewriting the chart metrics file fails, remove the partial copy: the disk may be full, and jobs need the space more.
         replaced.inspect_err(|_| drop(std::fs::remove_file(&new)))
+    }
+}
+
+/// Writes one series at a time, because the lines of a thousand jobs take tens of megabytes. Returns the file's size.
+fn write_history(path: &Path, history: &Mutex<MetricHistory>) -> io::Result<usize> {
+    let mut file = BufWriter::new(File::create(path)?);
+    let mut bytes = 0;
+    let mut next_series = lock(history).serialize_next_series(None);
+    while let Some((key, lines)) = next_series {
+        file.write_all(lines.as_bytes())?;
+        bytes += lines.len();
+        next_series = lock(history).serialize_next_series(Some(&key));
+    }
+
+    file.flush()?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewritten_file_has_every_series() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join(FILE);
+        let mut history = MetricHistory::default();
+        for step in 0..30 {
+            history.add(&format!("job/{}", step % 11), step * STEP_MS, [step as f32; 8]);
+        }
+
+        let lines = history.lines();
+        assert_eq!(write_history(&path, &Mutex::new(history)).expect("writable"), lines.len());
+        assert_eq!(read(&path).lines(), lines);
     }
 }

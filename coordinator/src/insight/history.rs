@@ -4,6 +4,7 @@
 use ef_proto::wire::generated::control::{Chart, Charts};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
+use std::ops::Bound;
 
 pub const STEP_MS: u64 = 5_000;
 const FINE_MS: u64 = 600_000;
@@ -105,6 +106,16 @@ impl MetricHistory {
     /// Serializes all chart points for the metric history file, one line each.
     pub fn lines(&self) -> String {
         self.lines_after(0).0
+    }
+
+    /// Serializes the series that follows `previous_key`, or the first one. Returns its key and its lines.
+    pub fn serialize_next_series(&self, previous_key: Option<&str>) -> Option<(String, String)> {
+        let start = previous_key.map_or(Bound::Unbounded, Bound::Excluded);
+        let (key, series) = self.0.range::<str, _>((start, Bound::Unbounded)).next()?;
+
+        let mut lines = String::new();
+        series.points().for_each(|(at_ms, values)| write_line(&mut lines, key, *at_ms, values));
+        Some((key.clone(), lines))
     }
 
     /// Serializes the chart points after this time, and returns them with the time of the newest one.
