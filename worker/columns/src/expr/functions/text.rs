@@ -3,6 +3,7 @@
 use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
 use arrow_array::types::Int32Type;
+use ef_proto::features::CLUSTER;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
@@ -68,6 +69,14 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 };
 
                 let Ok(index) = usize::try_from(index) else { return Ok(false) };
+                // Preparing a substring search costs more than scanning a short string.
+                if CLUSTER
+                    && let [delimiter] = delimiter.as_bytes()
+                    && !text.is_empty()
+                {
+                    return Ok(write_some(text.as_bytes().split(|byte| byte == delimiter).nth(index), out));
+                }
+
                 let part = match delimiter {
                     _ if text.is_empty() => None,
                     "" => text.split(char::is_whitespace).nth(index),

@@ -210,6 +210,7 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
         _ => None,
     };
     let is_instant = function == Builtin::FromUnixtime || matches!(types[0], DataType::TimestampLtz(_));
+    let has_one_pattern = types.len() < 2 || literals.text(1).is_some();
 
     Ok(Box::new(move |args, rows| {
         let texts = (types[0] == DataType::String).then(|| args[0].texts());
@@ -223,8 +224,18 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
 
         let mut patterns = patterns.of_batch(args);
         let mut zone = zone.as_ref().map(|zone| (zone, WallClock::new(zone.rules)));
+        // The rows of a fast stream mostly have the same second as their predecessors, whose string is then copied.
+        let mut last_second = None;
+        let mut last_output = 0..0;
+
         build_texts(rows, |row, out| {
             let Some((seconds, nanos)) = time_of(row) else { return Ok(false) };
+            if last_second == Some(seconds) {
+                out.extend_from_within(last_output.clone());
+                return Ok(true);
+            }
+
+            let start = out.len();
             let Some(pattern) = patterns.get(row)? else { return Ok(false) };
             let millis = seconds.saturating_mul(1000);
             match &mut zone {
@@ -237,6 +248,11 @@ pub(super) fn format(function: Builtin, types: Vec<DataType>, literals: &Literal
                     let offset = (millis - zone.rules.instant_ms(millis)) / 1000;
                     pattern.format_local((seconds, nanos), offset, zone, out);
                 }
+            }
+
+            if has_one_pattern && pattern.ignores_fraction() {
+                last_second = Some(seconds);
+                last_output = start..out.len();
             }
             Ok(true)
         })

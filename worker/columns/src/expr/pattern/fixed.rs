@@ -97,10 +97,14 @@ impl FixedLayout {
             write(field, value);
         }
 
-        if !self.fields[6].is_empty() {
+        if self.has_fraction() {
             write(6, nanos / self.fraction_nanos());
         }
         true
+    }
+
+    pub fn has_fraction(&self) -> bool {
+        !self.fields[6].is_empty()
     }
 
     /// The nanoseconds that the last digit of the fraction counts.

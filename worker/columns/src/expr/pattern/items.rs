@@ -21,6 +21,12 @@ impl DateTimePattern {
         self.layout.as_ref().filter(|_| ef_proto::features::CLUSTER)
     }
 
+    /// Whether all times within a second are known to be formatted alike.
+    #[inline]
+    pub fn ignores_fraction(&self) -> bool {
+        self.layout().is_some_and(|layout| !layout.has_fraction())
+    }
+
     /// Whether the pattern has an offset or the name of a time zone.
     pub fn has_zone(&self) -> bool {
         self.has_zone
