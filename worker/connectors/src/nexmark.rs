@@ -2,8 +2,7 @@
 //!
 //! Of every 50 events 1 is a person, 3 are auctions, 46 are bids. Half of the bids go to a hot auction, three quarters
 //! come from a hot bidder, three quarters of the auctions from a hot seller; prices are log-uniform from 100 to
-//! 100,000,000. Event n follows from the seed and n alone. Measured on a busy machine: 64 ns an event for the nested
-//! columns of q0, 24 ns for those of q5.
+//! 100,000,000. Event n follows from the seed and n alone.
 
 mod connector;
 mod options;
@@ -20,6 +19,7 @@ use ef_proto::connector::{NexmarkOptions, NexmarkTable};
 use ef_proto::error::ErrorCode;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{DataType, Field, Schema};
+use std::hint::select_unpredictable;
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
@@ -89,13 +89,31 @@ fn event_of(table: Option<NexmarkTable>, row: u64) -> u64 {
     }
 }
 
-#[inline(always)]
-fn kind_of(event: u64) -> NexmarkTable {
-    match event % TOTAL {
-        0 => NexmarkTable::Person,
-        1..=3 => NexmarkTable::Auction,
-        _ => NexmarkTable::Bid,
+/// Returns the ranges of indexes at which consecutive events are of this kind, or one range of all for None.
+fn find_runs(events: &[u64], kind: Option<NexmarkTable>) -> impl Iterator<Item = Range<usize>> {
+    let count = events.len() as u64;
+    let phase = kind.and(events.first()).map_or(0, |first| first % TOTAL);
+    let (period, start, end) = match kind {
+        None => (count.max(1), 0, count),
+        Some(NexmarkTable::Person) => (TOTAL, 0, 1),
+        Some(NexmarkTable::Auction) => (TOTAL, 1, 1 + AUCTIONS),
+        Some(NexmarkTable::Bid) => (TOTAL, 1 + AUCTIONS, TOTAL),
+    };
+
+    let to_index = move |position: u64| position.saturating_sub(phase).min(count) as usize;
+    (0..(phase + count).div_ceil(period))
+        .map(move |group| to_index(group * period + start)..to_index(group * period + end))
+}
+
+fn build_validity(events: &[u64], kind: NexmarkTable) -> NullBuffer {
+    let mut words = vec![0u64; events.len() / 64 + 2];
+    for run in find_runs(events, Some(kind)) {
+        // A run is shorter than a word, so it touches at most two.
+        let bits = ((1u128 << run.len()) - 1) << (run.start % 64);
+        words[run.start / 64] |= (bits as u64).to_le();
+        words[run.start / 64 + 1] |= ((bits >> 64) as u64).to_le();
     }
+    NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(words), 0, events.len()))
 }
 
 /// Generates batches of Nexmark events (persons, auctions, bids) for one source subtask.
@@ -118,7 +136,10 @@ impl Events {
 impl RowGenerator for Events {
     fn make(&mut self, rows: Range<u64>, _started_ms: i64, _now_ms: i64) -> Result<RecordBatch> {
         self.events.clear();
-        self.events.extend(rows.map(|row| event_of(self.table, row)));
+        match self.table {
+            None => self.events.extend(rows),
+            table => self.events.extend(rows.map(|row| event_of(table, row))),
+        }
         let events = &self.events;
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.fields.len());
 
@@ -126,7 +147,11 @@ impl RowGenerator for Events {
             columns.push(match (self.table, field.name.as_str(), &field.ty) {
                 (Some(table), ..) => self.model.column(table, field, events, None)?,
                 (None, "event_type", _) => {
-                    Arc::new(Int32Array::from_iter_values(events.iter().map(|event| kind_of(*event) as i32)))
+                    let mut kinds = vec![NexmarkTable::Bid as i32; events.len()];
+                    for kind in [NexmarkTable::Person, NexmarkTable::Auction] {
+                        find_runs(events, Some(kind)).for_each(|run| kinds[run].fill(kind as i32));
+                    }
+                    Arc::new(Int32Array::from(kinds))
                 }
                 (None, name, DataType::Row(fields)) => {
                     let kind = match name {
@@ -134,8 +159,7 @@ impl RowGenerator for Events {
                         "auction" => NexmarkTable::Auction,
                         _ => NexmarkTable::Bid,
                     };
-                    let valid = BooleanBuffer::collect_bool(events.len(), |i| kind_of(events[i]) == kind);
-                    let nulls = NullBuffer::new(valid);
+                    let nulls = build_validity(events, kind);
                     let children =
                         fields.iter().map(|field| self.model.column(kind, field, events, Some((kind, &nulls))));
                     let children = children.collect::<Result<Vec<_>>>()?;
@@ -160,6 +184,8 @@ fn unknown(field: &Field) -> Error {
 struct NexmarkModel {
     seed: u64,
     rate: u64,
+    /// `u64::MAX / rate`.
+    rate_reciprocal: u64,
     base_time_ms: i64,
     disorder_ms: u64,
     words: Vec<u8>,
@@ -167,7 +193,37 @@ struct NexmarkModel {
     prices: Vec<f64>,
     /// The URL of each Nexmark bid channel, by channel number, with the hot (most used) channels last. Built when the
     /// column is first read.
-    urls: Vec<String>,
+    urls: Vec<PaddedString<72>>,
+    /// The names of the channels, likewise.
+    channels: Vec<PaddedString<12>>,
+}
+
+/// A string of at most `N` bytes, which is copied without a branch on its length.
+struct PaddedString<const N: usize> {
+    bytes: [u8; N],
+    length: u8,
+}
+
+impl<const N: usize> PaddedString<N> {
+    fn new(string: String) -> Self {
+        let mut bytes = [0; N];
+        bytes[..string.len()].copy_from_slice(string.as_bytes());
+        PaddedString { bytes, length: string.len() as u8 }
+    }
+
+    #[inline(always)]
+    fn append_to(&self, out: &mut Vec<u8>) {
+        append_prefix(&self.bytes, usize::from(self.length), out);
+    }
+}
+
+/// Appends the first `length` bytes. Copying them all is faster if their number is a constant.
+#[inline(always)]
+fn append_prefix(bytes: &[u8], length: usize, out: &mut Vec<u8>) {
+    out.reserve(bytes.len());
+    out.spare_capacity_mut()[..bytes.len()].write_copy_of_slice(bytes);
+    // SAFETY: at most the bytes that were just written are added.
+    unsafe { out.set_len(out.len() + length.min(bytes.len())) };
 }
 
 /// For a nested Nexmark column (`person`, `auction` or `bid`): its kind of event, and a bitmap of the rows in which it
@@ -184,11 +240,13 @@ impl NexmarkModel {
         NexmarkModel {
             seed,
             rate: spec.event_rate.max(1),
+            rate_reciprocal: u64::MAX / spec.event_rate.max(1),
             base_time_ms: spec.base_time_ms,
             disorder_ms: spec.disorder_ms,
             words,
             prices,
             urls: Vec::new(),
+            channels: Vec::new(),
         }
     }
 
@@ -201,7 +259,11 @@ impl NexmarkModel {
     ) -> Result<ArrayRef> {
         use NexmarkTable::{Auction, Bid, Person};
         if (kind, field.name.as_str()) == (Bid, "url") && self.urls.is_empty() {
-            self.urls = (0..CHANNELS + HOT_CHANNELS.len() as u64).map(url).collect();
+            self.urls = (0..CHANNELS + HOT_CHANNELS.len() as u64).map(url).map(PaddedString::new).collect();
+        }
+        if (kind, field.name.as_str()) == (Bid, "channel") && self.channels.is_empty() {
+            let names = (0..CHANNELS).map(|number| format!("channel-{number}")).chain(HOT_CHANNELS.map(String::from));
+            self.channels = names.map(PaddedString::new).collect();
         }
 
         let model = &*self;
@@ -211,17 +273,11 @@ impl NexmarkModel {
             (Bid, "auction") => numbers(events, part, |event| model.bid_auction(draw(2, event), event)),
             (Bid, "bidder") => numbers(events, part, |event| person_near(draw(3, event), event, 1)),
             (Bid, "price") => numbers(events, part, |event| model.price(draw(4, event))),
-            (Bid, "channel") => texts(events, part, 12, |event, out| match channel(draw(5, event)) {
-                named if named >= CHANNELS => {
-                    out.extend_from_slice(HOT_CHANNELS[(named - CHANNELS) as usize].as_bytes())
-                }
-                number => {
-                    out.extend_from_slice(b"channel-");
-                    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-                }
+            (Bid, "channel") => texts(events, part, 12, |event, out| {
+                model.channels[channel(draw(5, event)) as usize].append_to(out);
             }),
             (Bid, "url") => texts(events, part, 72, |event, out| {
-                out.extend_from_slice(model.urls[channel(draw(5, event)) as usize].as_bytes());
+                model.urls[channel(draw(5, event)) as usize].append_to(out);
             }),
             (Bid, "extra") => texts(events, part, 24, |event, out| model.cut(draw(6, event), 8, 33, out)),
             (Auction, "id") => numbers(events, part, |event| newest_auction(event) + FIRST_ID),
@@ -268,9 +324,13 @@ impl NexmarkModel {
 
     #[inline(always)]
     fn time(&self, event: u64) -> i64 {
-        // Avoid 128-bit division where possible: it takes as long as the rest of the row.
+        // Avoid division where possible: it takes as long as the rest of the row.
         let offset = match event.checked_mul(1000) {
-            Some(millis) => (millis / self.rate) as i64,
+            Some(millis) => {
+                // The product with the reciprocal is the quotient, or one less.
+                let estimate = below(millis, self.rate_reciprocal);
+                (estimate + u64::from(millis - estimate * self.rate >= self.rate)) as i64
+            }
             None => (event as u128 * 1000 / self.rate as u128) as i64,
         };
         let late = if self.disorder_ms == 0 { 0 } else { below(random(self.seed ^ 99, event), self.disorder_ms + 1) };
@@ -281,19 +341,19 @@ impl NexmarkModel {
     fn bid_auction(&self, bits: u64, event: u64) -> u64 {
         let newest = newest_auction(event);
         let low = newest.saturating_sub(INFLIGHT_AUCTIONS);
-        let chosen =
-            if bits & 1 == 1 { newest / HOT_EVERY * HOT_EVERY } else { low + below(bits, newest - low + 1 + LEAD) };
-        chosen + FIRST_ID
+        let cold = low + below(bits, newest - low + 1 + LEAD);
+        select_unpredictable(bits & 1 == 1, newest / HOT_EVERY * HOT_EVERY, cold) + FIRST_ID
     }
 
     /// A log-uniform price, interpolated from a table.
     #[inline(always)]
     fn price(&self, bits: u64) -> u64 {
         let at = unit(bits) * PRICES as f64;
-        let entry = at as usize;
-        let low = self.prices[entry];
-        let high = self.prices[entry + 1];
-        (low + (high - low) * (at - entry as f64) + 0.5) as u64
+        // Conversions between floats and signed integers take fewer instructions.
+        let entry = at as i32;
+        let low = self.prices[entry as usize];
+        let high = self.prices[entry as usize + 1];
+        (low + (high - low) * (at - f64::from(entry)) + 0.5) as i32 as u64
     }
 
     /// Appends a random string of `least` to `least + spread - 1` letters, without leading or trailing spaces.
@@ -301,7 +361,12 @@ impl NexmarkModel {
     fn cut(&self, bits: u64, least: u64, spread: u64, out: &mut Vec<u8>) {
         let start = below(bits, (WORDS - WORD_MAX) as u64) as usize;
         let length = (least + (bits & 0xffff) % spread) as usize;
-        let text = self.words[start..start + length].trim_ascii();
+        let padded = &self.words[start..][..(least + spread - 1) as usize];
+        if padded[0] != b' ' && padded[length - 1] != b' ' {
+            return append_prefix(padded, length, out);
+        }
+
+        let text = padded[..length].trim_ascii();
         out.extend_from_slice(if text.is_empty() { b"x" } else { text });
     }
 }
@@ -319,12 +384,8 @@ fn newest_auction(event: u64) -> u64 {
 fn person_near(bits: u64, event: u64, hot: u64) -> u64 {
     let newest = event / TOTAL;
     let active = (newest + 1).min(ACTIVE_PERSONS);
-    let chosen = if bits & 3 > 0 {
-        newest / HOT_EVERY * HOT_EVERY + hot
-    } else {
-        newest + 1 - active + below(bits, active + LEAD)
-    };
-    chosen + FIRST_ID
+    let cold = newest + 1 - active + below(bits, active + LEAD);
+    select_unpredictable(bits & 3 > 0, newest / HOT_EVERY * HOT_EVERY + hot, cold) + FIRST_ID
 }
 
 fn name(bits: u64) -> (&'static str, &'static str) {
@@ -334,7 +395,7 @@ fn name(bits: u64) -> (&'static str, &'static str) {
 /// Picks a Nexmark bid's channel: in half of the cases one of the hot (most used) channels, which have the highest numbers.
 #[inline(always)]
 fn channel(bits: u64) -> u64 {
-    if bits & 1 == 1 { CHANNELS + (bits >> 1 & 3) } else { below(bits, CHANNELS) }
+    select_unpredictable(bits & 1 == 1, CHANNELS + (bits >> 1 & 3), below(bits, CHANNELS))
 }
 
 /// Generates the URL of a Nexmark bid channel: three path segments and, in nine of ten cases, a `channel_id` parameter.
@@ -366,8 +427,12 @@ fn values<T>(events: &[u64], part: NestedValidity<'_>, value: impl Fn(u64) -> T)
 where
     T: arrow_buffer::ArrowNativeType + Default,
 {
-    let there = |event: u64| part.is_none_or(|(kind, _)| kind_of(event) == kind);
-    let values: Vec<T> = events.iter().map(|event| if there(*event) { value(*event) } else { T::default() }).collect();
+    let mut values = vec![T::default(); events.len()];
+    for run in find_runs(events, part.map(|(kind, _)| kind)) {
+        for (out, event) in values[run.clone()].iter_mut().zip(&events[run]) {
+            *out = value(*event);
+        }
+    }
     ScalarBuffer::from(values)
 }
 
@@ -389,15 +454,18 @@ fn texts(
     about: usize,
     mut append: impl FnMut(u64, &mut Vec<u8>),
 ) -> ArrayRef {
-    let mut bytes: Vec<u8> = Vec::with_capacity(events.len() * (about + 4));
+    let value_count = events.len() - part.map_or(0, |(_, nulls)| nulls.null_count());
+    let mut bytes: Vec<u8> = Vec::with_capacity(value_count * (about + 4) + WORD_MAX);
     let mut offsets: Vec<i32> = Vec::with_capacity(events.len() + 1);
-    offsets.push(0);
-    for event in events {
-        if part.is_none_or(|(kind, _)| kind_of(*event) == kind) {
+    for run in find_runs(events, part.map(|(kind, _)| kind)) {
+        offsets.resize(run.start + 1, bytes.len() as i32);
+        for event in &events[run] {
             append(*event, &mut bytes);
+            offsets.push(bytes.len() as i32);
         }
-        offsets.push(bytes.len() as i32);
     }
+    offsets.resize(events.len() + 1, bytes.len() as i32);
+
     let offsets = OffsetBuffer::new(ScalarBuffer::from(offsets));
     // SAFETY: only ASCII is appended, whole values between offsets that grow.
     Arc::new(unsafe { StringArray::new_unchecked(offsets, Buffer::from_vec(bytes), nulls(part)) })

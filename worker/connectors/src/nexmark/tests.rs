@@ -90,3 +90,24 @@ fn shares_of_events_bids_and_prices_follow_the_model() {
     assert!((0.49..0.51).contains(&below_10k), "the median price is 100,000, found a share of {below_10k}");
     assert!(bids.iter().all(|row| (100..=100_000_000).contains(&price.value(*row))));
 }
+
+#[test]
+fn batches_of_any_position_and_size_have_the_same_events() {
+    let mut events = Events::new(&spec(None, 0), &Schema::new(list_columns(None)));
+    let whole = events.make(0..200, 0, 0).unwrap();
+    for start in 0..52 {
+        for count in [0, 1, 3, 50, 64, 128] {
+            assert_eq!(events.make(start..start + count, 0, 0).unwrap(), whole.slice(start as usize, count as usize));
+        }
+    }
+}
+
+#[test]
+fn event_times_are_exact_at_any_rate() {
+    for event_rate in [1, 2, 3, 1000, 1024, 10_000, 999_983, u64::MAX] {
+        let model = NexmarkModel::new(&NexmarkOptions { event_rate, base_time_ms: 0, disorder_ms: 0, ..spec(None, 0) });
+        for event in (0..2_000).flat_map(|event| [event, u64::MAX / 1000 - event]) {
+            assert_eq!(model.time(event), (event * 1000 / event_rate) as i64);
+        }
+    }
+}
