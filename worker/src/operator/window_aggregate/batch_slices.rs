@@ -47,6 +47,15 @@ impl BatchSlices {
         self.sort_rows_by_slice();
     }
 
+    /// Groups a batch whose rows all have the same slice.
+    pub fn assign_all_rows(&mut self, span: TimeSpan, row_count: usize) {
+        self.spans.clear();
+        self.spans.push(span);
+        self.slice_by_row.clear();
+        self.slice_by_row.resize(row_count, 0);
+        self.sort_rows_by_slice();
+    }
+
     /// The fast path: finds each row's slice by one division, at the same speed for rows in any order. Returns false,
     /// and does nothing, if the slices differ in length or the times are far apart.
     pub fn try_group_rows_by_time(&mut self, times: &[i64], slicer: &WindowSlicer) -> bool {

@@ -32,17 +32,20 @@ impl WindowAggregateOperator {
 
     /// The fallback if there are too many pairs to list.
     fn estimate_summary_from_slice_sizes(&self) -> StateSummary {
-        let key_counts = self.slices.values().map(|slice| slice.keys.len() as u64);
+        let key_counts = self.slices.values().map(|slice| slice.count_keys() as u64);
         StateSummary { windows: key_counts.clone().sum(), keys: key_counts.max().unwrap_or(0), rows: 0, at_least: true }
     }
 
     /// The key hash and span of each window that has not been emitted yet. None if there are too many.
     fn list_open_windows_per_key(&self) -> Option<Vec<(u64, TimeSpan)>> {
         let mut key_windows = Vec::new();
-        for (span, slice) in self.slices.iter().filter(|(_, slice)| !slice.keys.is_empty()) {
+        for (span, slice) in self.slices.iter().filter(|(_, slice)| slice.count_keys() > 0) {
             for window in self.iter_unfired_windows(*span).filter(|window| !self.early_fired.windows.contains(window)) {
-                if key_windows.len() + slice.keys.len() > EXACT_COUNT_MAX {
+                if key_windows.len() + slice.count_keys() > EXACT_COUNT_MAX {
                     return None;
+                }
+                if let Some(partials) = slice.unmerged_partials() {
+                    key_windows.extend(partials.hashes.iter().map(|hash| (*hash, window)));
                 }
                 key_windows.extend(
                     (0..slice.keys.group_index_bound() as u32)

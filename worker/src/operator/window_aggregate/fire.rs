@@ -204,6 +204,15 @@ impl WindowAggregateOperator {
     }
 
     fn emit_slice(&self, slice: &SliceState, window: TimeSpan, context: &mut OperatorContext<'_>) -> Result<()> {
+        if let Some(partials) = slice.unmerged_partials() {
+            let retracting = false;
+            let groups: Vec<u32> = (0..partials.hashes.len() as u32).collect();
+            let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, retracting)?;
+            accumulators.resize(groups.len());
+            accumulators.merge_partial_results(&groups, &partials.states)?;
+            return self.emit_result_batch(partials.keys.clone(), &accumulators, &groups, window, context);
+        }
+
         let all_groups: Vec<u32> = (0..slice.keys.group_index_bound() as u32).collect();
         self.emit_window(&slice.keys, &slice.accumulators, &all_groups, window, context)
     }
@@ -223,14 +232,25 @@ impl WindowAggregateOperator {
         }
 
         for groups in groups.chunks(BATCH_ROWS) {
-            let mut columns = keys.build_key_columns(groups)?;
-            columns.extend(accumulators.build_results_for_percentiles(groups, &self.percentile_fractions)?);
-            columns.push(self.build_window_bound_column(window.start, groups.len()));
-            columns.push(self.build_window_bound_column(window.end, groups.len()));
-            columns.push(self.build_window_time_column(window.end - 1, groups.len()));
-            context.emit(&self.schema, columns, "window aggregate's output")?;
+            self.emit_result_batch(keys.build_key_columns(groups)?, accumulators, groups, window, context)?;
         }
         Ok(())
+    }
+
+    /// `columns` has the keys of `groups`.
+    fn emit_result_batch(
+        &self,
+        mut columns: Vec<ArrayRef>,
+        accumulators: &GroupAccumulators,
+        groups: &[u32],
+        window: TimeSpan,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        columns.extend(accumulators.build_results_for_percentiles(groups, &self.percentile_fractions)?);
+        columns.push(self.build_window_bound_column(window.start, groups.len()));
+        columns.push(self.build_window_bound_column(window.end, groups.len()));
+        columns.push(self.build_window_time_column(window.end - 1, groups.len()));
+        context.emit(&self.schema, columns, "window aggregate's output")
     }
 
     /// Builds a `window_start` or `window_end` column.

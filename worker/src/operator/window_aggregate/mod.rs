@@ -14,6 +14,7 @@ use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
+use crate::keys::KeyHashIndex;
 use crate::state::{HAS_DISK_STORES, KeyedStateStore};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
@@ -38,6 +39,7 @@ mod rows;
 mod slice_state;
 pub(super) mod slicer;
 mod spilled;
+mod unmerged;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
 use restored_progress::RestoredProgress;
@@ -121,6 +123,7 @@ pub struct WindowAggregateOperator {
 #[derive(Default)]
 struct SliceAssignBuffers {
     hashes: Vec<u64>,
+    hash_index: KeyHashIndex,
     groups: Vec<u32>,
     slices: batch_slices::BatchSlices,
     time_buffer: Vec<i64>,
@@ -396,7 +399,7 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let has_growing_state = HAS_DISK_STORES && self.plan.aggregates.iter().any(deltas::has_growing_state);
-        for (span, slice) in self.slices.iter_mut().filter(|(_, slice)| !slice.keys.is_empty()) {
+        for (span, slice) in self.slices.iter_mut().filter(|(_, slice)| slice.count_keys() > 0) {
             slice.write_to_store(*span, self.max_parallelism, store)?;
             slice.release_memory_after_spill(SliceState::new(&self.key_types, &self.plan.aggregates)?);
             if has_growing_state {

@@ -8,12 +8,14 @@
 
 use super::slice_state::TimeSpan;
 use super::slicer::WindowSlicer;
+use super::unmerged::UnmergedPartials;
 use super::{SliceAssignBuffers, WindowAggregateOperator, timestamp_units_per_ms};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::state::HAS_DISK_STORES;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
+use ef_proto::features::CLUSTER;
 use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
 use std::borrow::Cow;
@@ -83,6 +85,13 @@ impl WindowAggregateOperator {
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
                 let slicer = self.require_slicer()?;
                 let ends = as_bigint_array(batch.column(batch.num_columns() - SLICE_END_FROM_END))?;
+                if CLUSTER
+                    && let Some(&end) = ends.values().first()
+                    && ends.values().iter().all(|other| *other == end)
+                {
+                    self.scratch.slices.assign_all_rows(TimeSpan { end, start: slicer.slice_start(end) }, ends.len());
+                    return Ok(());
+                }
                 ends.values().iter().map(|&end| Some(TimeSpan { end, start: slicer.slice_start(end) })).collect()
             }
             (WindowKind::Attached { start, end }, ..) => {
@@ -204,6 +213,10 @@ impl WindowAggregateOperator {
 
     /// Returns all of the batch's columns. Those that the aggregates read have their rows in `row_order`.
     fn reorder_aggregated_columns(&self, batch: &RecordBatch, row_order: &[u32]) -> Result<Vec<ArrayRef>> {
+        if CLUSTER && row_order.len() == batch.num_rows() && row_order.is_sorted() {
+            return Ok(batch.columns().to_vec());
+        }
+
         let rows = UInt32Array::from(row_order.to_vec());
         let mut columns = batch.columns().to_vec();
         for index in self.list_aggregated_columns(batch) {
@@ -237,8 +250,23 @@ impl WindowAggregateOperator {
         self.merge_table.invalidate_if_slice_is_merged(span);
         // The slice is looked up again after it is created, so that only one field of `self` stays borrowed.
         self.get_or_create_slice(span)?;
+        let may_stay_unmerged = CLUSTER
+            && self.plan.phase == AggregationPhase::Global
+            && self.last_window_end(span) == Some(span.end)
+            && self.window_ending_at(span.end, span) == span
+            && matches!(rows, RowSelection::All(_))
+            && self.restored.is_empty();
         let slice = self.slices.get_mut(&span).expect("made above");
-        let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;
+        let SliceAssignBuffers { hashes, hash_index, groups, .. } = &mut self.scratch;
+
+        if may_stay_unmerged && slice.count_keys() == 0 && !slice.is_spilled {
+            slice.unmerged = UnmergedPartials::try_keep_batch(keys, hashes, &columns[keys.len()..], hash_index)?;
+            if slice.unmerged.is_some() {
+                return Ok(());
+            }
+        }
+
+        slice.merge_partials()?;
         slice.find_or_create_groups(keys, hashes, rows, groups)?;
 
         match self.plan.phase {

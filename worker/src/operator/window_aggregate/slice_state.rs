@@ -9,6 +9,7 @@
 //! many keys, because each range deletion slows every later scan until the next flush.
 
 use super::deltas::{DeltaSizes, extract_grouping_key, is_delta, write_delta_header};
+use super::unmerged::UnmergedPartials;
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection};
 use crate::operator::accumulate::GroupAccumulators;
@@ -16,6 +17,7 @@ use crate::operator::group_set::KeyGroupSet;
 use crate::operator::store_keys::SortedStoreKeys;
 use crate::state::{CONTINUE_SCAN, HAS_DISK_STORES, KeyedStateStore};
 use arrow_array::ArrayRef;
+use ef_proto::features::CLUSTER;
 use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
@@ -65,6 +67,8 @@ const SIGN_BIT: u64 = 1 << 63;
 pub struct SliceState {
     pub keys: KeyTable,
     pub accumulators: GroupAccumulators,
+    /// If set, these are all the slice's rows: its tables are empty, and it is not spilled.
+    pub unmerged: Option<Box<UnmergedPartials>>,
     /// For each key of this window slice that was merged into a window before, its cached index in the
     /// [`super::merged::SliceMergeTable`].
     pub merge_table_groups: Vec<u32>,
@@ -112,6 +116,7 @@ impl SliceState {
         Ok(SliceState {
             keys: KeyTable::new(types)?,
             accumulators: GroupAccumulators::new(aggregates, retracting)?,
+            unmerged: None,
             merge_table_groups: Vec::new(),
             flags: Vec::new(),
             is_spilled: false,
@@ -136,6 +141,29 @@ impl SliceState {
     }
 
     #[inline]
+    pub fn unmerged_partials(&self) -> Option<&UnmergedPartials> {
+        if CLUSTER { self.unmerged.as_deref() } else { None }
+    }
+
+    /// Moves any unmerged partial results into the tables.
+    #[inline]
+    pub fn merge_partials(&mut self) -> Result<()> {
+        if CLUSTER && let Some(partials) = self.unmerged.take() {
+            let mut groups = Vec::new();
+            let rows = RowSelection::All(partials.hashes.len());
+            self.find_or_create_groups(&partials.keys, &partials.hashes, rows, &mut groups)?;
+            self.accumulators.merge_partial_results(&groups, &partials.states)?;
+            self.mark_dirty(&groups, self.last_batch_sequence);
+        }
+        Ok(())
+    }
+
+    /// The number of keys in memory.
+    pub fn count_keys(&self) -> usize {
+        self.unmerged_partials().map_or(self.keys.len(), |partials| partials.hashes.len())
+    }
+
+    #[inline]
     pub fn appends_deltas(&self) -> bool {
         HAS_DISK_STORES && self.deltas.is_some()
     }
@@ -157,6 +185,7 @@ impl SliceState {
     pub fn clear(&mut self) {
         self.keys.clear();
         self.accumulators.clear();
+        self.unmerged = None;
         self.merge_table_groups.clear();
         self.flags.clear();
         self.is_spilled = false;
@@ -181,6 +210,7 @@ impl SliceState {
         max_parallelism: u16,
         store: &mut dyn KeyedStateStore,
     ) -> Result<()> {
+        self.merge_partials()?;
         self.grow_flags();
         if store.kind().is_disk() {
             self.write_dirty_groups(span, max_parallelism, store)
@@ -408,6 +438,7 @@ impl SliceState {
         self.keys.memory_bytes()
             + self.accumulators.memory_bytes()
             + self.merge_table_groups.capacity() * size_of::<u32>()
+            + self.unmerged_partials().map_or(0, |partials| partials.memory_bytes)
             + self.flags.capacity()
             + self.loaded_delta_keys.len() * LISTED_KEY_BYTES
     }

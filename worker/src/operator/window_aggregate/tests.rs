@@ -5,6 +5,7 @@ mod pauses;
 mod restores;
 mod slices;
 mod sliding;
+mod unmerged;
 mod zones;
 
 use super::*;
