@@ -22,6 +22,8 @@ const FLUSH_INTERVAL_MS_MAX: u64 = 100;
 const BUSY_HOLD_MS_MIN: u64 = 10;
 /// Enough to make the fixed cost of a batch small.
 const ROWS_PER_RECEIVER: usize = 512;
+/// Saves the receivers of bounded partial results a wake-up for each window.
+const PARTIALS_PAUSE_MS: u64 = 5;
 
 /// The limits of the output buffers on an edge, without regard to memory. None if it has no buffers.
 pub(super) fn choose_buffer_limits(plan: &Plan, edge: &PlanEdge, debloat_target_ms: u64) -> Option<BufferLimits> {
@@ -36,14 +38,21 @@ pub(super) fn choose_buffer_limits(plan: &Plan, edge: &PlanEdge, debloat_target_
     let is_buffered = if is_bounded { !depends_on_batch_boundaries(plan, receiver) } else { is_wide };
     let flush_interval_ms = if is_wide { (channels / CHANNELS_PER_INTERVAL_MS).min(FLUSH_INTERVAL_MS_MAX) } else { 0 };
 
+    // A large slice of partial results is cheapest to partition while it is in the cache, and to receive on its own.
+    let sends_slices = !is_wide
+        && matches!(&receiver.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
+    let efficient_rows = ROWS_PER_RECEIVER * receiver.parallelism as usize;
+
     is_buffered.then_some(BufferLimits {
         bytes_max: BATCH_BYTES,
         // The batches of a bounded source are not debloated either.
         rows_min: if is_bounded { BATCH_ROWS } else { 1 },
-        rows_max: BATCH_ROWS.max(ROWS_PER_RECEIVER * receiver.parallelism as usize),
+        rows_max: BATCH_ROWS.max(efficient_rows),
+        merged_batch_rows_max: if sends_slices { BATCH_ROWS.min(efficient_rows / 2) } else { BATCH_ROWS },
         debloat_target_ms,
         busy_hold_ms: BUSY_HOLD_MS_MIN.max(flush_interval_ms * if is_bounded { 10 } else { 2 }),
         flush_interval_ms,
+        gate_pause_ms: if sends_slices { PARTIALS_PAUSE_MS } else { flush_interval_ms / 4 },
     })
 }
 
@@ -59,15 +68,17 @@ pub(super) fn choose_simulated_buffer_limits(
         bytes_max: BATCH_BYTES,
         rows_min: 1,
         rows_max,
+        merged_batch_rows_max: BATCH_ROWS,
         debloat_target_ms: 0,
         busy_hold_ms: BUSY_HOLD_MS_MIN,
         flush_interval_ms: 0,
+        gate_pause_ms: 0,
     })
 }
 
 /// How long the receivers of a buffered edge let frames accumulate.
 pub(super) fn choose_gate_pause(limits: BufferLimits) -> Duration {
-    Duration::from_millis(limits.flush_interval_ms / 4)
+    Duration::from_millis(limits.gate_pause_ms)
 }
 
 fn can_buffer_edge(plan: &Plan, edge: &PlanEdge, receiver: &PlanOperator) -> bool {

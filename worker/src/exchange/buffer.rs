@@ -6,7 +6,7 @@
 //! sent. Barriers, status changes and the final watermark flush the buffer, so it is never part of a checkpoint.
 
 use crate::debloat::BufferDebloater;
-use crate::frame::{BATCH_ROWS, END_OF_TIME, StreamElement, can_replace_watermark};
+use crate::frame::{END_OF_TIME, StreamElement, can_replace_watermark};
 use crate::time::WindowTimeZone;
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, TimeUnit};
@@ -57,11 +57,15 @@ pub struct BufferLimits {
     /// Buffer debloating chooses the limit in rows between these two.
     pub rows_min: usize,
     pub rows_max: usize,
+    /// A batch with more rows is sent at once, without being merged with others.
+    pub merged_batch_rows_max: usize,
     pub debloat_target_ms: u64,
     /// How long a frame is held while the task has more input.
     pub busy_hold_ms: u64,
     /// The least time between two flushes of a task that waits for input. A lone watermark waits twice as long.
     pub flush_interval_ms: u64,
+    /// How long the receivers let frames accumulate.
+    pub gate_pause_ms: u64,
 }
 
 /// What an output buffer releases.
@@ -153,8 +157,10 @@ impl OutputBuffer {
         let rows = batch.num_rows();
         let bytes = batch.get_array_memory_size();
         let rows_max = self.debloater.queue_rows(now_ms).max(self.limits.rows_min).min(self.limits.rows_max);
-        let is_sent_alone =
-            self.is_idle || rows > BATCH_ROWS || rows > rows_max / 2 || bytes > self.limits.bytes_max / 2;
+        let is_sent_alone = self.is_idle
+            || rows > self.limits.merged_batch_rows_max
+            || rows > rows_max / 2
+            || bytes > self.limits.bytes_max / 2;
         let fits = self.rows + rows <= rows_max && self.bytes + bytes <= self.limits.bytes_max;
         if is_sent_alone || !fits || !self.can_append_batch(&batch) {
             self.flush(now_ms);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::exchange::KeyGroupPartitioner;
-use crate::frame::CheckpointBarrier;
+use crate::frame::{BATCH_ROWS, CheckpointBarrier};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array};
@@ -15,9 +15,11 @@ const LIMITS: BufferLimits = BufferLimits {
     bytes_max: 1 << 20,
     rows_min: 1,
     rows_max: 100,
+    merged_batch_rows_max: BATCH_ROWS,
     debloat_target_ms: 0,
     busy_hold_ms: 200,
     flush_interval_ms: 100,
+    gate_pause_ms: 0,
 };
 
 fn build_batch(times: Vec<i64>) -> RecordBatch {

@@ -121,8 +121,8 @@ impl<const OPERATION: u8> AccumulatorKind for BitmapCombineAccumulator<OPERATION
         build_bitmap_column(cells)
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OPERATION>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![build_bitmap_column(cells)?])
+    fn build_partial_results(&self, cells: &[&BitmapState<OPERATION>]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![build_bitmap_column(&mut cells.iter().copied())?])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OPERATION>>> {
@@ -161,8 +161,8 @@ impl AccumulatorKind for BitmapBuildAccumulator {
         build_bitmap_column(cells)
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BitmapState<OR>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![build_bitmap_column(cells)?])
+    fn build_partial_results(&self, cells: &[&BitmapState<OR>]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![build_bitmap_column(&mut cells.iter().copied())?])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BitmapState<OR>>> {

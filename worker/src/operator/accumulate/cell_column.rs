@@ -71,7 +71,8 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
     }
 
     fn build_partial_results(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.kind.build_partial_results(&mut groups.iter().map(|group| &self.cells[*group as usize]))
+        let cells: Vec<_> = groups.iter().map(|group| &self.cells[*group as usize]).collect();
+        self.kind.build_partial_results(&cells)
     }
 
     fn build_results(&self, groups: &[u32]) -> Result<ArrayRef> {

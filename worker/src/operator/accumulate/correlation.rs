@@ -116,8 +116,8 @@ impl AccumulatorKind for CorrelationAccumulator {
         Ok(Arc::new(cells.map(|cell| self.compute_correlation_or_slope(cell)).collect::<Float64Array>()))
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &CorrelationState>) -> Result<Vec<ArrayRef>> {
-        let encoded_cells = cells.map(|cell| {
+    fn build_partial_results(&self, cells: &[&CorrelationState]) -> Result<Vec<ArrayRef>> {
+        let encoded_cells = cells.iter().map(|cell| {
             let mut bytes = Vec::new();
             cell.encode(&mut bytes);
             Some(bytes)

@@ -81,8 +81,8 @@ impl AccumulatorKind for NumberCountsAccumulator {
         ))
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &NumberCountsState>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.build_results(cells)?])
+    fn build_partial_results(&self, cells: &[&NumberCountsState]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(&mut cells.iter().copied())?])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {

@@ -23,7 +23,7 @@ pub trait AccumulatorKind: Send + 'static {
     fn build_results(&self, cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<ArrayRef>;
 
     /// Returns the partial results as the planned state columns ([`ef_proto::plan::AggregateCall::state_types`]).
-    fn build_partial_results(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, _cells: &[&Self::Cell]) -> Result<Vec<ArrayRef>> {
         Err(no_partial_result_error())
     }
 
@@ -56,8 +56,8 @@ impl AccumulatorKind for CountAccumulator {
         Ok(Arc::new(Int64Array::from_iter_values(cells.map(|cell| cell.count))))
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &CountState>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.build_results(cells)?])
+    fn build_partial_results(&self, cells: &[&CountState]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![Arc::new(Int64Array::from_iter_values(cells.iter().map(|cell| cell.count)))])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<CountState>> {

@@ -40,8 +40,8 @@ where
         T::build_column(&self.call.ty, cells.map(|cell| cell.has_value.then_some(cell.value)).collect())
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &MinMaxState<T, MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.build_results(cells)?])
+    fn build_partial_results(&self, cells: &[&MinMaxState<T, MAX>]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(&mut cells.iter().copied())?])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<MinMaxState<T, MAX>>> {
@@ -124,8 +124,8 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         AccumulatorValue::build_column(&self.call.ty, cells.map(|cell| cell.extreme.clone()).collect())
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &BytesMinMaxState<MAX>>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.build_results(cells)?])
+    fn build_partial_results(&self, cells: &[&BytesMinMaxState<MAX>]) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.build_results(&mut cells.iter().copied())?])
     }
 
     fn read_partial_results(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {

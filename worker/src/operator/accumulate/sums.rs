@@ -120,9 +120,8 @@ where
     }
 
     /// Returns the partial sums and, for AVG, their counts. For SUM, NULL marks a group without values.
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &SumState<S>>) -> Result<Vec<ArrayRef>> {
+    fn build_partial_results(&self, cells: &[&SumState<S>]) -> Result<Vec<ArrayRef>> {
         let is_avg = self.call.function == F::Avg;
-        let cells = cells.collect::<Vec<_>>();
         let ty = self.call.state_types().into_iter().next().unwrap_or(DataType::Null);
         let mut states =
             vec![S::build_sum_column(&ty, cells.iter().map(|cell| (is_avg || cell.count != 0).then_some(cell.sum)))?];
@@ -202,8 +201,7 @@ impl AccumulatorKind for VarianceAccumulator {
         build_column_from_doubles(&self.call.ty, cells.map(|cell| compute_variance_or_stddev(self.call.function, cell)))
     }
 
-    fn build_partial_results(&self, cells: &mut dyn Iterator<Item = &VarianceState>) -> Result<Vec<ArrayRef>> {
-        let cells: Vec<&VarianceState> = cells.collect();
+    fn build_partial_results(&self, cells: &[&VarianceState]) -> Result<Vec<ArrayRef>> {
         Ok(vec![
             Arc::new(Int64Array::from_iter_values(cells.iter().map(|cell| cell.count))),
             Arc::new(Float64Array::from_iter_values(cells.iter().map(|cell| cell.mean))),
