@@ -8,14 +8,16 @@ use super::key_migration::KeyMigration;
 use super::row_migration::RowMigration;
 use super::session;
 use super::state::children::parse_child_key;
-use super::window_aggregate::ROW_COUNT_CALL;
+use super::window_aggregate::{ROW_COUNT_CALL, split_block};
 use crate::error::{Error, Result};
-use crate::state::HAS_DISK_STORES;
+use crate::state::{EntrySplitter, HAS_DISK_STORES};
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance, WindowKind};
 use ef_proto::state_transfer::StateOrigin;
 
 /// Rewrites an operator's state into the format that it needs after the job's SQL was changed.
 pub struct StateMigration {
+    /// Must be applied to each stored entry before it is migrated.
+    pub split_entry: EntrySplitter,
     keys: Option<KeyMigration>,
     aggregates: Option<AggregateMigration>,
     rows: Option<RowMigration>,
@@ -30,8 +32,17 @@ impl StateMigration {
         let rows = if projections.is_empty() { None } else { Some(RowMigration::new(&operator.kind, projections)?) };
         let aggregates = AggregateMigration::new(&operator.kind, inheritance)?;
 
+        let split_entry: EntrySplitter = match &operator.kind {
+            OperatorKind::WindowAggregate(window)
+                if HAS_DISK_STORES && !matches!(window.window, WindowKind::Session { .. }) =>
+            {
+                split_block
+            }
+            _ => |key, value, consume| consume(key, value),
+        };
+
         let is_needed = keys.is_some() || rows.is_some() || aggregates.is_some();
-        Ok(is_needed.then_some(StateMigration { keys, aggregates, rows }))
+        Ok(is_needed.then_some(StateMigration { split_entry, keys, aggregates, rows }))
     }
 
     /// Writes the migrated key and value of an entry into two empty buffers. The key stays empty if the entry is

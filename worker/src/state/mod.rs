@@ -22,7 +22,7 @@ pub use ef_connectors::staged::{DiskSyncStatus, DownloadedState, StagedContent, 
 pub use ef_store::StoreRoot;
 pub use local_copies::{JobStateCopies, LocalStateCopies};
 pub use memory::MemoryStore;
-pub use rewrite::rewrite_entries;
+pub use rewrite::{EntryConsumer, EntrySplitter, rewrite_entries};
 pub use stores::{StateStoreFactory, WorkerMemory};
 pub use unchanged::UnchangedFiles;
 pub use upload::{UploadOrigin, upload};

@@ -14,11 +14,18 @@ const BUFFERED_BYTES: usize = 16 << 20;
 /// A callback that migrates one state entry: it gets the old key and value, and two empty buffers for the new ones.
 type EntryRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>, &mut Vec<u8>) -> Result<()>;
 
+/// A callback that gets the key and value of an entry.
+pub type EntryConsumer<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+
+/// Turns an entry that may hold several keys into one entry for each.
+pub type EntrySplitter = fn(&[u8], &[u8], EntryConsumer<'_>) -> Result<()>;
+
 /// Rewrites the entries of `old`, and writes those that then belong to `key_groups` into files in `directory`.
 pub fn rewrite_entries(
     old: DownloadedState,
     key_groups: &Range<u16>,
     directory: PathBuf,
+    split_entry: EntrySplitter,
     rewrite_entry: EntryRewriter<'_>,
 ) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
@@ -33,12 +40,15 @@ pub fn rewrite_entries(
     let mut new_key = Vec::new();
     let mut new_value = Vec::new();
     restore::visit_entries(&old, &old.state.key_groups, &mut |key, value| {
-        new_key.clear();
-        new_value.clear();
-        rewrite_entry(key, value, &mut new_key, &mut new_value)?;
-        if restore::is_in_key_groups(key_groups, &new_key) {
-            writer.put(&new_key, &new_value)?;
-        }
+        split_entry(key, value, &mut |key, value| {
+            new_key.clear();
+            new_value.clear();
+            rewrite_entry(key, value, &mut new_key, &mut new_value)?;
+            if restore::is_in_key_groups(key_groups, &new_key) {
+                writer.put(&new_key, &new_value)?;
+            }
+            Ok(())
+        })?;
 
         if writer.memory_bytes() >= BUFFERED_BYTES {
             let full_writer = std::mem::replace(&mut writer, SnapshotFileWriter::new()?);

@@ -285,9 +285,14 @@ impl<'a> TaskBuilder<'a> {
         for old in restored {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
             let directory = self.resources.scratch.path().join(name);
-            migrated.push(rewrite_entries(old, key_groups, directory, &mut |key, value, new_key, new_value| {
-                migration.migrate_entry(key, value, new_key, new_value)
-            })?);
+            let split = migration.split_entry;
+            migrated.push(rewrite_entries(
+                old,
+                key_groups,
+                directory,
+                split,
+                &mut |key, value, new_key, new_value| migration.migrate_entry(key, value, new_key, new_value),
+            )?);
         }
         Ok(migrated)
     }

@@ -4,7 +4,7 @@
 //!
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
 //! It is written only if there are such windows. Version 4 has the same fields, and means that the store may have
-//! deltas.
+//! deltas. Version 5 means that it may also have blocks of deltas.
 
 use super::slice_state::TimeSpan;
 use crate::error::{Error, Result};
@@ -16,7 +16,8 @@ use std::ops::Range;
 const VERSION: u8 = 2;
 const VERSION_EARLY_FIRED: u8 = 3;
 const VERSION_DELTAS: u8 = 4;
-const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_DELTAS } else { VERSION_EARLY_FIRED };
+const VERSION_BLOCKS: u8 = 5;
+const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_BLOCKS } else { VERSION_EARLY_FIRED };
 
 /// The number of fields of an encoded span: its end and its start.
 const SPAN_FIELDS: usize = 2;
@@ -36,6 +37,7 @@ pub struct WindowAggregateBlob {
     /// restored.
     pub slices: Vec<(TimeSpan, KeyGroupSet)>,
     pub has_deltas: bool,
+    pub has_blocks: bool,
 }
 
 pub fn encode_checkpoint_blob(
@@ -44,12 +46,14 @@ pub fn encode_checkpoint_blob(
     early_fired: &BTreeSet<TimeSpan>,
     slices: &[(TimeSpan, &KeyGroupSet)],
     has_deltas: bool,
+    has_blocks: bool,
 ) -> Vec<u8> {
     let mut blob = Vec::new();
     if early_fired.is_empty() && !has_deltas {
         blob.push(VERSION);
     } else {
-        blob.push(if has_deltas { VERSION_DELTAS } else { VERSION_EARLY_FIRED });
+        let delta_version = if has_blocks { VERSION_BLOCKS } else { VERSION_DELTAS };
+        blob.push(if has_deltas { delta_version } else { VERSION_EARLY_FIRED });
         write_u64(early_fired.len() as u64, &mut blob);
         early_fired.iter().for_each(|window| write_span(*window, &mut blob));
     }
@@ -111,7 +115,14 @@ fn try_decode_blob(blob: &[u8], key_groups: &Range<u16>) -> Option<WindowAggrega
     let progress = *remaining.split_off_first()? as i64;
     let next_sequence = *remaining.split_off_first()?;
     let slices = decode_slices(remaining, key_groups)?;
-    Some(WindowAggregateBlob { progress, next_sequence, early_fired, slices, has_deltas: *version == VERSION_DELTAS })
+    Some(WindowAggregateBlob {
+        progress,
+        next_sequence,
+        early_fired,
+        slices,
+        has_deltas: *version >= VERSION_DELTAS,
+        has_blocks: *version >= VERSION_BLOCKS,
+    })
 }
 
 fn decode_slices(mut remaining: &[u64], key_groups: &Range<u16>) -> Option<Vec<(TimeSpan, KeyGroupSet)>> {

@@ -43,6 +43,7 @@ mod unmerged;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
 use restored_progress::RestoredProgress;
+pub(super) use slice_state::blocks::split_block;
 pub(super) use slice_state::parse_store_key;
 use slice_state::{SliceState, TimeSpan};
 use slicer::WindowSlicer;
@@ -362,6 +363,7 @@ impl StreamOperator for WindowAggregateOperator {
             &self.early_fired.windows,
             &slices,
             has_deltas,
+            self.slices.values().any(SliceState::uses_blocks),
         ))
     }
 
@@ -401,16 +403,17 @@ impl StreamOperator for WindowAggregateOperator {
         let has_growing_state = HAS_DISK_STORES && self.plan.aggregates.iter().any(deltas::has_growing_state);
         for (span, slice) in self.slices.iter_mut().filter(|(_, slice)| slice.count_keys() > 0) {
             slice.write_to_store(*span, self.max_parallelism, store)?;
+            let has_many_keys = deltas::has_many_keys(slice.count_keys(), self.memory_share);
             slice.release_memory_after_spill(SliceState::new(&self.key_types, &self.plan.aggregates)?);
-            if has_growing_state {
-                slice.deltas.get_or_insert_default();
+            if has_growing_state || has_many_keys {
+                slice.deltas.get_or_insert_default().uses_blocks |= has_many_keys;
             }
         }
 
         self.fits_in_memory = false;
         self.spare_slices.clear();
         self.merge_table = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
-        if has_growing_state { self.merge_large_deltas(store) } else { Ok(()) }
+        if HAS_DISK_STORES { self.merge_large_deltas(store) } else { Ok(()) }
     }
 
     fn state_summary(&self) -> Option<StateSummary> {

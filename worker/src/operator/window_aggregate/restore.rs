@@ -3,7 +3,7 @@
 //! After rescaling, the state may come from several checkpointed subtasks.
 
 use super::blob::{self, WindowAggregateBlob};
-use super::deltas::DeltaSizes;
+use super::deltas::{DeltaSizes, is_block};
 use super::slice_state::{self, LOAD_CHUNK_ENTRIES, TimeSpan};
 use super::{NO_TIME_YET, WindowAggregateOperator};
 use crate::error::Result;
@@ -66,11 +66,12 @@ impl WindowAggregateOperator {
     /// Creates an empty state for each stored slice, which records in which key groups its entries are.
     fn register_spilled_slices(&mut self, subtasks: &[WindowAggregateBlob]) -> Result<()> {
         let has_deltas = HAS_DISK_STORES && subtasks.iter().any(|subtask| subtask.has_deltas);
+        let uses_blocks = subtasks.iter().any(|subtask| subtask.has_blocks);
         for (span, key_groups) in subtasks.iter().flat_map(|subtask| &subtask.slices) {
             if !key_groups.is_empty() {
                 let slice = self.get_or_create_slice(*span)?;
                 slice.is_spilled = true;
-                slice.deltas = has_deltas.then(DeltaSizes::default);
+                slice.deltas = has_deltas.then(|| DeltaSizes { uses_blocks, ..DeltaSizes::default() });
                 slice.stored_key_groups.extend(key_groups);
             }
         }
@@ -81,6 +82,13 @@ impl WindowAggregateOperator {
         let mut chunk = SliceChunk::default();
         store.scan(&[], &AFTER_ALL_KEYS, &mut |store_key, value| {
             let (span, key) = slice_state::parse_store_key(store_key)?;
+            if is_block(key) {
+                self.move_chunk_into_slice(&mut chunk)?;
+                let max_sequence = self.get_or_create_slice(span)?.merge_block(value)?;
+                self.next_sequence = self.next_sequence.max(1 + max_sequence);
+                return Ok(CONTINUE_SCAN);
+            }
+
             if chunk.span != Some(span) || chunk.entries.len() == LOAD_CHUNK_ENTRIES {
                 self.move_chunk_into_slice(&mut chunk)?;
                 chunk.span = Some(span);

@@ -8,7 +8,9 @@
 //! RocksDB), and no scan crosses the tombstones of older slices. Slices are deleted key by key unless a key group has
 //! many keys, because each range deletion slows every later scan until the next flush.
 
-use super::deltas::{DeltaSizes, extract_grouping_key, is_delta, write_delta_header};
+pub mod blocks;
+
+use super::deltas::{DeltaSizes, extract_grouping_key, is_block, is_delta, write_delta_header};
 use super::unmerged::UnmergedPartials;
 use crate::error::{Error, Result};
 use crate::keys::{KeyTable, RowSelection};
@@ -168,6 +170,11 @@ impl SliceState {
         HAS_DISK_STORES && self.deltas.is_some()
     }
 
+    #[inline]
+    pub fn uses_blocks(&self) -> bool {
+        HAS_DISK_STORES && self.deltas.is_some_and(|deltas| deltas.uses_blocks)
+    }
+
     pub fn mark_dirty(&mut self, groups: &[u32], batch_sequence: u64) {
         self.last_batch_sequence = batch_sequence;
         self.grow_flags();
@@ -212,7 +219,9 @@ impl SliceState {
     ) -> Result<()> {
         self.merge_partials()?;
         self.grow_flags();
-        if store.kind().is_disk() {
+        if self.uses_blocks() {
+            self.append_blocks(span, max_parallelism, store)
+        } else if store.kind().is_disk() {
             self.write_dirty_groups(span, max_parallelism, store)
         } else {
             self.write_all_groups(span, max_parallelism, store)
@@ -345,6 +354,12 @@ impl SliceState {
             store.scan(&from, &to, &mut |key, value| {
                 if is_delta(&key[KEY_PREFIX_BYTES..]) {
                     self.loaded_delta_keys.push(key.to_vec());
+                }
+                if is_block(extract_grouping_key(&key[KEY_PREFIX_BYTES..])) {
+                    // The older entries come first.
+                    max_sequence = max_sequence.max(self.merge_stored_entries(&std::mem::take(&mut entries))?);
+                    max_sequence = max_sequence.max(self.merge_block(value)?);
+                    return Ok(CONTINUE_SCAN);
                 }
 
                 chunk_bytes += value.len();

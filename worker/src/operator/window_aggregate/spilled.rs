@@ -64,7 +64,7 @@ impl WindowAggregateOperator {
         HAS_DISK_STORES && bytes > self.memory_share / 8
     }
 
-    /// Replaces the deltas of the slices that have too many with one entry per key, a key group at a time.
+    /// Replaces the deltas of the slices that have too many with one state per key, a key group at a time.
     pub(super) fn merge_large_deltas(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         for (span, slice) in &mut self.slices {
             if !slice.deltas.is_some_and(|sizes| sizes.should_merge(self.memory_share)) {
@@ -75,10 +75,14 @@ impl WindowAggregateOperator {
             for key_group in slice.stored_key_groups.iter() {
                 let mut part = SliceState::new(&self.key_types, &self.plan.aggregates)?;
                 part.load_key_group(key_group, *span, store)?;
-                merged_bytes += part.measure_stored_bytes();
-                part.write_to_store(*span, self.max_parallelism, store)?;
+                if slice.uses_blocks() {
+                    merged_bytes += part.rewrite_as_blocks(*span, self.max_parallelism, store)?;
+                } else {
+                    merged_bytes += part.measure_stored_bytes();
+                    part.write_to_store(*span, self.max_parallelism, store)?;
+                }
             }
-            slice.deltas = Some(DeltaSizes { merged_bytes, appended_bytes: 0 });
+            slice.deltas = Some(DeltaSizes { merged_bytes, appended_bytes: 0, uses_blocks: slice.uses_blocks() });
         }
         Ok(())
     }
