@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 mod pairs;
+mod partitions;
 mod side;
 mod spilled;
 #[cfg(test)]

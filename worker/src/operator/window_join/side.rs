@@ -167,6 +167,18 @@ impl WindowJoinCodec {
         Ok(())
     }
 
+    /// The key hash of each row in concatenated chunks.
+    pub fn hash_chunks(&self, chunks: &[u8]) -> Result<Vec<u64>> {
+        let mut hashes = Vec::new();
+        let mut batch_hashes = Vec::new();
+        for batch in self.decode_chunks(chunks)? {
+            let keys: Vec<ArrayRef> = self.key_columns.iter().map(|column| batch.column(*column).clone()).collect();
+            hash_rows(&keys, &mut batch_hashes)?;
+            hashes.extend_from_slice(&batch_hashes);
+        }
+        Ok(hashes)
+    }
+
     /// Decodes the rows of concatenated chunks.
     pub fn decode_chunks(&self, mut chunks: &[u8]) -> Result<Vec<RecordBatch>> {
         let parser = self.converter.parser();

@@ -426,3 +426,25 @@ fn unreadable_state_is_reported_as_corrupt() {
         join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
     assert_eq!(error.code, ErrorCode::Corrupt);
 }
+
+#[test]
+fn large_key_groups_are_read_from_the_store_once() {
+    let mut join = operator(JoinKind::Full, Keys::Bigint, false, 0..GROUPS);
+    let mut env = crate::operator::testing::OperatorTestEnv::new(StateStoreKind::Disk);
+    join.restore(&mut env.store, &[]).expect("fresh start");
+    join.set_memory_share(0);
+
+    let rows: Vec<Row> = (0..640).map(|key| Row { id: 2 * key, name: None, score: None, start: 0 }).collect();
+    for chunk in rows.chunks(32) {
+        for input in [LEFT, RIGHT] {
+            join.on_batch(input, batch(chunk), &mut env.scope()).expect("buffered");
+        }
+        join.spill(&mut env.store).expect("spilled");
+    }
+
+    let mut found = Rows::default();
+    join.on_watermark(SIZE, &mut OperatorContext { out: &mut found, store: &mut env.store, now_ms: 0 }).expect("fired");
+    found.0.sort();
+    assert_eq!(found.0, oracle(JoinKind::Full, Keys::Bigint, false, &rows, &rows));
+    assert!(env.store.scans <= env.store.map.len() + 3 * usize::from(GROUPS), "{} scans", env.store.scans);
+}
