@@ -19,6 +19,8 @@ const BLOCK: u64 = 1024;
 /// A rate-limited source generates this many milliseconds' worth of rows at once, because each batch costs as much as a
 /// hundred rows.
 const SLICE_MILLIS: u64 = 10;
+/// Bounds the delay of a row if the clock jumps.
+const WAIT_MS_MAX: u64 = 100;
 
 /// A function that returns the current processing time, in milliseconds since the Unix epoch.
 pub type ProcessingClock = Box<dyn Fn() -> i64 + Send>;
@@ -174,13 +176,23 @@ impl<R: RowGenerator> GeneratorSource<R> {
         if due > self.paced {
             return Ok((due - self.paced).min(self.rows_max));
         }
-        Err(SLICE_MILLIS)
+
+        let wait_ms = (self.paced as f64 / pace - elapsed as f64) as u64;
+        Err(wait_ms.saturating_add(1).clamp(SLICE_MILLIS, WAIT_MS_MAX))
     }
 }
 
 impl<R: RowGenerator> Source for GeneratorSource<R> {
     fn limit_rows(&mut self, rows: usize) {
         self.rows_max = rows.min(BATCH_ROWS) as u64;
+    }
+
+    fn has_exact_waits(&self) -> bool {
+        true
+    }
+
+    fn needs_clock_ticks(&self) -> bool {
+        false
     }
 
     fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {

@@ -154,6 +154,11 @@ pub trait Source: Send {
         false
     }
 
+    /// Whether no row can arrive during a [`PollResult::Wait`], so that the task need not poll meanwhile.
+    fn has_exact_waits(&self) -> bool {
+        false
+    }
+
     /// Whether the task must keep ticking while it waits for rows. If not, the source uses its waker when that changes, and
     /// when it fails.
     fn needs_clock_ticks(&self) -> bool {

@@ -238,6 +238,8 @@ impl SourceTask {
         self.state.waiting_since_ms = Some((self.clock)());
         if CLUSTER && self.state.wakes_task {
             self.choose_input_timeout(now_ms)
+        } else if CLUSTER && self.source.has_exact_waits() {
+            Ok(self.choose_input_timeout(now_ms)?.min(Duration::from_millis(wait_ms)))
         } else if self.state.wakes_task {
             Ok(self.state.tick_pace.input_timeout(now_ms))
         } else {

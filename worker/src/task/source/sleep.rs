@@ -15,7 +15,7 @@ impl SourceTask {
         })
     }
 
-    /// How long to wait for a source that wakes the task.
+    /// How long to wait for a source that wakes the task, or knows when its next row is due.
     pub(super) fn choose_input_timeout(&mut self, now_ms: i64) -> TaskResult<Duration> {
         if self.needs_clock_ticks()? {
             return Ok(self.state.tick_pace.input_timeout(now_ms));
