@@ -164,6 +164,11 @@ impl SessionWindowOperator {
         loop {
             self.load_next_due_keys(time, context.store)?;
             self.fire_in_memory_sessions(time, timer_limit, context)?;
+            if time == END_OF_TIME {
+                // All sessions of these keys have fired, and they have no other timer that would look them up.
+                self.drain_fired_keys(KeyedState::remove_from_memory);
+            }
+
             match self.state.values.spilled_timers.find_first_timer() {
                 None => break,
                 Some(due_ms) if due_ms > time => return Ok(()),
@@ -171,8 +176,9 @@ impl SessionWindowOperator {
                 Some(_) => {}
             }
         }
+
         self.remove_fired_keys();
-        Ok(())
+        if time == END_OF_TIME { self.state.delete_all_stored_values(context.store) } else { Ok(()) }
     }
 
     fn load_next_due_keys(&mut self, time: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
@@ -199,10 +205,15 @@ impl SessionWindowOperator {
     }
 
     fn remove_fired_keys(&mut self) {
+        self.drain_fired_keys(KeyedState::remove);
+    }
+
+    #[inline]
+    fn drain_fired_keys(&mut self, remove_key: fn(&mut KeyedState<SessionWindowValues>, u32)) {
         while HAS_DISK_STORES && let Some(slot) = self.fired_key_slots.pop() {
             // The key may be listed twice, or have a new session.
             if self.state.has_value(slot) && self.state.values.first_session_by_key[slot as usize] == NO_SESSION {
-                self.state.remove(slot);
+                remove_key(&mut self.state, slot);
             }
         }
     }

@@ -254,6 +254,7 @@ fn spilled_sessions_fire_without_lookups_in_bounded_memory() {
         assert!(keys_in(&operator) < 1_000);
     }
     assert_eq!(out.store.looked_up_keys, 0);
+    assert_eq!((out.store.range_deletes, out.store.map.len()), (1, 0));
 }
 
 #[test]

@@ -55,6 +55,18 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
+    /// Forgets a key without deleting its stored value. It must not be looked up before
+    /// [`Self::delete_all_stored_values`].
+    pub fn remove_from_memory(&mut self, slot: u32) {
+        self.flags[slot as usize] &= !STORED;
+        self.remove(slot);
+    }
+
+    /// Empties the store when no key has state any more. Only for the final watermark, because it slows later reads.
+    pub fn delete_all_stored_values(&self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        store.delete_range(&u16::MIN.to_be_bytes(), &u16::MAX.to_be_bytes())
+    }
+
     /// Spills if the state exceeds its memory limit. For calls that load many keys, such as a large watermark jump.
     pub fn spill_if_over_limit(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         if self.keys.is_on_disk() && self.memory_bytes() > self.memory_limit {
