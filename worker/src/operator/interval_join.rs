@@ -356,6 +356,9 @@ impl StreamOperator for IntervalJoinOperator {
         };
         let joinable_rows: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_joinable(*row)).collect();
         let slots = self.state.find_or_load_slots(&keys, RowSelection::Some(&joinable_rows), context.store)?;
+        if self.state.may_load_overdue_entries() {
+            self.drop_loaded_expired_rows(slots.iter().copied());
+        }
         self.newest_ms[side] = times.iter().flatten().copied().fold(self.newest_ms[side], i64::max);
 
         let input =
@@ -396,7 +399,7 @@ impl StreamOperator for IntervalJoinOperator {
                 self.emit_expired_rows(chunk, context)?;
             }
         }
-        Ok(())
+        self.state.discard_obsolete_entries(self.watermark, context.store)
     }
 
     /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
@@ -442,6 +445,9 @@ impl StreamOperator for IntervalJoinOperator {
         self.state.restore_main_values(store, blobs.is_empty())?;
         if store.kind().is_disk() {
             self.has_used_segments = blobs.iter().any(|blob| *blob == SEGMENTS_VERSION_BLOB);
+            if !self.emits_unmatched_rows(LEFT) && !self.emits_unmatched_rows(RIGHT) {
+                self.state.discard_spilled_entries_lazily();
+            }
         } else {
             self.load_all_segments(store)?;
         }
@@ -455,7 +461,8 @@ impl StreamOperator for IntervalJoinOperator {
 
     fn restore_watermark(&mut self, watermark: i64) {
         self.watermark = watermark;
-        self.drop_loaded_expired_rows();
+        self.drop_loaded_expired_rows(0..self.state.keys().slot_bound() as u32);
+        self.state.remove_empty_keys();
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

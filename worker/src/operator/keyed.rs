@@ -6,14 +6,17 @@
 //!
 //! Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64, or `NEVER`), the entry.
 
+mod discards;
+
 use super::state::{KeySlots, KeyedState, KeyedValues, SpilledTimers, StateTtl};
 use super::timer_queue::TimerQueue;
 use super::value_bytes::truncated_value_error;
 pub use super::value_bytes::{put_bytes, take_bytes, take_i64, take_slice, take_u32};
 use crate::error::Result;
-use crate::frame::BATCH_ROWS;
+use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::prefetch;
 use crate::state::{HAS_DISK_STORES, KeyedStateStore};
+use discards::DiscardSweep;
 
 /// The state that an operator keeps for one key, which may be due at an event time like a timer.
 pub trait KeyedStateEntry: Default {
@@ -29,6 +32,12 @@ pub trait KeyedStateEntry: Default {
     fn heap_bytes(&self) -> usize;
     /// The event time of the entry's timer, if it has one.
     fn next_timer_ms(&self) -> Option<i64>;
+
+    /// The time by which the entry's timers will have emptied it, if that is all they do. None if it has children.
+    /// Used only after [`KeyedState::discard_spilled_entries_lazily`].
+    fn obsolete_from_ms(&self) -> Option<i64> {
+        None
+    }
 
     /// The number of rows in the entry, for state statistics.
     fn buffered_row_count(&self) -> usize {
@@ -60,6 +69,8 @@ pub struct KeyedEntries<E> {
     timers: TimerQueue,
     /// The timers of the entries that were spilled to disk. An entry may have been reloaded since.
     spilled_timers: SpilledTimers,
+    /// If set, it replaces the timers of spilled entries that only become obsolete.
+    discards: Option<Box<DiscardSweep>>,
     heap_bytes: usize,
 }
 
@@ -118,9 +129,21 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn spill_timers(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let mut obsolete_times_ms = Vec::new();
         for (due_ms, slot) in std::mem::take(&mut self.timers).iter_due(i64::MAX) {
+            if self.discards.is_some()
+                && let Some(time_ms) = self.slots[slot as usize].entry.obsolete_from_ms()
+            {
+                obsolete_times_ms.push(time_ms);
+                continue;
+            }
+
             self.spilled_timers.push(due_ms, |out| keys.encode_key(slot, out));
             self.spilled_timers.flush_if_full(store)?;
+        }
+
+        if let Some(discards) = &mut self.discards {
+            discards.add_entries(obsolete_times_ms, store)?;
         }
         self.spilled_timers.flush(store)
     }
@@ -140,7 +163,8 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn memory_bytes(&self) -> usize {
-        let timer_bytes = self.timers.memory_bytes() + self.spilled_timers.memory_bytes();
+        let discard_bytes = self.discards.as_deref().filter(|_| HAS_DISK_STORES).map_or(0, DiscardSweep::memory_bytes);
+        let timer_bytes = self.timers.memory_bytes() + self.spilled_timers.memory_bytes() + discard_bytes;
         self.heap_bytes + self.slots.capacity() * size_of::<EntrySlot<E>>() + timer_bytes
     }
 }
@@ -221,6 +245,36 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         }
     }
 
+    /// Spills entries without their timers if they have a [`KeyedStateEntry::obsolete_from_ms`]. The operator must
+    /// catch up on an entry's overdue timer when it loads it, and call [`Self::discard_obsolete_entries`].
+    pub fn discard_spilled_entries_lazily(&mut self) {
+        self.values.discards = Some(Box::default());
+    }
+
+    /// Whether a lookup may load an entry whose timer has passed.
+    pub fn may_load_overdue_entries(&self) -> bool {
+        self.keys().may_have_keys_only_on_disk() && self.values.discards.is_some()
+    }
+
+    /// Deletes some obsolete entries from the store. All timers up to `until_ms` must have been handled, so that a key
+    /// in memory whose stored entry is obsolete has changed, and is written again.
+    pub fn discard_obsolete_entries(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let Some(discards) = self.values.discards.as_deref_mut().filter(|discards| discards.is_needed()) else {
+            return Ok(());
+        };
+        if until_ms == END_OF_TIME && discards.has_many_entries() {
+            *discards = DiscardSweep::default();
+            return self.delete_all_stored_values(store);
+        }
+
+        discards.delete_obsolete_entries(
+            until_ms,
+            self.values.spilled_timers.earliest_ms().is_some(),
+            &|value| is_stored_entry_obsolete::<E>(value, until_ms),
+            store,
+        )
+    }
+
     /// Removes the entries that are due by `until_ms`.
     #[cfg(feature = "vision")]
     pub fn remove_due_entries(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
@@ -296,6 +350,11 @@ const NEVER: i64 = i64::MAX;
 /// Decodes the entry in a stored value.
 pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
     E::decode_entry(&mut value.get(HEADER_BYTES..).ok_or_else(truncated_value_error)?)
+}
+
+fn is_stored_entry_obsolete<E: KeyedStateEntry>(value: &[u8], until_ms: i64) -> Result<bool> {
+    Ok(decode_due_ms(value)? <= until_ms
+        && decode_entry::<E>(value)?.obsolete_from_ms().is_some_and(|time_ms| time_ms <= until_ms))
 }
 
 /// Reads the time of the key's timer from its stored value.

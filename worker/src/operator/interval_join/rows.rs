@@ -254,6 +254,18 @@ impl KeyedStateEntry for IntervalJoinRows {
         self.segments.is_some()
     }
 
+    fn obsolete_from_ms(&self) -> Option<i64> {
+        if self.segments.is_some() || !self.sides[HELD_MATCHES].is_empty() {
+            return None;
+        }
+
+        let last_times_ms = self.sides.iter().zip(self.first_until_ms).filter_map(|(rows, first_ms)| {
+            // The copy saves a cache miss.
+            if rows.len() > 1 { rows.back().map(BufferedJoinRow::retained_until_ms) } else { first_ms }
+        });
+        last_times_ms.max()
+    }
+
     fn next_timer_ms(&self) -> Option<i64> {
         let in_memory_ms = self.first_until_ms.iter().flatten().min().copied();
         let Some(segments) = &self.segments else { return in_memory_ms };

@@ -63,10 +63,10 @@ impl IntervalJoinOperator {
         Ok(())
     }
 
-    /// Drops the rows that had expired before they were loaded from segments, so that no late row matches them.
-    pub(super) fn drop_loaded_expired_rows(&mut self) {
+    /// Drops these keys' rows that had expired before they were loaded, so that no late row matches them.
+    pub(super) fn drop_loaded_expired_rows(&mut self, slots: impl Iterator<Item = u32>) {
         let is_emitted = self.sides_emitted_on_expiry();
-        for slot in 0..self.state.keys().slot_bound() as u32 {
+        for slot in slots {
             for side in (0..=HELD_MATCHES).filter(|side| !is_emitted[*side]) {
                 if self.state.entry(slot).first_until_ms[side].is_some_and(|until_ms| until_ms <= self.watermark) {
                     self.state.update_entry(slot, |rows| rows.evict_expired_rows(side, self.watermark, drop));
@@ -74,7 +74,6 @@ impl IntervalJoinOperator {
                 }
             }
         }
-        self.state.remove_empty_keys();
     }
 
     /// Evicts as many rows up to `until_ms` from these keys' segments as may be read at once, and appends those to emit

@@ -2,6 +2,7 @@
 //! may be older than the downstream watermark.
 
 mod large_keys;
+mod many_keys;
 
 use super::*;
 use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
