@@ -90,6 +90,7 @@ impl GroupAggregateOperator {
             next_sequence: 0,
             can_split_sets: false,
             has_split_sets: false,
+            has_set_gaps: false,
             is_parent: Vec::new(),
         };
 
@@ -363,7 +364,7 @@ impl StreamOperator for GroupAggregateOperator {
 
         let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(has_float_sum_state);
         let version = if self.has_split_sets() {
-            VERSION_SPLIT_SETS
+            if self.state.values.has_set_gaps { VERSION_SET_GAPS } else { VERSION_SPLIT_SETS }
         } else if has_exact_sums {
             VERSION_EXACT_SUMS
         } else {
@@ -376,7 +377,8 @@ impl StreamOperator for GroupAggregateOperator {
         for blob in blobs {
             match blob.split_first() {
                 Some((version @ VERSION..=VERSION_MAX, rest)) if rest.len() == 8 => {
-                    self.state.values.has_split_sets |= *version == VERSION_SPLIT_SETS;
+                    self.state.values.has_split_sets |= *version >= VERSION_SPLIT_SETS;
+                    self.state.values.has_set_gaps |= *version >= VERSION_SET_GAPS;
                     let next_sequence = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.next_sequence = self.state.values.next_sequence.max(next_sequence);
                 }
@@ -416,4 +418,6 @@ const VERSION: u8 = 1;
 const VERSION_EXACT_SUMS: u8 = 2;
 /// Sets of values may also be split into child entries.
 const VERSION_SPLIT_SETS: u8 = 3;
-const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_SPLIT_SETS } else { VERSION_EXACT_SUMS };
+/// Split sets may also list the gaps between their values.
+const VERSION_SET_GAPS: u8 = 4;
+const VERSION_MAX: u8 = if HAS_DISK_STORES { VERSION_SET_GAPS } else { VERSION_EXACT_SUMS };

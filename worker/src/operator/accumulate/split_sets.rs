@@ -6,6 +6,7 @@
 
 mod column;
 mod entries;
+mod gaps;
 mod rules;
 mod set;
 mod summary;

@@ -54,6 +54,7 @@ impl StoredSets<'_> {
 
         self.state.values.is_parent = Vec::new();
         self.state.values.has_split_sets = false;
+        self.state.values.has_set_gaps = false;
         Ok(())
     }
 
@@ -63,8 +64,10 @@ impl StoredSets<'_> {
         call: impl FnOnce(&mut GroupAccumulators, &KeyedState<GroupAggregateValues>, &mut SetStore<'_>) -> T,
     ) -> T {
         let mut accumulators = std::mem::take(&mut self.state.values.accumulators);
-        let mut store = SetStore { entries: self.store, keys: self.state.keys(), memory_share: self.memory_share };
+        let mut store =
+            SetStore { entries: self.store, keys: self.state.keys(), memory_share: self.memory_share, has_gaps: false };
         let result = call(&mut accumulators, self.state, &mut store);
+        self.state.values.has_set_gaps |= store.has_gaps;
         self.state.values.accumulators = accumulators;
         result
     }

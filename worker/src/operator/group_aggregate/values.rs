@@ -22,6 +22,8 @@ pub struct GroupAggregateValues {
     pub can_split_sets: bool,
     /// Whether any key, in memory or in the store, may have child entries.
     pub has_split_sets: bool,
+    /// Whether any split set may list the gaps between its values.
+    pub has_set_gaps: bool,
     /// For each slot up to the last such key, whether it may have child entries.
     pub is_parent: Vec<bool>,
 }

@@ -1,9 +1,11 @@
 //! The accumulator of one aggregate whose sets may be split. It passes the groups with whole sets to the aggregate's
 //! ordinary accumulator.
 //!
-//! A whole set's encoding starts with its length (u32). A split set's starts with `u32::MAX` instead.
+//! A whole set's encoding starts with its length (u32). A split set's starts with `u32::MAX` instead, or with
+//! `u32::MAX - 1` if its gaps follow it.
 
 use super::entries::{EntryKind, SetKeys, SetValue, decode_page, decode_row_count};
+use super::gaps::SetGaps;
 use super::rules::{SetFunction, SetRules, SplitPolicy};
 use super::set::SplitSet;
 use super::whole::WholeSets;
@@ -23,6 +25,7 @@ use std::any::Any;
 use std::marker::PhantomData;
 
 const SPLIT_MARKER: [u8; 4] = u32::MAX.to_le_bytes();
+const GAPS_MARKER: [u8; 4] = (u32::MAX - 1).to_le_bytes();
 
 /// A set is stable if at most one in this many values has changed between two checkpoints.
 const VALUES_PER_CHANGE_MIN: usize = 8;
@@ -33,6 +36,8 @@ pub struct SetStore<'a> {
     /// Maps groups to their keys.
     pub keys: &'a KeySlots,
     pub memory_share: usize,
+    /// Set when a written set has gaps, which need a newer format.
+    pub has_gaps: bool,
 }
 
 /// The operations of a [`SetColumn`] that do not depend on its value type.
@@ -236,6 +241,7 @@ impl<V: SetValue> AnySetColumn for SetColumn<V> {
         };
 
         set.write_changes(&mut self.create_keys(group, store), store.entries, &self.rules)?;
+        store.has_gaps |= !set.gaps.is_empty();
         if policy == SplitPolicy::Always {
             set.drop_cache();
         }
@@ -329,18 +335,25 @@ impl<V: SetValue> Accumulator for SetColumn<V> {
 
     fn encode(&self, group: u32, out: &mut Vec<u8>) {
         let Some(set) = self.find_split_set(group) else { return self.whole_sets.encode(group, out) };
-        out.extend_from_slice(&SPLIT_MARKER);
+        out.extend_from_slice(if set.gaps.is_empty() { &SPLIT_MARKER } else { &GAPS_MARKER });
         set.encode(self.rules.function, out);
+        if !set.gaps.is_empty() {
+            set.gaps.encode(out);
+        }
     }
 
     /// The group must be empty.
     fn merge_encoded_state(&mut self, group: u32, input: &mut &[u8]) -> Result<u64> {
-        let Some(rest) = input.strip_prefix(&SPLIT_MARKER) else {
+        let Some((marker @ (&SPLIT_MARKER | &GAPS_MARKER), rest)) = input.split_first_chunk::<4>() else {
             return self.whole_sets.merge_encoded_state(group, input);
         };
 
         *input = rest;
-        self.insert_split_set(group, Box::new(SplitSet::decode(self.rules.function, input)?));
+        let mut set = Box::new(SplitSet::<V>::decode(self.rules.function, input)?);
+        if *marker == GAPS_MARKER {
+            set.gaps = SetGaps::decode(input)?;
+        }
+        self.insert_split_set(group, set);
         Ok(0)
     }
 

@@ -75,6 +75,9 @@ pub trait SetValue: AccumulatorValue {
         self.as_bytes().map(<[u8]>::len).cmp(&other.as_bytes().map(<[u8]>::len)).then_with(|| self.cmp(other))
     }
 
+    /// About how many values fit between this one and a later one. It affects only speed.
+    fn estimate_distance_to(&self, later: &Self) -> f64;
+
     fn compare_keys(&self, other: &Self, function: SetFunction) -> Ordering {
         match function {
             SetFunction::Min => self.cmp(other),
@@ -87,6 +90,10 @@ pub trait SetValue: AccumulatorValue {
 macro_rules! integer_set_value {
     ($ty:ty) => {
         impl SetValue for $ty {
+            fn estimate_distance_to(&self, later: &$ty) -> f64 {
+                self.abs_diff(*later) as f64
+            }
+
             fn encode_key(&self, function: SetFunction, out: &mut Vec<u8>) {
                 let flipped_bits = if function == SetFunction::Max { <$ty>::MAX } else { <$ty>::MIN };
                 out.extend_from_slice(&(self ^ flipped_bits).to_be_bytes());
@@ -104,6 +111,19 @@ integer_set_value!(i64);
 integer_set_value!(i128);
 
 impl SetValue for InlineBytes {
+    /// Reads the strings as numbers in which digits are decimal, so that `id-199` is next to `id-200`.
+    fn estimate_distance_to(&self, later: &InlineBytes) -> f64 {
+        if self.len() != later.len() {
+            return f64::INFINITY;
+        }
+
+        let byte_pairs = self.iter().zip(later.iter()).skip_while(|(own, other)| own == other);
+        byte_pairs.fold(0.0, |distance, (own, other)| {
+            let radix = if own.is_ascii_digit() && other.is_ascii_digit() { 10.0 } else { 256.0 };
+            distance * radix + (f64::from(*other) - f64::from(*own))
+        })
+    }
+
     fn encode_key(&self, function: SetFunction, out: &mut Vec<u8>) {
         match function {
             SetFunction::Max => return encode_descending(self, out),

@@ -75,6 +75,21 @@ impl SetRules {
         self.values_per_entry().pow(2) / 2
     }
 
+    /// Several sequences share the values of one write, so their pages may be shorter.
+    pub fn gap_page_values_min(&self) -> usize {
+        (self.values_per_entry() / 4).max(2)
+    }
+
+    /// The number of gaps up to which a write may add some. They take less memory than the written values did.
+    pub fn gaps_max(&self, written_values: usize) -> usize {
+        (2 * written_values / self.values_per_entry()).min(8 * self.values_per_entry())
+    }
+
+    /// A gap is this many times as wide as the median distance of neighbours. Uniformly random numbers have none.
+    pub fn gap_width_factor(&self) -> f64 {
+        (2 * self.values_per_entry()) as f64
+    }
+
     /// How many of the least or greatest values a summary keeps.
     pub fn extremes_max(&self) -> usize {
         self.values_per_entry()

@@ -3,10 +3,12 @@
 //! Ids and times mostly ascend. A value greater than all stored ones needs no lookup, and without retractions such
 //! values are written in pages. A lookup that may concern a page first unpacks one into single entries. So each value
 //! is in exactly one entry, and is written at most twice. Without retractions, every row count is stored as 1.
+//! Values in the set's `gaps` are treated like the greatest ones. The ranges of pages never overlap.
 //!
 //! Encoding: the summary, then `stored_max` and `paged_max` as optional values.
 
 use super::entries::{EntryKind, SetKeys, SetValue, decode_page, decode_row_count};
+use super::gaps::SetGaps;
 use super::rules::{SetFunction, SetRules};
 use super::summary::SetSummary;
 use crate::error::{Error, Result};
@@ -15,6 +17,7 @@ use crate::state::{CONTINUE_SCAN, KeyedStateStore};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use std::hash::BuildHasher;
+use std::ops::Range;
 
 /// A page ends with the value that makes it this long.
 const PAGE_BYTES: usize = 4096;
@@ -38,6 +41,7 @@ pub struct SplitSet<V> {
     /// Upper bounds of all stored values and of those in pages, by [`SetValue::compare_shortest_first`].
     stored_max: Option<V>,
     paged_max: Option<V>,
+    pub gaps: SetGaps<V>,
     cache: Vec<CachedValue<V>>,
     /// Whether the cache has every stored value.
     is_fully_cached: bool,
@@ -86,11 +90,17 @@ impl<V: SetValue> SplitSet<V> {
 
         let value = V::from_view(value);
         let may_be_stored = !self.is_fully_cached && is_at_most(&value, &self.stored_max);
+        let is_stored = if may_be_stored { self.gaps.check_stored(&value) } else { Some(false) };
         let position = self.push_to_cache(value, hash);
         // Index the value now, while its part of the index is in the CPU cache.
         self.index_new_values();
-        if may_be_stored {
-            self.cache[position as usize].awaits_lookup = true;
+
+        let cached = &mut self.cache[position as usize];
+        if let Some(is_stored) = is_stored {
+            cached.is_stored = is_stored;
+            cached.rows = is_stored.into();
+        } else {
+            cached.awaits_lookup = true;
             self.lookup_positions.push(position);
         }
         position
@@ -222,21 +232,28 @@ impl<V: SetValue> SplitSet<V> {
         }
         self.sort_positions(&mut positions, rules.function);
 
-        let (singles, paged) = positions.split_at(self.count_single_entries(&positions, rules));
-        self.write_single_entries(singles, keys, store)?;
-        self.write_pages(paged, keys, store, rules)?;
+        let paged_ranges = self.choose_paged_ranges(&positions, rules);
+        let mut singles_start = 0;
+        for range in &paged_ranges {
+            self.write_single_entries(&positions[singles_start..range.start], keys, store)?;
+            singles_start = range.end;
+        }
+        self.write_single_entries(&positions[singles_start..], keys, store)?;
+
+        paged_ranges.into_iter().try_for_each(|range| self.write_pages(&positions[range], keys, store, rules))?;
         self.mark_written(&positions);
         Ok(())
     }
 
-    /// Returns how many of these sorted values get entries of their own. The others, at the end, go into pages.
-    fn count_single_entries(&self, positions: &[u32], rules: &SetRules) -> usize {
+    /// Returns the ranges of these sorted values that go into pages, and updates the gaps.
+    fn choose_paged_ranges(&mut self, positions: &[u32], rules: &SetRules) -> Vec<Range<usize>> {
         if rules.retracting {
-            return positions.len();
+            self.gaps = SetGaps::default();
+            return Vec::new();
         }
 
-        let single_count = positions.partition_point(|position| is_at_most(self.value_at(*position), &self.stored_max));
-        if positions.len() - single_count >= rules.page_values_min() { single_count } else { positions.len() }
+        let values: Vec<&V> = positions.iter().map(|position| &self.cache[*position as usize].value).collect();
+        self.gaps.record_write(&values, self.stored_max.as_ref(), rules)
     }
 
     fn write_single_entries(
@@ -273,7 +290,9 @@ impl<V: SetValue> SplitSet<V> {
                 if page.len() >= PAGE_BYTES || chunk.last() == Some(position) {
                     store.put(keys.encode(EntryKind::Page, value), &page)?;
                     page.clear();
-                    self.paged_max = Some(value.clone());
+                    if !is_at_most(value, &self.paged_max) {
+                        self.paged_max = Some(value.clone());
+                    }
                 }
             }
         }
@@ -302,8 +321,8 @@ impl<V: SetValue> SplitSet<V> {
 
     /// Frees the cache, whose changes must have been written.
     pub fn drop_cache(&mut self) {
-        let SplitSet { summary, stored_max, paged_max, .. } = std::mem::take(self);
-        *self = SplitSet { summary, stored_max, paged_max, ..SplitSet::default() };
+        let SplitSet { summary, stored_max, paged_max, gaps, .. } = std::mem::take(self);
+        *self = SplitSet { summary, stored_max, paged_max, gaps, ..SplitSet::default() };
     }
 
     pub fn encode(&self, function: SetFunction, out: &mut Vec<u8>) {
@@ -324,6 +343,7 @@ impl<V: SetValue> SplitSet<V> {
         size_of::<Self>()
             + ALLOCATION_BYTES
             + self.summary.heap_bytes()
+            + self.gaps.heap_bytes()
             + self.stored_max.iter().chain(&self.paged_max).map(V::heap_bytes).sum::<usize>()
             + self.cache.capacity() * size_of::<CachedValue<V>>()
             + self.value_heap_bytes

@@ -330,3 +330,71 @@ fn split_sets_follow_reordered_keys_and_aggregates() {
         assert_eq!(changelog[1][2..5], [1225, 45, 50].map(TestValue::Int), "{kind:?}");
     }
 }
+
+#[test]
+fn interleaved_sequences_yield_the_results_of_whole_sets() {
+    let plan = create_plan(&[0], &[(F::Count, INTEGER), (F::Count, STRING), (F::Sum, DECIMAL)], false);
+    for seed in 0..24 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut whole = Subtask::start(&plan, StateStoreKind::Memory, usize::MAX);
+        let mut split = Subtask::start(&plan, StateStoreKind::Disk, rng.random_range(0..70_000));
+
+        // The sequences run into each other, and the last one descends.
+        let mut positions = [0, 300, 900, 1900];
+        let mut all_rows = Vec::new();
+        let mut had_gaps = false;
+        for step in 0..40 {
+            let start = all_rows.len();
+            for _ in 0..rng.random_range(1..40) {
+                let sequence = rng.random_range(0..4);
+                positions[sequence] += if sequence == 3 { -3 } else { 3 };
+                let lag_max = if rng.random_bool(0.02) { 300 } else { 12 };
+                all_rows.push(create_row(0, positions[sequence] - rng.random_range(0..lag_max), RowKind::Insert));
+            }
+            assert_eq!(
+                split.process(&all_rows[start..]),
+                whole.process(&all_rows[start..]),
+                "seed {seed}, step {step}"
+            );
+
+            match rng.random_range(0..40) {
+                _ if split.store.kind() == StateStoreKind::Memory => split.restart(StateStoreKind::Disk),
+                0 => split.restart(StateStoreKind::Memory),
+                1..6 => split.restart(StateStoreKind::Disk),
+                6..24 => split.spill(),
+                24..34 => had_gaps |= split.checkpoint()[0] == VERSION_SET_GAPS,
+                _ => {}
+            }
+        }
+
+        split.restart(StateStoreKind::Disk);
+        assert!(had_gaps, "seed {seed}");
+        assert!(all_rows.rchunks(100).all(|rows| split.process(rows).is_empty()), "seed {seed}: a value is lost");
+    }
+}
+
+#[test]
+fn interleaved_sequences_are_written_in_pages_and_rarely_looked_up() {
+    const ROWS: usize = 12_000;
+
+    for (column, rows_in_turns) in [(STRING, ROWS as i64), (INTEGER, 160)] {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut subtask =
+            Subtask::start(&create_plan(&[], &[(F::Count, column)], false), StateStoreKind::Disk, usize::MAX);
+        // A source with watermarks reads the start of each file, and then one file after the other.
+        let values = (0..ROWS as i64).map(|row| {
+            let (file, line) = if row < rows_in_turns { (row % 20, row / 20) } else { (row / 600, 8 + row % 600) };
+            (file + 20) * 777_777 + line * 1000 + rng.random_range(0..2500)
+        });
+        for batch in create_rows(values, RowKind::Insert).chunks(500) {
+            subtask.process(batch);
+            subtask.spill();
+        }
+
+        assert!(subtask.store.entries < ROWS / 10, "{} entries", subtask.store.entries);
+        subtask.restart(StateStoreKind::Disk);
+        assert_eq!(subtask.checkpoint()[0], VERSION_SET_GAPS);
+        subtask.restart(StateStoreKind::Memory);
+        assert_eq!(subtask.checkpoint()[0], VERSION);
+    }
+}
