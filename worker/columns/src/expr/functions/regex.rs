@@ -1,6 +1,8 @@
 //! REGEXP and related functions, with Java's syntax, on the `fancy_regex` crate. A literal pattern is compiled and
 //! checked once at the start; a pattern from a column is recompiled when it changes.
 
+mod labeled_value;
+
 use super::{LiteralArguments, ParsedArgumentCache};
 use crate::expr::value::{CellReader, ColumnOrConstant, I64Reader, Kernel, build, build_texts, write_some};
 use arrow_array::builder::{ListBuilder, StringBuilder};
@@ -10,6 +12,7 @@ use ef_proto::function::Builtin;
 use ef_proto::function::pattern::translated;
 use ef_proto::schema::DataType;
 use fancy_regex::{NoExpand, Regex};
+use labeled_value::{Extraction, LabeledValuePattern};
 use std::sync::Arc;
 
 pub(super) fn regex(pattern: &str) -> Result<Regex, String> {
@@ -45,6 +48,7 @@ impl<'a> Searches<'a> {
 pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(regex).transpose()?;
     let group_type = types.get(2).cloned();
+    let labeled = fixed.as_ref().and_then(LabeledValuePattern::recognize);
     Ok(match function {
         Builtin::RegexpReplace => Box::new(move |args, rows| {
             let replacements = args[2].texts();
@@ -129,6 +133,12 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
             let mut searches = Searches::new(args, fixed.as_ref());
             build_texts(rows, |row, out| {
                 let Some(group) = groups(row) else { return Ok(false) };
+                if let Some(labeled) = labeled.as_ref().filter(|labeled| labeled.group == group)
+                    && let Some(Extraction::Decided(value)) = searches.texts.get(row).map(|text| labeled.extract(text))
+                {
+                    return Ok(write_some(value, out));
+                }
+
                 let Some((text, regex)) = searches.of(row)? else { return Ok(false) };
                 let captures = tried(regex.captures(text))?;
                 let group = usize::try_from(group).ok();
