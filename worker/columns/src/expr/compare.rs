@@ -12,6 +12,7 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, BooleanArray, StructArray};
 use arrow_buffer::{BooleanBuffer, MutableBuffer, NullBuffer};
 use ef_proto::expr::BinaryOp;
+use ef_proto::features::CLUSTER;
 use ef_proto::schema::DataType;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -180,6 +181,10 @@ fn bits(
         DataType::String => {
             let l = left.texts();
             let r = right.texts();
+            // Strings of different lengths are unequal without a look at their bytes.
+            if CLUSTER && op == BinaryOp::Eq {
+                return by_row(rows, |row| Some(l.get(row)? == r.get(row)?));
+            }
             by_row(rows, |row| Some(holds(op, l.get(row)?.as_bytes().cmp(r.get(row)?.as_bytes()))))
         }
         _ => {

@@ -9,6 +9,7 @@ use arrow_array::types::Decimal128Type;
 use arrow_array::{ArrayRef, BooleanArray};
 use arrow_buffer::i256;
 use ef_proto::expr::BinaryOp;
+use ef_proto::features::CLUSTER;
 use ef_proto::schema::DataType;
 use std::cmp::Ordering;
 
@@ -265,6 +266,15 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
 
     let ty = ty.clone();
     Some(Box::new(move |args, rows| {
+        if CLUSTER && same && op == BinaryOp::Mul {
+            // Factors of 64 bits take one instruction, and cannot overflow.
+            let multiply = |a: i128, b: i128| match (i64::try_from(a), i64::try_from(b)) {
+                (Ok(a), Ok(b)) if fits(i128::from(a) * i128::from(b), precision) => Ok(i128::from(a) * i128::from(b)),
+                _ => f(a, b),
+            };
+            return null_if_too_large(try_zip::<Decimal128Type>(&args[0], &args[1], &ty, rows, multiply)?);
+        }
+
         let array = try_zip::<Decimal128Type>(&args[0], &args[1], &ty, rows, f)?;
         null_if_too_large(array)
     }))

@@ -2,6 +2,7 @@
 
 use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
+use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use ef_proto::features::CLUSTER;
 use ef_proto::function::Builtin;
@@ -37,7 +38,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
         }),
         Builtin::CharLength => Box::new(|args, rows| {
             let texts = args[0].texts();
-            build::<Int32Type>(rows, &DataType::Int32, |row| Ok(texts.get(row).map(|t| t.chars().count() as i32)))
+            let is_ascii = CLUSTER && args[0].array().as_string_opt::<i32>().is_some_and(|strings| strings.is_ascii());
+            let count_chars = |text: &str| if is_ascii { text.len() } else { text.chars().count() };
+            build::<Int32Type>(rows, &DataType::Int32, |row| Ok(texts.get(row).map(|text| count_chars(text) as i32)))
         }),
         Builtin::HashCode => Box::new(|args, rows| {
             let texts = args[0].texts();

@@ -5,6 +5,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, BooleanArray, StringArray};
 use arrow_buffer::OffsetBuffer;
+use ef_proto::features::CLUSTER;
 use ef_proto::schema::DataType;
 use memchr::memmem::Finder;
 use std::sync::Arc;
@@ -91,10 +92,14 @@ pub(super) fn replace(args: &[&str], out: &mut Vec<u8>) {
     let text = args[0].as_bytes();
     let old = args[1].as_bytes();
     let new = args[2].as_bytes();
+    let find_old = |rest: &[u8]| match old {
+        [] => None,
+        [byte] if CLUSTER => memchr::memchr(*byte, rest),
+        _ => memchr::memmem::find(rest, old),
+    };
+
     let mut rest = text;
-    while !old.is_empty()
-        && let Some(at) = memchr::memmem::find(rest, old)
-    {
+    while let Some(at) = find_old(rest) {
         out.extend_from_slice(&rest[..at]);
         out.extend_from_slice(new);
         rest = &rest[at + old.len()..];
