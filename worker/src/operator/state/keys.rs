@@ -79,8 +79,12 @@ impl KeySlots {
         self.table.encode(slot, out);
     }
 
+    pub fn compute_key_group(&self, slot: u32) -> u16 {
+        key_group(self.table.key_hash(slot), self.max_parallelism)
+    }
+
     pub fn encode_store_key(&self, slot: u32, out: &mut Vec<u8>) {
-        self.encode_store_key_in_group(key_group(self.table.key_hash(slot), self.max_parallelism), slot, out);
+        self.encode_store_key_in_group(self.compute_key_group(slot), slot, out);
     }
 
     /// Like [`KeySlots::encode_store_key`], without hashing the key again.
