@@ -33,16 +33,18 @@ impl EvictedListFilter {
         store: &mut dyn KeyedStateStore,
         visit: &mut dyn FnMut(usize, &[u8]) -> Result<()>,
     ) -> Result<()> {
+        // Without hashing or branches between them, the cache misses of the words overlap.
+        let locations: Vec<(usize, u64)> = head_keys.iter().map(|key| self.locate_bits(key)).collect();
+        let may_be_stored: Vec<bool> = locations.into_iter().map(|location| self.has_bits(location)).collect();
         let (indexes, keys): (Vec<usize>, Vec<&[u8]>) =
-            head_keys.iter().copied().enumerate().filter(|(_, key)| self.may_contain(key)).unzip();
+            head_keys.iter().copied().enumerate().filter(|(index, _)| may_be_stored[*index]).unzip();
         if keys.is_empty() {
             return Ok(());
         }
         store.get_many(&keys, &mut |index, value| value.map_or(Ok(()), |value| visit(indexes[index], value)))
     }
 
-    fn may_contain(&self, head_key: &[u8]) -> bool {
-        let (index, bits) = self.locate_bits(head_key);
+    fn has_bits(&self, (index, bits): (usize, u64)) -> bool {
         self.words.get(index).is_none_or(|word| word & bits == bits)
     }
 

@@ -213,7 +213,7 @@ impl RegularJoinOperator {
         let input = opposite_input(batch.input);
         let slot = batch.slots[row as usize];
         if self.residency[input].has_pending_rows(slot) {
-            self.append_pending_rows(input, &[slot], context.store)?;
+            self.write_changes(vec![self.describe_pending_rows(input, slot)], context.store)?;
         }
 
         let head_key = self.build_store_key(input, slot, HEAD_SEGMENT);

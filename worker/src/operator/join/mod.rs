@@ -12,7 +12,9 @@
 //! All rows of a batch probe the other input together, because they change only the match counts of its rows, not the
 //! rows themselves.
 
+mod dirty;
 mod evicted;
+mod flush;
 mod loading;
 mod pairs;
 mod residency;
@@ -29,7 +31,7 @@ use super::state::KeySlots;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
-use crate::keys::{NO_GROUP, RowSelection};
+use crate::keys::{NO_GROUP, RowSelection, prefetch};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
@@ -98,6 +100,11 @@ const STORE_AFTER_END_MS: i64 = 60_000;
 
 /// Smaller batches are not deferred, because they take more memory than their stored rows would. Lower in tests.
 const DEFERRED_ROWS_MIN: usize = if cfg!(test) { 2 } else { 256 };
+
+/// The number of rows whose cache misses overlap.
+const PREFETCHED_ROWS: usize = 32;
+/// With more keys, the lists do not fit in the CPU cache.
+const CACHED_KEYS_MAX: usize = 1 << 15;
 
 /// An input batch of a join. Each row has the index of its join key among the keys in memory, and a flag for
 /// retractions.
@@ -252,6 +259,10 @@ impl RegularJoinOperator {
         let arrival_s = millis_to_seconds(self.now_ms);
         let skips_storing = self.can_skip_storing(batch.input);
         for (row, slot) in batch.slots.iter().enumerate().filter(|(_, slot)| **slot != NO_GROUP) {
+            if row.is_multiple_of(PREFETCHED_ROWS) && self.keys.len() > CACHED_KEYS_MAX {
+                self.prefetch_list_ends(batch.input, &batch.slots[row..]);
+            }
+
             let bytes = encoded.row(row);
             if self.is_short_of_memory
                 && !self.residency[batch.input].is_loaded(*slot)
@@ -281,6 +292,18 @@ impl RegularJoinOperator {
             }
         }
         Ok(())
+    }
+
+    /// Prefetches where the next rows will be added to loaded lists.
+    fn prefetch_list_ends(&self, input: usize, slots: &[u32]) {
+        for slot in slots.iter().take(PREFETCHED_ROWS) {
+            if *slot != NO_GROUP
+                && self.residency[input].is_loaded(*slot)
+                && let Some(last) = self.sides[input].rows_for_key(*slot).last()
+            {
+                prefetch(last);
+            }
+        }
     }
 
     fn count_unmatched_retractions(&mut self, input: usize, count: u64) {
@@ -365,7 +388,7 @@ impl StreamOperator for RegularJoinOperator {
         // This visits all rows in memory, so it runs only four times per TTL, and at most once a second.
         if self.now_ms >= self.next_expiry_ms {
             // Pending rows expire in the store.
-            let emptied_slots = self.append_all_pending_rows(context.store)?;
+            let emptied_slots = self.write_with_pending_rows(Vec::new(), context.store)?;
             self.remove_empty_keys(emptied_slots);
             self.remove_expired_rows_from_memory(cutoffs_s);
             self.next_expiry_ms = self.now_ms.saturating_add_unsigned((ttl_ms / 4).max(1000));

@@ -71,6 +71,10 @@ impl RetractionSet {
 
 /// Cancels the retractions of a whole list. Returns how many had no insertion.
 pub fn cancel_retractions(rows: &mut Vec<EncodedJoinRow<'_>>, bytes_max: usize) -> u64 {
+    if !rows.iter().any(|row| row.is_retraction()) {
+        return 0;
+    }
+
     let mut retractions = RetractionSet::new(bytes_max);
     retractions.collect_retractions(rows);
     retractions.remove_cancelled_rows(rows)

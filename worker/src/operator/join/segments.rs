@@ -30,7 +30,7 @@ pub const BODY_HEADER: [u8; 4] = 2u32.to_le_bytes();
 pub const ABSENT_HEAD: &[u8] = &[0; 4];
 
 const LOG_MARKER: [u8; 4] = [0xFF; 4];
-const ROW_HEADER_BYTES: usize = 12;
+pub const ROW_HEADER_BYTES: usize = 12;
 
 /// The parts of a segment's store key.
 pub struct SegmentKey<'a> {

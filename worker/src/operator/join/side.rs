@@ -4,19 +4,21 @@
 //! Loaded lists are written in the packed layout of `segments`, where a row's index determines its segment. A disk
 //! store gets only the segments that have changed.
 
+use super::dirty::DirtySegments;
 use super::segments::{EncodedJoinRow, FIRST_LOG_SEGMENT, JoinSegment, SEGMENT_ROWS, encode_row};
 use super::stored_list::SegmentEntry;
 use crate::error::{ErrorContext, Result};
+use crate::keys::prefetch;
+use crate::operator::batches::gather_rows;
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::KeySlots;
-use crate::operator::store_keys::SortedStoreKeys;
 use crate::state::KeyedStateStore;
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
-use hashbrown::{HashMap, HashSet, HashTable};
+use hashbrown::{HashMap, HashTable};
 use std::hash::BuildHasher;
 
 /// The estimated memory per row in addition to its data.
@@ -38,14 +40,11 @@ impl From<EncodedJoinRow<'_>> for StoredJoinRow {
     }
 }
 
-/// (slot, segment) pairs.
-type SegmentSet = HashSet<(u32, u32), RandomState>;
-
 /// Some rows of a list that is too large to load, which stand in for the list while they are probed.
 pub struct ListPiece {
     slot: u32,
     /// The input's dirty segments, set aside because the indexes of a piece's rows do not determine their segments.
-    dirty_segments: Option<SegmentSet>,
+    dirty_segments: Option<DirtySegments>,
 }
 
 /// The position of a stored row: its key's slot, and its index among that key's rows.
@@ -62,7 +61,7 @@ pub struct JoinSideState {
     hasher: RandomState,
     /// The (slot, segment) pairs that have changed since the last write. None for the memory backend, which writes all
     /// state at every snapshot.
-    dirty_segments: Option<SegmentSet>,
+    dirty_segments: Option<DirtySegments>,
     /// The segment counts of the loaded lists that are stored as logs, by slot. Their first change packs them.
     loaded_logs: HashMap<u32, u32, RandomState>,
     bytes: usize,
@@ -85,7 +84,7 @@ impl JoinSideState {
     }
 
     pub fn track_dirty_segments(&mut self) {
-        self.dirty_segments = Some(HashSet::default());
+        self.dirty_segments = Some(DirtySegments::default());
     }
 
     pub fn row_count(&self) -> usize {
@@ -101,7 +100,7 @@ impl JoinSideState {
             *positions = HashTable::new();
         }
         if let Some(dirty_segments) = &mut self.dirty_segments {
-            *dirty_segments = HashSet::default();
+            *dirty_segments = DirtySegments::default();
         }
     }
 
@@ -121,8 +120,19 @@ impl JoinSideState {
 
     /// Decodes the rows at these positions into columns.
     pub fn decode_rows(&self, positions: impl Iterator<Item = JoinRowPosition>) -> Result<Vec<ArrayRef>> {
-        let rows = positions.map(|(slot, row_index)| &*self.rows_by_slot[slot as usize][row_index as usize].bytes);
-        self.row_format.decode(rows, "cannot read the rows of a join")
+        const ERROR_PREFIX: &str = "cannot read the rows of a join";
+
+        let decode = |positions: &[JoinRowPosition]| {
+            let rows = positions.iter().map(|(slot, index)| &*self.rows_for_key(*slot)[*index as usize].bytes);
+            self.row_format.decode(rows, ERROR_PREFIX)
+        };
+
+        // Copying a decoded row is cheaper than decoding it again.
+        let positions: Vec<JoinRowPosition> = positions.collect();
+        match find_repeated_positions(&positions) {
+            Some((distinct, indexes)) => gather_rows(&decode(&distinct)?, &indexes, ERROR_PREFIX),
+            None => decode(&positions),
+        }
     }
 
     pub fn add_row(&mut self, slot: u32, row: StoredJoinRow) {
@@ -192,10 +202,10 @@ impl JoinSideState {
     /// Marks the segment that holds this row for the next write.
     fn mark_segment_dirty(&mut self, slot: u32, row_index: u32) {
         let Some(dirty_segments) = &mut self.dirty_segments else { return };
-        dirty_segments.insert((slot, row_index / SEGMENT_ROWS as u32));
+        dirty_segments.insert(slot, row_index / SEGMENT_ROWS as u32);
         if (row_index as usize).is_multiple_of(SEGMENT_ROWS) {
             // The row may start a new segment, so also rewrite the key's first, which records how many there are.
-            dirty_segments.insert((slot, 0));
+            dirty_segments.insert(slot, 0);
         }
         if !self.loaded_logs.is_empty() {
             self.mark_log_dirty(slot);
@@ -208,7 +218,7 @@ impl JoinSideState {
         if let Some(segment_count) = self.loaded_logs.remove(&slot)
             && let Some(dirty_segments) = &mut self.dirty_segments
         {
-            dirty_segments.extend((0..segment_count).chain([FIRST_LOG_SEGMENT]).map(|segment| (slot, segment)));
+            (0..segment_count).chain([FIRST_LOG_SEGMENT]).for_each(|segment| dirty_segments.insert(slot, segment));
         }
     }
 
@@ -241,7 +251,7 @@ impl JoinSideState {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let dirty_segments = self.dirty_segments.as_ref().map_or(0, HashSet::allocation_size);
+        let dirty_segments = self.dirty_segments.as_ref().map_or(0, DirtySegments::memory_bytes);
         let positions = self.positions_by_content.as_ref().map_or(0, HashTable::allocation_size);
         let slots = self.rows_by_slot.capacity() * size_of::<Vec<StoredJoinRow>>();
         self.bytes + slots + dirty_segments + positions + self.loaded_logs.allocation_size()
@@ -249,6 +259,10 @@ impl JoinSideState {
 
     pub fn encode_store_key(&self, keys: &KeySlots, slot: u32, segment: u32, out: &mut Vec<u8>) {
         keys.encode_store_key(slot, out);
+        self.encode_key_suffix(segment, out);
+    }
+
+    pub fn encode_key_suffix(&self, segment: u32, out: &mut Vec<u8>) {
         out.push(self.input);
         out.extend_from_slice(&segment.to_be_bytes());
     }
@@ -257,31 +271,28 @@ impl JoinSideState {
         self.rows_for_key(slot).len().div_ceil(SEGMENT_ROWS) as u32
     }
 
-    /// Writes the segments that the store does not have yet, and deletes those that no longer exist.
-    pub fn write_segments(&mut self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let Some(dirty_segments) = &mut self.dirty_segments else { return self.write_all_segments(keys, store) };
-        let segments: Vec<(u32, u32)> = std::mem::take(dirty_segments).into_iter().collect();
-
-        let mut sorted = SortedStoreKeys::default();
-        for (index, (slot, segment)) in segments.iter().enumerate() {
-            sorted.push(index as u32, |out| self.encode_store_key(keys, *slot, *segment, out));
-        }
-        sorted.sort();
-
-        let mut value = Vec::new();
-        for (store_key, index) in sorted.iter() {
-            let (slot, segment) = segments[index as usize];
-            if segment < self.segment_count(slot) {
-                self.encode_segment(slot, segment, &mut value);
-                store.put(store_key, &value)?;
-            } else {
-                store.delete(store_key)?;
-            }
-        }
-        Ok(())
+    /// Returns the segments that the caller must write.
+    pub fn take_all_dirty_segments(&mut self) -> DirtySegments {
+        self.dirty_segments.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    fn write_all_segments(&self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
+    /// Writes a segment, or deletes it if it no longer exists.
+    pub fn write_segment(
+        &self,
+        store_key: &[u8],
+        slot: u32,
+        segment: u32,
+        buffer: &mut Vec<u8>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<()> {
+        if segment >= self.segment_count(slot) {
+            return store.delete(store_key);
+        }
+        self.encode_segment(slot, segment, buffer);
+        store.put(store_key, buffer)
+    }
+
+    pub fn write_all_segments(&self, keys: &KeySlots, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut store_key = Vec::new();
         let mut value = Vec::new();
         for slot in 0..self.rows_by_slot.len() as u32 {
@@ -301,10 +312,10 @@ impl JoinSideState {
         let mut was_log = false;
         if let Some(dirty_segments) = &mut self.dirty_segments {
             // A key's rows are removed one by one from the end, so by now all its segments are dirty.
-            while dirty_segments.remove(&(slot, count)) {
+            while dirty_segments.remove(slot, count) {
                 count += 1;
             }
-            was_log = count > 1 && dirty_segments.remove(&(slot, FIRST_LOG_SEGMENT));
+            was_log = count > 1 && dirty_segments.remove(slot, FIRST_LOG_SEGMENT);
         }
         (0..count).chain(was_log.then_some(FIRST_LOG_SEGMENT))
     }
@@ -313,7 +324,9 @@ impl JoinSideState {
         out.clear();
         out.extend_from_slice(&self.segment_count(slot).to_le_bytes());
         let first_row = segment as usize * SEGMENT_ROWS;
-        for row in self.rows_for_key(slot).iter().skip(first_row).take(SEGMENT_ROWS) {
+        let rows = self.rows_for_key(slot).iter().skip(first_row).take(SEGMENT_ROWS);
+        rows.clone().for_each(|row| prefetch(row.bytes.as_ptr()));
+        for row in rows {
             encode_row(&row.bytes, row.arrival_s, row.match_count, out);
         }
     }
@@ -400,6 +413,32 @@ impl JoinSideState {
         }
         Ok(())
     }
+}
+
+/// Returns the positions without most of their repetitions, and the index of each among those. None if few repeat.
+fn find_repeated_positions(positions: &[JoinRowPosition]) -> Option<(Vec<JoinRowPosition>, UInt32Array)> {
+    const POSITIONS_MIN: usize = 64;
+    const CACHE_ENTRIES: usize = 2048;
+
+    if positions.len() < POSITIONS_MIN {
+        return None;
+    }
+
+    let mut recent_indexes = [0u32; CACHE_ENTRIES];
+    let mut distinct = Vec::new();
+    let mut indexes = Vec::with_capacity(positions.len());
+    for &(slot, row_index) in positions {
+        let index = &mut recent_indexes[slot.wrapping_mul(37).wrapping_add(row_index) as usize % CACHE_ENTRIES];
+        if distinct.get(*index as usize) != Some(&(slot, row_index)) {
+            if distinct.len() > positions.len() / 4 {
+                return None;
+            }
+            *index = distinct.len() as u32;
+            distinct.push((slot, row_index));
+        }
+        indexes.push(*index);
+    }
+    Some((distinct, indexes.into()))
 }
 
 fn measure_row_bytes(rows: &[StoredJoinRow]) -> usize {

@@ -41,8 +41,10 @@ impl StoredListWriter {
         store: &mut dyn KeyedStateStore,
     ) -> Result<bool> {
         if head.log_totals.is_none() && head.segment_count > 1 {
+            let should_compact =
+                self.write_end_of_log(head_key, head.segment_count, head.estimate_list_totals()?, rows, store)?;
             self.put_segment(&build_segment_key(head_key, FIRST_LOG_SEGMENT), &BODY_HEADER, &head.list_rows()?, store)?;
-            return self.write_end_of_log(head_key, head.segment_count, head.estimate_list_totals()?, rows, store);
+            return Ok(should_compact);
         }
 
         let new_row_count = rows.len();
@@ -83,7 +85,7 @@ impl StoredListWriter {
     fn write_end_of_log(
         &mut self,
         head_key: &[u8],
-        mut position: u32,
+        position: u32,
         totals: RowTotals,
         rows: &[EncodedJoinRow<'_>],
         store: &mut dyn KeyedStateStore,
@@ -95,12 +97,16 @@ impl StoredListWriter {
         if position > 0 && self.fits_in_head(rows) {
             self.put_segment(head_key, &encode_log_header(position + 1, totals), rows, store)?;
         } else {
-            for segment in rows.chunks(SEGMENT_ROWS) {
+            let end = position + rows.len().div_ceil(SEGMENT_ROWS) as u32;
+            store.put(head_key, &encode_log_header(end + 1, new_totals))?;
+
+            // The store is fastest with ascending keys, and a log's first segment has the highest number.
+            let mut segments = rows.chunks(SEGMENT_ROWS).zip(position..end).peekable();
+            let first = segments.next_if(|(_, position)| *position == 0);
+            for (segment, position) in segments.chain(first) {
                 let key = build_segment_key(head_key, log_segment_number(position));
                 self.put_segment(&key, &BODY_HEADER, segment, store)?;
-                position += 1;
             }
-            store.put(head_key, &encode_log_header(position + 1, new_totals))?;
         }
         Ok(new_totals.retractions * 2 >= new_totals.insertions)
     }

@@ -4,7 +4,8 @@
 //! that was written again.
 
 use super::evicted::EvictedListFilter;
-use super::segments::{ABSENT_HEAD, FIRST_LOG_SEGMENT, HEAD_SEGMENT, JoinSegment, SegmentKey};
+use super::flush::ListChange;
+use super::segments::{FIRST_LOG_SEGMENT, HEAD_SEGMENT, JoinSegment, SegmentKey};
 use super::side::{JoinSideState, StoredJoinRow};
 use super::stored_list::StoredListWriter;
 use super::{LEFT, RIGHT, RegularJoinOperator};
@@ -16,8 +17,6 @@ use crate::state::KeyedStateStore;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 
-/// The number of heads that are read between checks of their total size.
-const HEADS_PER_READ: usize = 256;
 /// A list that was probed less often is evicted.
 const HOT_PROBES_MIN: u8 = 2;
 /// The estimated memory of a slot in the key table and both inputs, without the key's bytes.
@@ -64,84 +63,36 @@ impl RegularJoinOperator {
     /// Writes all changes. Returns the slots that may have nothing left in memory.
     pub(super) fn write_to_store(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         self.store_deferred_batches()?;
-        let emptied_slots = self.append_all_pending_rows(store)?;
-        for side in &mut self.sides {
-            side.write_segments(&self.keys, store)?;
+
+        let mut changes = Vec::new();
+        for input in [LEFT, RIGHT] {
+            if self.keys.is_on_disk() {
+                self.collect_dirty_segments(input, &mut changes);
+            } else {
+                self.sides[input].write_all_segments(&self.keys, store)?;
+            }
         }
-        Ok(emptied_slots)
+        self.write_with_pending_rows(changes, store)
     }
 
-    /// Returns the slots that had pending rows.
-    pub(super) fn append_all_pending_rows(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
+    /// Writes these changes and all pending rows. Returns the slots that had pending rows.
+    pub(super) fn write_with_pending_rows(
+        &mut self,
+        mut changes: Vec<ListChange>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Vec<u32>> {
         self.keys.apply_pending_deletes(store)?;
 
         let mut all_slots = Vec::new();
         for input in [LEFT, RIGHT] {
             let slots = self.residency[input].list_slots_with_pending_rows();
-            self.append_pending_rows(input, &slots, store)?;
-            self.residency[input].free_pending_rows();
+            changes.extend(slots.iter().map(|slot| self.describe_pending_rows(input, *slot)));
             all_slots.extend(slots);
         }
+
+        self.write_changes(changes, store)?;
+        self.residency.iter_mut().for_each(|residency| residency.free_pending_rows());
         Ok(all_slots)
-    }
-
-    /// Moves the pending rows of these lists to the store.
-    pub(super) fn append_pending_rows(
-        &mut self,
-        input: usize,
-        slots: &[u32],
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<()> {
-        let sorted = self.sort_head_keys(input, slots);
-        let (head_keys, indexes): (Vec<&[u8]>, Vec<u32>) = sorted.iter().unzip();
-        let mut writer = StoredListWriter::new(self.buffer_bytes());
-        let mut keys_to_compact = Vec::new();
-
-        // The store is fastest with long runs of writes, so as many heads as fit are read first.
-        let mut position = 0;
-        while position < head_keys.len() {
-            let heads = self.read_leading_heads(&head_keys[position..], store)?;
-            let mut rows = Vec::new();
-            for head in &heads {
-                let head_key = head_keys[position];
-                let head = JoinSegment::parse(head.as_deref().unwrap_or(ABSENT_HEAD))?;
-                self.residency[input].read_pending_rows(slots[indexes[position] as usize], &mut rows)?;
-                if writer.append_rows(head_key, head, &mut rows, store)? {
-                    keys_to_compact.push(head_key);
-                }
-                position += 1;
-            }
-        }
-
-        head_keys.iter().for_each(|head_key| self.evicted.insert(head_key));
-        slots.iter().for_each(|slot| self.residency[input].settle_list(*slot, false));
-        self.may_have_logs |= writer.has_written_log;
-        self.count_unmatched_retractions(input, writer.unmatched_retractions);
-        keys_to_compact.into_iter().try_for_each(|head_key| self.compact_list(input, head_key, store))
-    }
-
-    /// Reads the first of these heads, until the buffer is full.
-    fn read_leading_heads(
-        &self,
-        head_keys: &[&[u8]],
-        store: &mut dyn KeyedStateStore,
-    ) -> Result<Vec<Option<Box<[u8]>>>> {
-        let mut heads = Vec::new();
-        let mut bytes = 0;
-        for chunk in head_keys.chunks(HEADS_PER_READ) {
-            let start = heads.len();
-            heads.resize(start + chunk.len(), None);
-            self.evicted.read_heads(chunk, store, &mut |index, value| {
-                bytes += value.len();
-                heads[start + index] = Some(value.into());
-                Ok(())
-            })?;
-
-            if bytes > self.buffer_bytes() {
-                break;
-            }
-        }
-        Ok(heads)
     }
 
     /// Removes the retracted and expired rows of a list that is not loaded.
@@ -159,7 +110,10 @@ impl RegularJoinOperator {
 
     /// Evicts lists within a batch, whose slots stay valid.
     pub(super) fn unload_lists(&mut self, input: usize, slots: &[u32], store: &mut dyn KeyedStateStore) -> Result<()> {
-        self.sides[input].write_segments(&self.keys, store)?;
+        let mut changes = Vec::new();
+        self.collect_dirty_segments(input, &mut changes);
+        self.write_changes(changes, store)?;
+
         for slot in slots {
             self.evicted.insert(&self.build_store_key(input, *slot, HEAD_SEGMENT));
             self.sides[input].unload_list(*slot);

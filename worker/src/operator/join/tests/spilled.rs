@@ -122,6 +122,24 @@ fn appends_and_retractions_of_long_lists_cost_constant_store_work() {
 }
 
 #[test]
+fn one_write_of_many_loaded_and_pending_lists_loses_no_row() {
+    let plan = plan(JoinKind::Full, [false; 2], false, false);
+    let mut limited = LimitedJoin::new(&plan, usize::MAX);
+    let mut unlimited = LimitedJoin::new(&plan, usize::MAX);
+    let mut rng = SmallRng::seed_from_u64(1);
+
+    for memory_share in [0, 0, 20_000, usize::MAX, 0] {
+        limited.join.set_memory_share(usize::MAX);
+        for input in [LEFT, RIGHT] {
+            let rows: Vec<_> = (0..600).map(|value| ((Some(rng.random_range(0..1_500)), value), false)).collect();
+            assert_eq!(limited.send(input, &rows), unlimited.send(input, &rows));
+        }
+        limited.join.set_memory_share(memory_share);
+        limited.join.spill(&mut limited.env.store).unwrap();
+    }
+}
+
+#[test]
 fn new_keys_are_rarely_looked_up() {
     let mut limited = LimitedJoin::new(&plan(JoinKind::Inner, [false; 2], false, false), 32_000);
     limited.send_values(LEFT, 0..3_000, 3_000, false);
