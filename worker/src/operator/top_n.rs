@@ -190,24 +190,29 @@ impl TopNOperator {
         let mut previous_tops: Vec<(u32, Vec<RankedRow>)> = Vec::new();
         let mut changed_slots: HashSet<u32, RandomState> = HashSet::default();
         let mut buffer = Vec::new();
-        for (row, encoded) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
+        let mut hashes = [None; PREFETCHED_ROWS];
+        let encoded_rows: Vec<&[u8]> = encoded_rows.iter().map(|row| row.data()).collect();
+        for (row, data) in candidates.values().iter().map(|row| *row as usize).zip(&encoded_rows) {
             // If all rows are retained, all are candidates, so `row` is an index into the encoded rows too.
             if !self.keeps_only_top_rows && row.is_multiple_of(PREFETCHED_ROWS) {
-                self.prefetch_indexed_rows(row, slots, &encoded_rows, is_retraction);
+                hashes = self.prefetch_indexed_rows(row, slots, &encoded_rows, is_retraction);
             }
 
             let slot = slots[row];
-            let sort_key = sort_keys.row(row).data();
+            let hash = hashes[row % PREFETCHED_ROWS];
+            let sort_key = if is_retraction[row] { &[][..] } else { sort_keys.row(row).data() };
             if !is_retraction[row] && !self.should_insert_row(slot, sort_key)? {
                 continue;
             }
 
             // Copy a key's top N only before its first change in this batch.
-            let previous_top = if changed_slots.contains(&slot) { None } else { Some(self.top_rows(slot)) };
+            let was_changed =
+                previous_tops.last().is_some_and(|(last, _)| *last == slot) || changed_slots.contains(&slot);
+            let previous_top = if was_changed { None } else { Some(self.top_rows(slot)) };
             let has_changed = if is_retraction[row] {
-                self.retract_row(slot, encoded.data())
+                self.retract_row(slot, data, hash)
             } else {
-                self.insert_row(slot, sort_key, encoded.data(), &mut buffer);
+                self.insert_row(slot, sort_key, data, hash, &mut buffer);
                 true
             };
 
@@ -220,12 +225,21 @@ impl TopNOperator {
         Ok(ChangedKeys { slots: changed_slots, previous_tops })
     }
 
-    /// Prefetches what the next rows from `first_row` on will read in the indexes of their keys.
-    fn prefetch_indexed_rows(&self, first_row: usize, slots: &[u32], encoded_rows: &Rows, is_retraction: &[bool]) {
+    /// Prefetches what the next rows from `first_row` on will read in the indexes of their keys. Returns the hashes of
+    /// the rows whose keys have one.
+    fn prefetch_indexed_rows(
+        &self,
+        first_row: usize,
+        slots: &[u32],
+        encoded_rows: &[&[u8]],
+        is_retraction: &[bool],
+    ) -> [Option<u64>; PREFETCHED_ROWS] {
+        let mut hashes = [None; PREFETCHED_ROWS];
         let mut retractions = [None; PREFETCHED_ROWS];
         for (row, retraction) in (first_row..slots.len()).zip(&mut retractions) {
             if let Some(indexed_rows) = self.state.values.rows[slots[row] as usize].indexed_rows() {
-                let hash = hash_row_data(encoded_rows.row(row).data());
+                let hash = hash_row_data(encoded_rows[row]);
+                hashes[row - first_row] = Some(hash);
                 indexed_rows.prefetch_address(hash);
                 *retraction = is_retraction[row].then_some((indexed_rows, hash));
             }
@@ -234,6 +248,7 @@ impl TopNOperator {
         for (indexed_rows, hash) in retractions.iter().flatten() {
             indexed_rows.prefetch_record(*hash);
         }
+        hashes
     }
 
     /// Treats these keys as changed, so that they do not expire while their new rows stay outside the top N.
@@ -257,12 +272,11 @@ impl TopNOperator {
         // A subquery must see an extra row to fail on it, and in processing time a new row always ranks first.
         let may_skip =
             self.keeps_only_top_rows && !self.fails_on_extra_rows && self.plan.time != Some(TimeDomain::Processing);
-        (0..slots.len() as u32)
-            .filter(|&row| {
-                let is_skipped =
-                    may_skip && self.sorts_after_full_top(slots[row as usize], sort_keys.row(row as usize).data());
-                !is_skipped
-            })
+        let rows = 0..slots.len() as u32;
+        if !may_skip {
+            return rows.collect();
+        }
+        rows.filter(|&row| !self.sorts_after_full_top(slots[row as usize], sort_keys.row(row as usize).data()))
             .collect()
     }
 
@@ -287,10 +301,7 @@ impl TopNOperator {
 
     /// Adds a row to its key, and drops the row that it pushes out of the top N if that can never return.
     #[inline]
-    fn insert_row(&mut self, slot: u32, sort_key: &[u8], data: &[u8], buffer: &mut Vec<u8>) {
-        buffer.clear();
-        buffer.extend_from_slice(sort_key);
-        buffer.extend_from_slice(data);
+    fn insert_row(&mut self, slot: u32, sort_key: &[u8], data: &[u8], hash: Option<u64>, buffer: &mut Vec<u8>) {
         self.last_arrival += 1;
         // The lower number wins a tie, so negating it prefers the last arrival.
         let selects_newest_row = self.plan.time.is_some();
@@ -298,10 +309,21 @@ impl TopNOperator {
 
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
-        values.bytes += buffer.len() + ROW_OVERHEAD_BYTES;
+        values.bytes += sort_key.len() + data.len() + ROW_OVERHEAD_BYTES;
+        let drops_last_row = self.keeps_only_top_rows || self.input_may_repeat;
+        if !drops_last_row
+            && values.order == RowOrder::BySortKey
+            && hash.is_some_and(|hash| key_rows.insert_beyond_boundary(hash, sort_key, data, tie_breaker))
+        {
+            return;
+        }
+
+        buffer.clear();
+        buffer.extend_from_slice(sort_key);
+        buffer.extend_from_slice(data);
         key_rows.insert(RankedRow::new(buffer.as_slice(), sort_key.len() as u32, tie_breaker), values.order);
 
-        if (self.keeps_only_top_rows || self.input_may_repeat)
+        if drops_last_row
             && key_rows.len() > self.limit
             && let Some(last) = key_rows.last().cloned()
         {
@@ -311,14 +333,14 @@ impl TopNOperator {
 
     /// Removes a row from its key. Returns false if it is missing, for example because the state TTL has removed it.
     #[inline]
-    fn retract_row(&mut self, slot: u32, data: &[u8]) -> bool {
+    fn retract_row(&mut self, slot: u32, data: &[u8], hash: Option<u64>) -> bool {
         let values = &mut self.state.values;
         let key_rows = &mut values.rows[slot as usize];
         // If events may be duplicated, a retraction deletes the key's only row, whatever its values.
         let removed_bytes = if self.input_may_repeat {
             key_rows.first().cloned().map(|first| key_rows.remove(first, values.order))
         } else {
-            key_rows.retract_row(data, values.order)
+            key_rows.retract_row(data, hash, values.order)
         };
 
         if let Some(bytes) = removed_bytes {

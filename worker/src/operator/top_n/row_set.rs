@@ -53,7 +53,10 @@ fn to_offset(address: u32) -> usize {
 
 impl RowSet {
     pub fn insert(&mut self, sort_key: &[u8], data: &[u8], tie_breaker: i64) {
-        let hash = hash_row_data(data);
+        self.insert_hashed(hash_row_data(data), sort_key, data, tie_breaker);
+    }
+
+    pub fn insert_hashed(&mut self, hash: u64, sort_key: &[u8], data: &[u8], tie_breaker: i64) {
         if let Some(address) = self.find_record(hash, data) {
             let mut header = self.read_header(address);
             self.duplicates.insert((address, header.tie_breaker.max(tie_breaker)));
@@ -76,11 +79,14 @@ impl RowSet {
 
     /// Removes the row with this data that has the lowest tie breaker.
     pub fn remove(&mut self, data: &[u8]) -> Option<BorrowedRow<'_>> {
+        self.remove_hashed(hash_row_data(data), data)
+    }
+
+    pub fn remove_hashed(&mut self, hash: u64, data: &[u8]) -> Option<BorrowedRow<'_>> {
         if self.free_bytes > self.records.len() / 3 {
             self.compact_records();
         }
 
-        let hash = hash_row_data(data);
         let address = self.find_record(hash, data)?;
         let removed = self.read_header(address);
         let mut remaining = RecordHeader { row_count: removed.row_count - 1, ..removed };

@@ -2,17 +2,17 @@
 //!
 //! At first all rows are in a sorted tree. But most rows of a large changelog are retracted before they come near the
 //! top, so sorting them is wasted. The first retraction among many rows therefore builds a hash index of all rows. From
-//! then on, the tree holds only those up to a boundary row, somewhat beyond the top N. Choosing a new boundary takes
+//! then on, the tree holds only those up to a boundary row, somewhat beyond the top N. Moving the boundary out takes
 //! linear time, but is needed only after a proportional number of changes.
 
 use super::ranked_row::{BorrowedRow, RankedRow, RowOrder};
-use super::row_set::RowSet;
+use super::row_set::{RowSet, hash_row_data};
 use crate::operator::counted_tree::CountedTree;
 
 /// Up to this many rows, the row to retract is found by a scan.
 const SCANNED_MAX: usize = 32;
 
-/// When the boundary moves, one in this many rows is sorted in addition to the top N, as a reserve for retractions.
+/// After a shortage, one in this many rows is sorted in addition to the top N, as a reserve for retractions.
 const SORTED_FRACTION: usize = 64;
 
 /// The boundary also moves once the tree has this many times the rows that it should have.
@@ -34,6 +34,8 @@ struct RowIndex {
     rows: RowSet,
     /// Rows that rank after this one are not sorted.
     boundary: Option<RankedRow>,
+    /// Whether retractions have ever used up the sorted rows. Until then, a small reserve is enough.
+    has_run_short: bool,
 }
 
 #[inline]
@@ -90,20 +92,29 @@ impl RankedRows {
     fn adjust_sorted_boundary(&mut self, limit: usize, order: RowOrder) {
         let Some(index) = &mut self.index else { return };
         let sorted_count = self.sorted_rows.count_rows() as usize;
-        let reserve_count = (self.len / 8).clamp(1, SCANNED_MAX) + self.len / SORTED_FRACTION;
-        let target_count = limit.saturating_add(reserve_count);
         let has_too_few = sorted_count < limit.min(self.len);
+        index.has_run_short |= has_too_few;
+
+        let extra_count = if index.has_run_short { self.len / SORTED_FRACTION } else { 0 };
+        let target_count = limit.saturating_add((self.len / 8).clamp(1, SCANNED_MAX) + extra_count);
         let has_too_many = sorted_count / SORTED_EXCESS_FACTOR > target_count;
         if !has_too_few && !has_too_many {
             return;
         }
 
-        let rows = select_first_rows(&index.rows, target_count.min(self.len), order);
-        index.boundary = rows.last().filter(|_| rows.len() < self.len).map(BorrowedRow::to_shared);
+        let rows: Vec<RankedRow> = if has_too_few {
+            select_first_rows(&index.rows, target_count.min(self.len), order)
+                .iter()
+                .map(BorrowedRow::to_shared)
+                .collect()
+        } else {
+            self.sorted_rows.iter().take(target_count).map(|(row, _)| row.clone()).collect()
+        };
+        index.boundary = rows.last().filter(|_| rows.len() < self.len).cloned();
 
         self.sorted_rows = CountedTree::default();
         for row in rows {
-            add_sorted_row(&mut self.sorted_rows, row.to_shared(), 1, order);
+            add_sorted_row(&mut self.sorted_rows, row, 1, order);
         }
     }
 
@@ -133,6 +144,18 @@ impl RankedRows {
         add_sorted_row(&mut self.sorted_rows, row.to_shared(), 1, order);
     }
 
+    /// Adds a row if its sort key is after the boundary's, and returns whether it is. Only for an order by sort key.
+    #[inline]
+    pub fn insert_beyond_boundary(&mut self, hash: u64, sort_key: &[u8], data: &[u8], tie_breaker: i64) -> bool {
+        let Some(index) = &mut self.index else { return false };
+        let is_beyond = index.boundary.as_ref().is_some_and(|boundary| boundary.sort_key() < sort_key);
+        if is_beyond {
+            index.rows.insert_hashed(hash, sort_key, data, tie_breaker);
+            self.len += 1;
+        }
+        is_beyond
+    }
+
     /// Removes a row that [`RankedRows::first`] or [`RankedRows::last`] has returned, and returns its size.
     pub fn remove(&mut self, mut row: RankedRow, order: RowOrder) -> usize {
         // The index removes the first of several rows with equal data, so remove that same one from the tree.
@@ -149,8 +172,8 @@ impl RankedRows {
         bytes
     }
 
-    /// Removes the first row with this data, and returns its size.
-    pub fn retract_row(&mut self, data: &[u8], order: RowOrder) -> Option<usize> {
+    /// Removes the first row with this data, whose hash may be known, and returns its size.
+    pub fn retract_row(&mut self, data: &[u8], hash: Option<u64>, order: RowOrder) -> Option<usize> {
         if self.index.is_none() && self.len <= SCANNED_MAX {
             let row = self.sorted_rows.iter().map(|(row, _)| row).find(|row| row.row_data() == data)?.clone();
             return Some(self.remove_from_sorted_rows(row, order));
@@ -163,7 +186,7 @@ impl RankedRows {
                 .for_each(|(row, _)| index.rows.insert(row.sort_key(), row.row_data(), row.tie_breaker));
             index
         });
-        let row = index.rows.remove(data)?;
+        let row = index.rows.remove_hashed(hash.unwrap_or_else(|| hash_row_data(data)), data)?;
         if is_within_boundary(&row, index.boundary.as_ref(), order) {
             let row = row.to_shared();
             return Some(self.remove_from_sorted_rows(row, order));
@@ -195,13 +218,17 @@ mod tests {
                     let key = format!("{prefix}{:04}", rng.random_range(0..20 << (seed / 2)));
                     let row = RankedRow::new(key.repeat(2).as_bytes(), key.len() as u32, tie_breaker).to_shared();
                     list.insert(list.partition_point(|other| other.sort_key() <= row.sort_key()), row.clone());
-                    rows.insert(row.as_borrowed(), BY_SORT_KEY);
+                    let hash = hash_row_data(row.row_data());
+                    if seed % 3 == 0 || !rows.insert_beyond_boundary(hash, row.sort_key(), row.row_data(), tie_breaker)
+                    {
+                        rows.insert(row.as_borrowed(), BY_SORT_KEY);
+                    }
                 } else {
                     let at = if rng.random_bool(0.5) { 0 } else { rng.random_range(0..list.len()) };
                     let gone = list.remove(list.partition_point(|other| other.sort_key() < list[at].sort_key()));
-                    assert_eq!(rows.retract_row(gone.row_data(), BY_SORT_KEY), Some(gone.bytes.len()));
+                    assert_eq!(rows.retract_row(gone.row_data(), None, BY_SORT_KEY), Some(gone.bytes.len()));
                 }
-                assert_eq!(rows.retract_row(b"unknown", BY_SORT_KEY), None);
+                assert_eq!(rows.retract_row(b"unknown", None, BY_SORT_KEY), None);
                 assert_eq!(ties(&rows.top_rows(5, BY_SORT_KEY)), ties(&list[..list.len().min(5)]), "seed {seed}");
                 boundaries.extend(rows.index.as_ref().and_then(|index| Some(index.boundary.as_ref()?.tie_breaker)));
                 if tie_breaker % 100 == 0 {
