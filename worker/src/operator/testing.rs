@@ -25,11 +25,21 @@ pub struct MapStore {
     pub looked_up_keys: usize,
     /// The bytes of the values that were put or looked up.
     pub transferred_bytes: usize,
+    /// Whether writes to new scratch files fail.
+    pub is_disk_full: bool,
 }
 
 impl MapStore {
     pub fn new(kind: StateStoreKind) -> MapStore {
-        MapStore { kind, map: BTreeMap::new(), scans: 0, range_deletes: 0, looked_up_keys: 0, transferred_bytes: 0 }
+        MapStore {
+            kind,
+            map: BTreeMap::new(),
+            scans: 0,
+            range_deletes: 0,
+            looked_up_keys: 0,
+            transferred_bytes: 0,
+            is_disk_full: false,
+        }
     }
 }
 
@@ -69,6 +79,11 @@ impl KeyedStateStore for MapStore {
             }
         }
         Ok(())
+    }
+
+    fn create_scratch_file(&mut self) -> std::io::Result<Box<dyn crate::state::ScratchFile>> {
+        use std::io::Cursor;
+        Ok(if self.is_disk_full { Box::new(Cursor::new([0; 100])) } else { Box::new(Cursor::new(Vec::new())) })
     }
 
     fn forget_restored(&mut self) {

@@ -22,6 +22,7 @@ use std::sync::Arc;
 mod memory;
 mod options;
 mod recovery;
+mod scratch;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -29,6 +30,7 @@ mod writes;
 use memory::MetadataReservation;
 pub use memory::RocksSharedMemory;
 use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes, partition_metadata};
+use scratch::NamedScratchFile;
 use writes::PendingWrites;
 
 /// The bytes of writes after which the database's files are counted again.
@@ -52,6 +54,7 @@ pub struct RocksStore {
     is_metadata_partitioned: bool,
     writes: PendingWrites,
     lookup_count: u64,
+    scratch_file_count: u64,
     snapshot_count: u64,
     /// The SST files of the last snapshot whose checkpoint completed, by name. Later snapshots reuse them.
     confirmed_ssts: HashMap<String, StateFile>,
@@ -87,6 +90,7 @@ impl RocksStore {
             writes: PendingWrites::new(directory.path(), &FILE_OPTIONS, shared_memory.memtable_bytes),
             is_metadata_partitioned: false,
             lookup_count: 0,
+            scratch_file_count: 0,
             directory,
             db_uid,
             key_groups,
@@ -170,11 +174,9 @@ impl KeyedStateStore for RocksStore {
     }
 
     fn create_scratch_file(&mut self) -> std::io::Result<Box<dyn ScratchFile>> {
-        let path = self.directory.path().join("scratch");
-        let file = std::fs::File::create_new(&path)?;
-        // Without a name, the file takes space only while it is open.
-        std::fs::remove_file(&path)?;
-        Ok(Box::new(file))
+        self.scratch_file_count += 1;
+        let path = self.directory.path().join(format!("scratch-{}", self.scratch_file_count));
+        Ok(Box::new(NamedScratchFile::create(path)?))
     }
 
     fn snapshot(&mut self) -> Result<StagedSnapshot> {

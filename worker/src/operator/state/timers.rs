@@ -197,6 +197,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
+    fn full_disk_fails_the_flush() {
+        // The smaller run fits in the write buffer, so only its last write fails.
+        for count in [300, 3_000] {
+            let mut store = MapStore { is_disk_full: true, ..MapStore::new(StateStoreKind::Disk) };
+            let mut timers = SpilledTimers::default();
+            (0..count).for_each(|due_ms| timers.push(due_ms, |out| out.push(1)));
+            assert_eq!(timers.flush(&mut store).unwrap_err().code, crate::error::ErrorCode::Unavailable);
+        }
+    }
+
+    #[test]
     fn timers_come_back_in_time_order_from_few_runs() {
         let mut random = SmallRng::seed_from_u64(1);
         let mut store = MapStore::new(StateStoreKind::Disk);

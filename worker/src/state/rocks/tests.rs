@@ -11,6 +11,8 @@ use rand::{Rng, SeedableRng};
 use std::ops::Bound;
 use tokio::runtime::Runtime;
 
+mod disk;
+
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 const GROUPS: u16 = 8;

@@ -3,7 +3,7 @@
 //! A few writes go to the memtable. Many, as in a spill or a checkpoint, are written straight into one file that RocksDB
 //! ingests. Through small memtables they would become many files, which a compaction would have to merge again.
 
-use crate::error::{ErrorContext, Result};
+use crate::error::{Error, ErrorContext, Result};
 use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter, WriteBatch, WriteOptions, properties};
 use std::path::{Path, PathBuf};
 
@@ -50,6 +50,7 @@ pub(super) struct PendingWrites {
     file_path: PathBuf,
     pub(super) file_options: &'static Options,
     write_options: WriteOptions,
+    failure: Option<Error>,
     /// The bytes that were passed to RocksDB. The store resets this count.
     pub(super) written_bytes: usize,
 }
@@ -67,6 +68,7 @@ impl PendingWrites {
             file_path: directory.join("writes.ingest"),
             file_options,
             write_options,
+            failure: None,
             written_bytes: 0,
         }
     }
@@ -83,7 +85,11 @@ impl PendingWrites {
         self.bytes.extend_from_slice(value.unwrap_or_default());
 
         let bytes_max = if self.is_ascending { FILE_BYTES_MIN } else { self.unsorted_bytes_max };
-        if self.buffered_bytes() >= bytes_max { self.drain_buffer(db) } else { Ok(()) }
+        if self.buffered_bytes() >= bytes_max {
+            self.write_unless_failed(|writes| writes.drain_buffer(db))
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn delete_range(&mut self, db: &DB, from: &[u8], to: &[u8]) -> Result<()> {
@@ -91,15 +97,23 @@ impl PendingWrites {
 
         let mut batch = WriteBatch::default();
         batch.delete_range(from, to);
-        db.write_opt(batch, &self.write_options).unavailable(describe_failure)
+        self.write_unless_failed(|writes| db.write_opt(batch, &writes.write_options).unavailable(describe_failure))
     }
 
     /// Makes all writes visible to reads, and frees the buffer.
     pub(super) fn flush(&mut self, db: &DB) -> Result<()> {
-        self.drain_buffer(db)?;
+        self.write_unless_failed(|writes| writes.drain_buffer(db))?;
         self.bytes = Vec::new();
         self.writes = Vec::new();
-        self.ingest_file(db)
+        self.write_unless_failed(|writes| writes.ingest_file(db))
+    }
+
+    /// A failure can lose writes that were accepted earlier, so no later read or snapshot may succeed.
+    fn write_unless_failed(&mut self, write: impl FnOnce(&mut PendingWrites) -> Result<()>) -> Result<()> {
+        if self.failure.is_none() {
+            self.failure = write(self).err();
+        }
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
     fn buffered_bytes(&self) -> usize {
