@@ -19,18 +19,23 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+mod bloom;
+mod key_filter;
 mod memory;
 mod options;
 mod recovery;
 mod scratch;
 #[cfg(test)]
 mod tests;
+mod workload;
 mod writes;
 
-use memory::MetadataReservation;
+use key_filter::{FileTotals, KeyFilter};
+use memory::CacheReservation;
 pub use memory::RocksSharedMemory;
-use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes, partition_metadata};
+use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes, partition_metadata, set_compaction_mode};
 use scratch::NamedScratchFile;
+use workload::{CompactionMode, Workload};
 use writes::PendingWrites;
 
 /// The bytes of writes after which the database's files are counted again.
@@ -50,8 +55,13 @@ pub struct RocksStore {
     db_uid: String,
     key_groups: Range<u16>,
     shared_memory: Arc<RocksSharedMemory>,
-    cached_metadata: MetadataReservation,
+    cache_reservation: CacheReservation,
     is_metadata_partitioned: bool,
+    /// As of the last count.
+    files: FileTotals,
+    key_filter: KeyFilter,
+    workload: Workload,
+    compaction_mode: CompactionMode,
     writes: PendingWrites,
     lookup_count: u64,
     scratch_file_count: u64,
@@ -73,12 +83,22 @@ impl RocksStore {
         key_groups: Range<u16>,
         shared_memory: Arc<RocksSharedMemory>,
     ) -> Result<RocksStore> {
+        RocksStore::open_in_mode(directory, db_uid, key_groups, shared_memory, CompactionMode::Eager)
+    }
+
+    fn open_in_mode(
+        directory: PathBuf,
+        db_uid: String,
+        key_groups: Range<u16>,
+        shared_memory: Arc<RocksSharedMemory>,
+        compaction_mode: CompactionMode,
+    ) -> Result<RocksStore> {
         std::fs::create_dir_all(&directory)
             .unavailable(|| format!("cannot create the state directory `{}`", directory.display()))?;
         let directory = tempdir::OwnedTempDir::new(directory);
         let error_context = || format!("cannot open RocksDB in `{}`", directory.path().display());
 
-        let options = build_database_options(&shared_memory).internal(error_context)?;
+        let options = build_database_options(&shared_memory, compaction_mode).internal(error_context)?;
         // Open the default column family by name, which is the only way to get its handle for batched lookups.
         let column_family = [(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
         let db =
@@ -86,9 +106,13 @@ impl RocksStore {
 
         Ok(RocksStore {
             db: Arc::new(db),
-            cached_metadata: MetadataReservation::new(shared_memory.clone()),
+            cache_reservation: CacheReservation::new(shared_memory.clone()),
             writes: PendingWrites::new(directory.path(), &FILE_OPTIONS, shared_memory.memtable_bytes),
             is_metadata_partitioned: false,
+            files: FileTotals::default(),
+            key_filter: KeyFilter::default(),
+            workload: Workload::default(),
+            compaction_mode,
             lookup_count: 0,
             scratch_file_count: 0,
             directory,
@@ -107,19 +131,33 @@ impl RocksStore {
         self.writes.flush(&self.db)?;
         if self.writes.written_bytes >= RECOUNT_BYTES {
             self.writes.written_bytes = 0;
-            self.reserve_cache_for_metadata()?;
+            self.recount_files()?;
+        }
+
+        if let Some(mode) = self.workload.choose_mode(self.files.entries)
+            && mode != self.compaction_mode
+        {
+            set_compaction_mode(&self.db, mode).unavailable(|| "cannot change RocksDB's options".into())?;
+            self.compaction_mode = mode;
         }
         Ok(())
     }
 
-    fn reserve_cache_for_metadata(&mut self) -> Result<()> {
+    fn recount_files(&mut self) -> Result<()> {
         let files = self.db.live_files().unavailable(|| "cannot list RocksDB's files".into())?;
-        let fits_in_cache = self.cached_metadata.resize(files.iter().map(estimate_metadata_bytes).sum());
+        self.files = FileTotals {
+            bytes: files.iter().map(|file| file.size as u64).sum(),
+            entries: files.iter().map(|file| file.num_entries).sum(),
+            deletions: files.iter().map(|file| file.num_deletions).sum(),
+        };
+
+        let fits_in_cache = self.cache_reservation.resize_metadata(files.iter().map(estimate_metadata_bytes).sum());
         if !fits_in_cache && !self.is_metadata_partitioned {
             self.writes.file_options =
                 partition_metadata(&self.db).unavailable(|| "cannot change RocksDB's options".into())?;
             self.is_metadata_partitioned = true;
         }
+        self.key_filter.release_excess_memory(&mut self.cache_reservation);
         Ok(())
     }
 }
@@ -130,15 +168,26 @@ impl KeyedStateStore for RocksStore {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        let is_sampled = self.workload.record_put();
+        if is_sampled && self.db.get_pinned(key).unavailable(describe_read_failure)?.is_some() {
+            self.workload.record_sampled_overwrite();
+        }
+
+        self.key_filter.record_put(key);
         self.writes.push(&self.db, key, Some(value))
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<()> {
+        self.workload.record_delete();
         self.writes.push(&self.db, key, None)
     }
 
     fn delete_range(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
-        if from < to { self.writes.delete_range(&self.db, from, to) } else { Ok(()) }
+        if from >= to {
+            return Ok(());
+        }
+        self.workload.record_range_delete();
+        self.writes.delete_range(&self.db, from, to)
     }
 
     fn get_many(&mut self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, Option<&[u8]>) -> Result<()>) -> Result<()> {
@@ -147,22 +196,34 @@ impl KeyedStateStore for RocksStore {
             return Err(Error::new(crate::error::ErrorCode::Internal, "RocksDB lacks the column family for the state"));
         };
 
+        self.key_filter.rebuild_if_due(self.files, &mut self.cache_reservation);
+        self.key_filter.advance_scan(keys.len(), |from, visit| scan_range(&self.db, from, None, visit))?;
+        let candidates = self.key_filter.select_candidates(keys);
+        self.workload.record_lookups(candidates.len());
+
         let mut options = ReadOptions::default();
-        for (chunk_index, chunk) in keys.chunks(KEYS_PER_LOOKUP).enumerate() {
+        let mut next_index = 0;
+        for indexes in candidates.chunks(KEYS_PER_LOOKUP) {
             self.lookup_count += 1;
             let is_sampled = self.lookup_count.is_multiple_of(CACHED_LOOKUP_PERIOD);
             options.fill_cache(is_sampled || keys.len() < KEYS_PER_LOOKUP);
             if is_sampled {
                 self.shared_memory.report_cache_usage();
             }
-            let results =
-                self.db.batched_multi_get_cf_opt(&column_family, chunk.iter().copied(), chunk.is_sorted(), &options);
-            for (offset, result) in results.into_iter().enumerate() {
-                let value = result.unavailable(|| "cannot read state from RocksDB".to_string())?;
-                visit(chunk_index * KEYS_PER_LOOKUP + offset, value.as_deref())?;
+
+            let chunk = indexes.iter().map(|index| keys[*index]);
+            let results = self.db.batched_multi_get_cf_opt(&column_family, chunk.clone(), chunk.is_sorted(), &options);
+            for (index, result) in indexes.iter().zip(results) {
+                let Some(value) = result.unavailable(describe_read_failure)? else {
+                    self.key_filter.record_miss();
+                    continue;
+                };
+                (next_index..*index).try_for_each(|absent| visit(absent, None))?;
+                visit(*index, Some(&value))?;
+                next_index = index + 1;
             }
         }
-        Ok(())
+        (next_index..keys.len()).try_for_each(|absent| visit(absent, None))
     }
 
     fn scan(&mut self, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
@@ -170,7 +231,8 @@ impl KeyedStateStore for RocksStore {
             return Ok(());
         }
         self.flush_writes()?;
-        scan_range(&self.db, from, to, visit)
+        self.workload.record_scan();
+        scan_range(&self.db, from, Some(to), visit)
     }
 
     fn create_scratch_file(&mut self) -> std::io::Result<Box<dyn ScratchFile>> {
@@ -191,6 +253,9 @@ impl KeyedStateStore for RocksStore {
 
         // Creating a checkpoint always flushes, because there is no write-ahead log.
         Checkpoint::new(&*self.db).and_then(|db| db.create_checkpoint(&path)).unavailable(error_context)?;
+        // A store that is rarely written must also notice that others need its memory.
+        self.recount_files()?;
+
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&path).unavailable(error_context)? {
             let entry = entry.unavailable(error_context)?;
@@ -253,12 +318,18 @@ pub(super) fn scan_downloaded_database(
 ) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), downloaded.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", downloaded.state.index))?;
-    scan_range(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)
+    scan_range(&db, &key_groups.start.to_be_bytes(), Some(&key_groups.end.to_be_bytes()), visit)
 }
 
-fn scan_range(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> {
+fn describe_read_failure() -> String {
+    "cannot read state from RocksDB".into()
+}
+
+fn scan_range(db: &DB, from: &[u8], to: Option<&[u8]>, visit: StoreVisitor<'_>) -> Result<()> {
     let mut options = ReadOptions::default();
-    options.set_iterate_upper_bound(to);
+    if let Some(to) = to {
+        options.set_iterate_upper_bound(to);
+    }
     // Scanned blocks are rarely read again, so keep the cache for point lookups.
     options.fill_cache(false);
 

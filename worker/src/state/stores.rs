@@ -74,7 +74,7 @@ impl StateStoreFactory {
     pub fn operator_memory_bytes(&self, memory_bytes: u64) -> u64 {
         match self.backend {
             StateBackendKind::Memory => memory_bytes,
-            // RocksDB may take half of the memory, and channels an eighth.
+            // The block cache may take half of the memory, and key filters and channels an eighth each.
             StateBackendKind::RocksDb => memory_bytes / 3,
         }
     }

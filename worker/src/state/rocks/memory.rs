@@ -1,10 +1,12 @@
 //! The memory that all RocksDB databases of a worker share: one block cache, to which the memtables are also charged.
 //!
 //! Operators cache values themselves, and the operating system caches files. So the block cache is mainly for filters
-//! and indexes ("metadata"), and grows with them, up to half of the memory. The rest is left to the operators.
+//! and indexes ("metadata"), and grows with them, up to half of the memory. The stores' key filters take up to an
+//! eighth. The rest is left to the operators.
 
 use crate::memory_pool::{MemoryAccount, MemoryPool, Reclaim};
 use rocksdb::{Cache, LruCacheOptions, WriteBufferManager};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A block that is larger than its shard is never cached, and a file's filter can have many megabytes.
@@ -21,6 +23,8 @@ pub struct RocksSharedMemory {
     base_bytes: usize,
     /// The metadata of all databases.
     metadata_bytes: Mutex<usize>,
+    /// The key filters of all stores.
+    filter_bytes: AtomicUsize,
     pool: MemoryPool,
     account: MemoryAccount,
 }
@@ -41,6 +45,7 @@ impl RocksSharedMemory {
             memtable_bytes: (base_bytes / 3).clamp(1 << 20, 16 << 20),
             base_bytes,
             metadata_bytes: Mutex::new(0),
+            filter_bytes: AtomicUsize::new(0),
             pool: pool.clone(),
             account: pool.open_account(0, Reclaim::Never),
         }
@@ -48,39 +53,58 @@ impl RocksSharedMemory {
 
     /// Also reserves memory for what spills and compactions hold briefly: sorted keys, buffers and new filters.
     pub(super) fn report_cache_usage(&self) {
-        self.account.report_usage(self.cache.get_usage() + self.base_bytes);
+        self.account.report_usage(self.cache.get_usage() + self.filter_bytes.load(Ordering::Relaxed) + self.base_bytes);
     }
 }
 
-/// The part of the block cache that one database needs for its metadata. Dropping it shrinks the cache.
-pub(super) struct MetadataReservation {
+/// The memory that one store needs for its metadata in the block cache, and for its key filter. Dropping it returns both.
+pub(super) struct CacheReservation {
     shared: Arc<RocksSharedMemory>,
-    bytes: usize,
+    metadata_bytes: usize,
+    filter_bytes: usize,
 }
 
-impl MetadataReservation {
-    pub(super) fn new(shared: Arc<RocksSharedMemory>) -> MetadataReservation {
+impl CacheReservation {
+    pub(super) fn new(shared: Arc<RocksSharedMemory>) -> CacheReservation {
         shared.report_cache_usage();
-        MetadataReservation { shared, bytes: 0 }
+        CacheReservation { shared, metadata_bytes: 0, filter_bytes: 0 }
     }
 
     /// Returns whether the cache can hold the metadata of all databases even after it has grown by half. By then,
     /// compactions have rewritten today's files.
-    pub(super) fn resize(&mut self, bytes: usize) -> bool {
+    pub(super) fn resize_metadata(&mut self, bytes: usize) -> bool {
         let shared = &self.shared;
         let mut metadata_bytes = shared.metadata_bytes.lock().unwrap_or_else(PoisonError::into_inner);
-        *metadata_bytes = *metadata_bytes - self.bytes + bytes;
-        self.bytes = bytes;
+        *metadata_bytes = *metadata_bytes - self.metadata_bytes + bytes;
+        self.metadata_bytes = bytes;
 
         let capacity_max = shared.pool.spillable_capacity_bytes() / 2;
         shared.cache.clone().set_capacity((shared.base_bytes + *metadata_bytes).min(capacity_max));
         shared.report_cache_usage();
         shared.base_bytes + *metadata_bytes / 2 * 3 <= capacity_max
     }
+
+    /// The size that this store's key filter may have. Stores share the memory in proportion to their metadata.
+    pub(super) fn filter_allowance_bytes(&self) -> usize {
+        let shared = &self.shared;
+        let budget_bytes = shared.pool.spillable_capacity_bytes() / 8;
+        let others_bytes = shared.filter_bytes.load(Ordering::Relaxed) - self.filter_bytes;
+
+        let all_metadata_bytes = *shared.metadata_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let weight = self.metadata_bytes as f64 / all_metadata_bytes.max(1) as f64;
+        ((budget_bytes as f64 * weight) as usize).min(budget_bytes.saturating_sub(others_bytes))
+    }
+
+    pub(super) fn resize_filter(&mut self, bytes: usize) {
+        self.shared.filter_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.filter_bytes.fetch_sub(std::mem::replace(&mut self.filter_bytes, bytes), Ordering::Relaxed);
+        self.shared.report_cache_usage();
+    }
 }
 
-impl Drop for MetadataReservation {
+impl Drop for CacheReservation {
     fn drop(&mut self) {
-        self.resize(0);
+        self.resize_filter(0);
+        self.resize_metadata(0);
     }
 }

@@ -1,6 +1,7 @@
 //! RocksDB's settings: table format, threads, and a compaction style that keeps checkpoints incremental.
 
 use super::memory::RocksSharedMemory;
+use super::workload::CompactionMode;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType, Env, LiveFile, LogLevel, Options,
     UniversalCompactOptions,
@@ -10,13 +11,30 @@ use std::sync::LazyLock;
 /// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
 pub(super) const SST_BYTES: u64 = 32 << 20;
 
-/// The number of sorted runs at which some are merged. More runs mean fewer uploads, and more filters to check per
-/// lookup.
-const SORTED_RUNS: i32 = 8;
+/// When a database is compacted.
+struct CompactionTriggers {
+    /// The number of sorted runs at which some are merged. More runs mean fewer uploads, and more filters to check per
+    /// lookup.
+    sorted_runs: i32,
+    /// The oldest run is rewritten once the newer ones reach this percentage of its size. That bounds the space that
+    /// obsolete entries take, on disk and in checkpoints.
+    changed_percent_max: i32,
+}
 
-/// The oldest run is rewritten once the newer ones reach this percentage of its size. That bounds the space that
-/// obsolete entries take, on disk and in checkpoints.
-const CHANGED_PERCENT_MAX: i32 = 50;
+fn choose_triggers(mode: CompactionMode) -> CompactionTriggers {
+    match mode {
+        CompactionMode::Eager => CompactionTriggers { sorted_runs: 8, changed_percent_max: 50 },
+        // In effect, only runs of similar sizes are merged.
+        CompactionMode::Lazy => CompactionTriggers { sorted_runs: 16, changed_percent_max: 10_000 },
+    }
+}
+
+/// The numbers of sorted runs at which RocksDB delays and stops writes. The inputs of a running compaction count too.
+const SLOWDOWN_RUNS: i32 = 36;
+const STOP_RUNS: i32 = 48;
+
+/// Enough for 128 GB. A batch of lookups visits all files in turn, so with more files it has to open most of them.
+const OPEN_FILES_MAX: i32 = 4096;
 
 const BLOCK_BYTES: usize = 4 << 10;
 /// The size of a partition of a filter or an index.
@@ -72,7 +90,18 @@ pub(super) fn partition_metadata(db: &DB) -> Result<&'static Options, rocksdb::E
     Ok(&PARTITIONED_FILE_OPTIONS)
 }
 
-pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Result<Options, rocksdb::Error> {
+pub(super) fn set_compaction_mode(db: &DB, mode: CompactionMode) -> Result<(), rocksdb::Error> {
+    let CompactionTriggers { sorted_runs, changed_percent_max } = choose_triggers(mode);
+    db.set_options(&[
+        ("level0_file_num_compaction_trigger", &sorted_runs.to_string()),
+        ("compaction_options_universal", &format!("{{max_size_amplification_percent={changed_percent_max}}}")),
+    ])
+}
+
+pub(super) fn build_database_options(
+    shared: &RocksSharedMemory,
+    mode: CompactionMode,
+) -> Result<Options, rocksdb::Error> {
     let mut tables = build_table_options();
     tables.set_block_cache(&shared.cache);
     tables.set_cache_index_and_filter_blocks(true);
@@ -98,20 +127,27 @@ pub(super) fn build_database_options(shared: &RocksSharedMemory) -> Result<Optio
     let mut threads = Env::new()?;
     threads.set_low_priority_background_threads((cores / 2).max(2));
     threads.set_high_priority_background_threads((cores / 4).max(1));
+    // Rewriting a whole database takes minutes, and its size again in disk space. With their own threads, few such
+    // compactions run at once, and they do not delay the small ones that writers wait for.
+    threads.set_bottom_priority_background_threads((cores / 4).max(1));
 
     // Every SST that a compaction writes is uploaded with the next checkpoint. Leveled compaction rewrites a whole
     // level for a twentieth of its size in changes; universal compaction merges small runs among themselves first.
     options.set_compaction_style(DBCompactionStyle::Universal);
-    options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
+    let triggers = choose_triggers(mode);
+    options.set_level_zero_file_num_compaction_trigger(triggers.sorted_runs);
+    options.set_level_zero_slowdown_writes_trigger(SLOWDOWN_RUNS);
+    options.set_level_zero_stop_writes_trigger(STOP_RUNS);
     let mut universal = UniversalCompactOptions::default();
-    universal.set_max_size_amplification_percent(CHANGED_PERCENT_MAX);
+    universal.set_max_size_amplification_percent(triggers.changed_percent_max);
     options.set_universal_compaction_options(&universal);
 
     // Every checkpoint uploads the whole MANIFEST, which grows with each flush until RocksDB starts a new one.
     options.set_max_manifest_file_size(32 << 10);
+    options.set_manifest_preallocation_size(32 << 10);
     options.set_target_file_size_base(SST_BYTES);
     options.set_compression_type(COMPRESSION);
-    options.set_max_open_files(256);
+    options.set_max_open_files(OPEN_FILES_MAX);
     options.set_keep_log_file_num(1);
     options.set_log_level(LogLevel::Warn);
     options.set_stats_dump_period_sec(0);

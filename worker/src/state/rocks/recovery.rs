@@ -6,6 +6,7 @@
 //! checkpoint store. After scaling in, the entries of the remaining subtasks are rewritten into new files.
 
 use super::options::SST_BYTES;
+use super::workload::CompactionMode;
 use super::{RocksSharedMemory, RocksStore, index_ssts_by_name};
 use crate::error::{ErrorContext, Result};
 use crate::state::{CONTINUE_SCAN, DownloadedState, KeyedStateStore, restore};
@@ -14,6 +15,10 @@ use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// A larger database starts with lazy compaction. It may have many sorted runs, and rewriting them at once would slow a
+/// job that has to catch up.
+const EAGER_BYTES_MAX: u64 = 64 << 20;
 
 impl RocksStore {
     /// Restores a store from the state of the checkpointed subtasks (`downloads`), limited to `key_groups`.
@@ -44,14 +49,17 @@ impl RocksStore {
 
         let base = downloads.remove(base_index);
         link_or_copy_files(base, &directory.join("db"))?;
-        let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared_memory)?;
+        let base_bytes: u64 = base.state.keyed.iter().map(|file| file.bytes).sum();
+        let mode = if base_bytes > EAGER_BYTES_MAX { CompactionMode::Lazy } else { CompactionMode::Eager };
+        let mut store = RocksStore::open_in_mode(directory, db_uid, key_groups.clone(), shared_memory, mode)?;
         // These files belong to a completed checkpoint, so the next one need not upload them.
         store.confirmed_ssts = index_ssts_by_name(base.state.keyed.clone());
 
         store.trim_key_groups(&base.state.key_groups, &key_groups)?;
-        store.reserve_cache_for_metadata()?;
+        store.recount_files()?;
         store.ingest_entries_as_ssts(&downloads, &key_groups)?;
-        store.reserve_cache_for_metadata()?;
+        store.recount_files()?;
+        store.workload.record_restore(store.files.entries);
         Ok(store)
     }
 
@@ -83,10 +91,11 @@ impl RocksStore {
         self.db
             .delete_file_in_range(&from[..], &last[..])
             .unavailable(|| "cannot delete the state of other subtasks".into())?;
-        self.delete_range(&from, &key_groups.end.to_be_bytes())
+        self.writes.delete_range(&self.db, &from, &key_groups.end.to_be_bytes())
     }
 
-    /// Writes sorted entries straight into SSTs: no memtable, no compaction.
+    /// Writes sorted entries straight into SSTs: no memtable, no compaction. This bypasses the key filter, so it must
+    /// precede the first lookup.
     fn ingest_entries_as_ssts(&mut self, downloads: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
         let error_context = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();

@@ -12,6 +12,7 @@ use std::ops::Bound;
 use tokio::runtime::Runtime;
 
 mod disk;
+mod growth;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -12,7 +12,7 @@ const FILE_BYTES_MIN: usize = 1 << 20;
 /// The size at which the next file is started. Each is a sorted run of its own.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// From this many uncompacted files on, writes go to the memtable, where RocksDB slows them down. Ingestion never waits.
-const UNCOMPACTED_FILES_MAX: u64 = 16;
+const UNCOMPACTED_FILES_MAX: u64 = 28;
 
 /// A put or a delete. Its key and value follow each other in the buffer.
 struct BufferedWrite {
