@@ -79,10 +79,6 @@ impl KeySlots {
         self.table.encode(slot, out);
     }
 
-    pub fn compute_key_group(&self, slot: u32) -> u16 {
-        key_group(self.table.key_hash(slot), self.max_parallelism)
-    }
-
     pub fn encode_store_key(&self, slot: u32, out: &mut Vec<u8>) {
         self.encode_store_key_in_group(self.compute_key_group(slot), slot, out);
     }
@@ -95,18 +91,14 @@ impl KeySlots {
         self.table.encode(slot, out);
     }
 
-    /// Returns the slots of each key group, in the order of the groups.
-    pub fn partition_by_key_group(&self, slots: impl Iterator<Item = u32>) -> Vec<Vec<u32>> {
-        let mut key_groups = vec![Vec::new(); usize::from(self.max_parallelism)];
-        for slot in slots {
-            key_groups[usize::from(key_group(self.table.key_hash(slot), self.max_parallelism))].push(slot);
-        }
-        key_groups
+    #[inline]
+    pub fn compute_key_group(&self, slot: u32) -> u16 {
+        key_group(self.table.key_hash(slot), self.max_parallelism)
     }
 
     /// Appends the start of the store keys of this key's child entries; see [`children`].
     pub fn encode_child_key_prefix(&self, slot: u32, out: &mut Vec<u8>) {
-        let key_group = key_group(self.table.key_hash(slot), self.max_parallelism);
+        let key_group = self.compute_key_group(slot);
         children::encode_prefix(key_group, |out| self.table.encode(slot, out), out);
     }
 

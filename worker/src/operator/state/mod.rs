@@ -16,6 +16,7 @@ mod sweep;
 mod tests;
 mod timers;
 mod values;
+mod write_back;
 
 pub use keys::KeySlots;
 pub use scan::ChunkedStoreScan;

@@ -1,12 +1,11 @@
-//! Writes keyed state to a disk store, and evicts the keys that are rarely used.
+//! Evicts the keys that are rarely used to a disk store.
 //!
 //! Tables do not shrink when keys leave them. So a spill drops all tables, and loads the frequently used ("hot") keys
 //! into new ones.
 
-use super::{AnyKeyedState, DIRTY, HAS_VALUE, KeyedState, KeyedValues, ONE_USE, STORED};
+use super::{AnyKeyedState, HAS_VALUE, KeyedState, KeyedValues, ONE_USE, STORED};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
-use crate::operator::store_keys::SortedStoreKeys;
 use crate::operator::value_bytes::{put_with_length, take_slice};
 use crate::state::KeyedStateStore;
 
@@ -28,31 +27,6 @@ impl<V: KeyedValues> KeyedState<V> {
             let flags = &mut self.flags[*slot as usize];
             *flags = flags.checked_add(ONE_USE).unwrap_or(*flags);
         }
-    }
-
-    /// Writes in key order, which the store turns into a file directly. Key groups are sorted one at a time, so that
-    /// this takes little memory.
-    pub(super) fn write_changed_values(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let is_changed = |slot: &u32| self.flags[*slot as usize] & (HAS_VALUE | DIRTY) == HAS_VALUE | DIRTY;
-        let key_groups = self.keys.partition_by_key_group((0..self.flags.len() as u32).filter(is_changed));
-
-        let mut sorted = SortedStoreKeys::default();
-        let mut value = Vec::new();
-        for (key_group, slots) in key_groups.into_iter().enumerate() {
-            sorted.clear();
-            for slot in slots {
-                sorted.push(slot, |out| self.keys.encode_store_key_in_group(key_group as u16, slot, out));
-            }
-            sorted.sort();
-
-            for (key, slot) in sorted.iter() {
-                value.clear();
-                self.encode_stored_value(slot, &mut value);
-                store.put(key, &value)?;
-                self.flags[slot as usize] = self.flags[slot as usize] & !DIRTY | STORED;
-            }
-        }
-        Ok(())
     }
 
     /// Forgets a key without deleting its stored value. It must not be looked up before

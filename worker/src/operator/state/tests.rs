@@ -142,3 +142,25 @@ fn spill_keeps_hot_keys_until_they_cool_down() {
     let slot = find(&mut numbers, &[-2], &mut store)[0];
     assert_eq!(numbers.values.0[slot as usize], 8);
 }
+
+#[test]
+fn both_backends_get_the_same_entries_once_without_lookups() {
+    for max_parallelism in [1, 5, 100, 32_768] {
+        let [in_memory, on_disk] = [StateStoreKind::Memory, StateStoreKind::Disk].map(|kind| {
+            let mut numbers = KeyedState::<Numbers>::new(vec![DataType::Int64], max_parallelism, None).expect("a key");
+            let mut store = MapStore::new(kind);
+            numbers.restore(&mut store, true).expect("a fresh start");
+            for keys in [0..2_000, 2_000..2_010] {
+                for slot in find(&mut numbers, &Vec::from_iter(keys), &mut store) {
+                    numbers.values.0[slot as usize] = slot.into();
+                    numbers.mark_changed(slot);
+                }
+                numbers.write_to_store(&mut store).expect("written");
+            }
+            store
+        });
+
+        assert!(on_disk.map == in_memory.map, "{max_parallelism}");
+        assert_eq!((on_disk.looked_up_keys, on_disk.transferred_bytes), (0, 2_010 * 16));
+    }
+}
