@@ -194,7 +194,11 @@ def scaling(bench: Bench, jobs: list[Job]) -> dict[str, float]:
         split(whole.path, bench.directory / "halves", (rows + 1) // 2)
         halves = [Input(whole.name, whole.format, path) for path in sorted((bench.directory / "halves").iterdir())]
         setups = [([whole], 1), ([whole], 2), (halves, 1)]
-        rounds = [[wall_seconds(job, *setup) for setup in setups] for _ in range(bench.repeat)]
+        # Writing the halves back to disk would take a core from the timed runs. The first round warms the page cache.
+        for half in halves:
+            with half.path.open("rb") as file:
+                os.fsync(file.fileno())
+        _, *rounds = [[wall_seconds(job, *setup) for setup in setups] for _ in range(bench.repeat + 1)]
         one, two, separate = (statistics.median(times) for times in zip(*rounds, strict=True))
         ratios[job.name] = separate / two
         cells = (f"{value:.2f}" for value in (one, two, separate, one / two, one / separate))
