@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 mod bloom;
+mod compression;
 mod key_filter;
 mod memory;
 mod options;
@@ -30,10 +31,14 @@ mod tests;
 mod workload;
 mod writes;
 
+use compression::CompressionSampler;
 use key_filter::{FileTotals, KeyFilter};
 use memory::CacheReservation;
 pub use memory::RocksSharedMemory;
-use options::{FILE_OPTIONS, build_database_options, estimate_metadata_bytes, partition_metadata, set_compaction_mode};
+use options::{
+    build_database_options, estimate_metadata_bytes, partition_metadata, select_file_options, set_compaction_mode,
+    set_compression,
+};
 use scratch::NamedScratchFile;
 use workload::{CompactionMode, Workload};
 use writes::PendingWrites;
@@ -61,6 +66,7 @@ pub struct RocksStore {
     files: FileTotals,
     key_filter: KeyFilter,
     workload: Workload,
+    compression: CompressionSampler,
     compaction_mode: CompactionMode,
     writes: PendingWrites,
     lookup_count: u64,
@@ -107,11 +113,16 @@ impl RocksStore {
         Ok(RocksStore {
             db: Arc::new(db),
             cache_reservation: CacheReservation::new(shared_memory.clone()),
-            writes: PendingWrites::new(directory.path(), &FILE_OPTIONS, shared_memory.memtable_bytes),
+            writes: PendingWrites::new(
+                directory.path(),
+                select_file_options(false, false),
+                shared_memory.memtable_bytes,
+            ),
             is_metadata_partitioned: false,
             files: FileTotals::default(),
             key_filter: KeyFilter::default(),
             workload: Workload::default(),
+            compression: CompressionSampler::default(),
             compaction_mode,
             lookup_count: 0,
             scratch_file_count: 0,
@@ -143,6 +154,16 @@ impl RocksStore {
         Ok(())
     }
 
+    fn sample_compression(&mut self, value: &[u8]) -> Result<()> {
+        if !self.compression.record_sample(value, self.files.bytes) {
+            return Ok(());
+        }
+
+        let should_compress = self.compression.should_compress;
+        self.writes.file_options = select_file_options(self.is_metadata_partitioned, should_compress);
+        set_compression(&self.db, should_compress).unavailable(|| "cannot change RocksDB's options".into())
+    }
+
     fn recount_files(&mut self) -> Result<()> {
         let files = self.db.live_files().unavailable(|| "cannot list RocksDB's files".into())?;
         self.files = FileTotals {
@@ -153,8 +174,8 @@ impl RocksStore {
 
         let fits_in_cache = self.cache_reservation.resize_metadata(files.iter().map(estimate_metadata_bytes).sum());
         if !fits_in_cache && !self.is_metadata_partitioned {
-            self.writes.file_options =
-                partition_metadata(&self.db).unavailable(|| "cannot change RocksDB's options".into())?;
+            self.writes.file_options = select_file_options(true, self.compression.should_compress);
+            partition_metadata(&self.db).unavailable(|| "cannot change RocksDB's options".into())?;
             self.is_metadata_partitioned = true;
         }
         self.key_filter.release_excess_memory(&mut self.cache_reservation);
@@ -171,6 +192,9 @@ impl KeyedStateStore for RocksStore {
         let is_sampled = self.workload.record_put();
         if is_sampled && self.db.get_pinned(key).unavailable(describe_read_failure)?.is_some() {
             self.workload.record_sampled_overwrite();
+        }
+        if is_sampled {
+            self.sample_compression(value)?;
         }
 
         self.key_filter.record_put(key);

@@ -6,7 +6,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType, Env, LiveFile, LogLevel, Options,
     UniversalCompactOptions,
 };
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 /// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
 pub(super) const SST_BYTES: u64 = 32 << 20;
@@ -43,12 +43,6 @@ const FILTER_BITS_PER_KEY: usize = 10;
 /// A typical entry of a file's index, which has one for each block.
 const INDEX_ENTRY_BYTES: usize = 24;
 
-/// The options of files that are written outside a database.
-pub(super) static FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| build_file_options(build_table_options()));
-
-/// Keys and counters compress poorly, and each point lookup would have to decompress a block.
-const COMPRESSION: DBCompressionType = DBCompressionType::None;
-
 /// The size of a file's filter and index.
 pub(super) fn estimate_metadata_bytes(file: &LiveFile) -> usize {
     file.num_entries as usize * FILTER_BITS_PER_KEY / 8 + file.size / BLOCK_BYTES * INDEX_ENTRY_BYTES
@@ -66,28 +60,33 @@ fn build_table_options() -> BlockBasedOptions {
     tables
 }
 
-fn build_file_options(mut tables: BlockBasedOptions) -> Options {
-    tables.disable_cache();
+/// The options of files that are written outside a database.
+pub(super) fn select_file_options(is_partitioned: bool, is_compressed: bool) -> &'static Options {
+    static OPTIONS: [[OnceLock<Options>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
 
-    let mut options = Options::default();
-    options.set_block_based_table_factory(&tables);
-    options.set_compression_type(COMPRESSION);
-    options
+    OPTIONS[usize::from(is_partitioned)][usize::from(is_compressed)].get_or_init(|| {
+        let mut tables = build_table_options();
+        tables.disable_cache();
+        if is_partitioned {
+            tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+            tables.set_partition_filters(true);
+        }
+
+        let mut options = Options::default();
+        options.set_block_based_table_factory(&tables);
+        options.set_compression_type(if is_compressed { DBCompressionType::Lz4 } else { DBCompressionType::None });
+        options
+    })
 }
 
-/// Makes the database partition the filters and indexes of its new files, and returns the equal options for files that
-/// are written outside it. A lookup that misses the cache then reads kilobytes instead of megabytes, but one that hits
-/// it takes about twice as long.
-pub(super) fn partition_metadata(db: &DB) -> Result<&'static Options, rocksdb::Error> {
-    static PARTITIONED_FILE_OPTIONS: LazyLock<Options> = LazyLock::new(|| {
-        let mut tables = build_table_options();
-        tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        tables.set_partition_filters(true);
-        build_file_options(tables)
-    });
+pub(super) fn set_compression(db: &DB, is_compressed: bool) -> Result<(), rocksdb::Error> {
+    db.set_options(&[("compression", if is_compressed { "kLZ4Compression" } else { "kNoCompression" })])
+}
 
-    db.set_options(&[("block_based_table_factory", "{index_type=kTwoLevelIndexSearch;partition_filters=true}")])?;
-    Ok(&PARTITIONED_FILE_OPTIONS)
+/// Makes the database partition the filters and indexes of its new files. A lookup that misses the cache then reads
+/// kilobytes instead of megabytes, but one that hits it takes about twice as long.
+pub(super) fn partition_metadata(db: &DB) -> Result<(), rocksdb::Error> {
+    db.set_options(&[("block_based_table_factory", "{index_type=kTwoLevelIndexSearch;partition_filters=true}")])
 }
 
 pub(super) fn set_compaction_mode(db: &DB, mode: CompactionMode) -> Result<(), rocksdb::Error> {
@@ -146,7 +145,7 @@ pub(super) fn build_database_options(
     options.set_max_manifest_file_size(32 << 10);
     options.set_manifest_preallocation_size(32 << 10);
     options.set_target_file_size_base(SST_BYTES);
-    options.set_compression_type(COMPRESSION);
+    options.set_compression_type(DBCompressionType::None);
     options.set_max_open_files(OPEN_FILES_MAX);
     options.set_keep_log_file_num(1);
     options.set_log_level(LogLevel::Warn);

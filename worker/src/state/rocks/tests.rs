@@ -11,6 +11,7 @@ use rand::{Rng, SeedableRng};
 use std::ops::Bound;
 use tokio::runtime::Runtime;
 
+mod compression;
 mod disk;
 mod growth;
 
