@@ -55,6 +55,7 @@ use crate::meta::{ClusterMetadata, JobRecord, MetaCommand, SiteRecord, StoredAns
 use change_traces::PendingChangeTraces;
 use controller::JobController;
 use ef_proto::ids::{Epoch, JobId};
+use ef_proto::plan::Plan;
 use garbage_collection::GarbageCollector;
 use job::{JobContext, JobExecutions};
 use leadership::Leadership;
@@ -156,6 +157,14 @@ impl LeaderCore {
     /// Whether all coordinators can apply the commands of this feature level.
     pub fn supports_feature_level(&self, feature_level: u32) -> bool {
         leadership::is_feature_level_supported(&self.meta, feature_level)
+    }
+
+    /// The plan of a job's current revision, if this leader has decoded it.
+    pub fn find_decoded_plan(&self, job: &JobRecord) -> Option<&Plan> {
+        self.executions
+            .get(&job.id)
+            .filter(|execution| execution.revision == job.revision)
+            .map(|execution| &*execution.plan)
     }
 
     pub fn job_progress(&self, job_id: &JobId) -> JobProgress {

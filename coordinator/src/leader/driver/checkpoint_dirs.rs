@@ -21,7 +21,12 @@ impl LeaderLoop {
             .jobs
             .get(job)
             .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{job}`")))?;
-        CheckpointLocation::from_state_root(self.moved_state_roots.get(job).unwrap_or(&record.state_root), &record.plan)
+
+        let state_root = self.moved_state_roots.get(job).unwrap_or(&record.state_root);
+        match self.core.find_decoded_plan(record) {
+            Some(plan) => CheckpointLocation::from_decoded_plan(state_root, plan),
+            None => CheckpointLocation::from_state_root(state_root, &record.plan),
+        }
     }
 
     /// Detects jobs whose checkpoints are now in the directory given by `--state`, because they were moved or the whole

@@ -18,7 +18,10 @@ impl CheckpointLocation {
     /// Returns a job's checkpoint location under `state_root`. `plan` is the job's encoded plan, whose `SET` options
     /// configure access to the store.
     pub fn from_state_root(state_root: &str, plan: &[u8]) -> Result<CheckpointLocation> {
-        let plan = Plan::decode(plan)?;
+        CheckpointLocation::from_decoded_plan(state_root, &Plan::decode(plan)?)
+    }
+
+    pub fn from_decoded_plan(state_root: &str, plan: &Plan) -> Result<CheckpointLocation> {
         Ok(CheckpointLocation { root: StoreLocation::parse(state_root)?, options: StoreOptions::parse(&plan.config)? })
     }
 
