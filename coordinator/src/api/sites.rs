@@ -6,7 +6,9 @@
 
 use super::guard;
 use crate::access::CallerRole;
-use crate::leader::{LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_in_process};
+use crate::leader::{
+    LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_in_process, warn_of_oversized_list,
+};
 use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;
 use ef_proto::error::{Error, ErrorCode};
@@ -184,6 +186,10 @@ impl Session {
 
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |mut state: SiteState| {
+            if let Some(descendants) = &state.below {
+                warn_of_oversized_list(site, descendants);
+            }
+
             state.clock_offset_ms = state.clock_ms.map_or(0, |site_ms| measure_offset_ms(site_ms, read_system_ms()));
             self.handle.report_site_state(site.into(), link.clone(), state)
         };

@@ -9,6 +9,7 @@ pub(crate) mod limits;
 mod mailbox;
 mod planning;
 pub mod single_job;
+mod site_list;
 mod stores;
 
 pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS, not_leader};
@@ -22,6 +23,7 @@ pub use mailbox::{
     SiteChannel, SiteJobListUpdate, StreamSourceLocation,
 };
 pub use planning::{PlannerBackend, plan_in_process};
+pub use site_list::warn_of_oversized_list;
 
 /// The leader's state machine, exported for the simulator.
 pub mod rules {

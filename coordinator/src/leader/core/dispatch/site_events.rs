@@ -5,12 +5,17 @@ use crate::leader::core::LeaderCore;
 use crate::leader::core::sites::validate_site_hello;
 use crate::leader::mailbox::SiteChannel;
 use ef_proto::error::Error;
+use ef_proto::features::CLUSTER;
 use ef_proto::wire::generated::control::{SiteHello, SiteState};
 
 impl LeaderCore {
     pub(super) fn handle_site_connected(&mut self, hello: SiteHello, link: SiteChannel, now: u64) -> Result<(), Error> {
         let tier = validate_site_hello(&hello, &self.config)?;
         self.view().access_control().check_site_may_connect(&hello.site, tier)?;
+        let has_parent = !self.config.site.is_empty();
+        if CLUSTER && has_parent {
+            self.sites.check_site_list_capacity(&hello, &self.meta)?;
+        }
 
         self.sites.register_site(hello, tier, link, &self.meta, &mut self.outbox, now)?;
         self.notify_workers_of_site_changes();

@@ -10,6 +10,7 @@ use super::{RegisteredSite, SiteRegistry};
 use crate::leader::core::effects::LeaderEffect;
 use crate::leader::core::outbox::Outbox;
 use crate::leader::mailbox::SiteChannel;
+use crate::leader::site_list::SiteListSize;
 use crate::meta::{ClusterMetadata, MetaCommand, SiteRecord};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, is_within};
@@ -19,6 +20,26 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOUR_MS: u64 = 3_600_000;
 
 impl SiteRegistry {
+    /// Refuses a new site that would not fit into the list that this coordinator reports to its own parent.
+    pub fn check_site_list_capacity(&self, hello: &SiteHello, meta: &ClusterMetadata) -> Result<(), Error> {
+        if self.sites.contains_key(&hello.site) || meta.sites.contains_key(&hello.site) {
+            return Ok(());
+        }
+
+        // Registered sites count before their records are committed, because many may connect at once.
+        let registered = self.sites.iter().map(|(name, site)| (name, &site.record));
+        let unregistered = meta.sites.iter().filter(|(name, _)| !self.sites.contains_key(*name));
+        let mut size = SiteListSize::default();
+        size.add_site(&hello.site, &hello.labels);
+        for (name, record) in registered.chain(unregistered) {
+            size.add_site(name, &record.labels);
+            record.sites.iter().for_each(|(name, descendant)| size.add_site(name, &descendant.labels));
+        }
+
+        let Some(excess) = size.describe_excess() else { return Ok(()) };
+        Err(Error::new(ErrorCode::Conflict, format!("with site `{}`, its parent would have {excess}", hello.site)))
+    }
+
     /// Accepts the connection of a site whose Hello is valid, and sends the site its job list.
     pub fn register_site(
         &mut self,

@@ -5,6 +5,7 @@
 //! its own children, and theirs.
 
 use crate::leader::core::config::LeaderConfig;
+use crate::leader::site_list::DESCENDANTS_MAX;
 use crate::meta::DescendantSite;
 use ef_proto::error::Error;
 use ef_proto::placement::{Tier, check_site, is_within};
@@ -12,9 +13,6 @@ use ef_proto::wire::generated::control::{SiteHello, SitesBelow};
 use std::collections::BTreeMap;
 
 const LABELS_MAX: usize = 256;
-
-/// Maximum number of descendants that the replicated log stores for one site.
-const DESCENDANTS_MAX: usize = 10_000;
 
 /// Maximum length of a label or version that a site reports.
 const TEXT_CHARS_MAX: usize = 253;

@@ -1,5 +1,6 @@
 //! Fixtures for tests with child sites: a scripted site that connects and reports, and a job that is split across tiers.
 
+mod capacity;
 mod job_lists;
 mod links;
 mod with_parent;
