@@ -18,7 +18,7 @@ Job = tuple[str, list[int]]
 
 IDLE_LOAD = Goal("1,000 idle rules: % of a core", 5)
 IDLE_RSS = Goal("1,000 idle rules: RSS, MB", 400)
-ONE_TOPIC = Goal("100 jobs on one topic: CPU time / one statement set", 2)
+ONE_TOPIC = Goal("100 jobs on one topic, pooled: CPU time / one statement set", 2)
 LATENCY = Goal("median MQTT latency / baseline", 1)
 HOT = 99.0
 COLD = 20.0
@@ -31,19 +31,21 @@ IDLE_SETTLE_SECONDS = 30
 USAGE_TITLES = "RSS, MB", "threads", "open files"
 
 
-def write_sql(port: int, topic: str, rules: list[int]) -> str:
+def write_sql(port: int, topic: str, rules: list[int], source_options: str) -> str:
     table = f"(id BIGINT, temperature DOUBLE) WITH ('connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:{port}', 'format' = 'json'"
     sinks = "".join(f"CREATE TABLE alarms_{rule} {table}, 'topic' = 'alarms/{rule}');\n" for rule in rules)
     inserts = "".join(f"INSERT INTO alarms_{rule} SELECT * FROM readings WHERE temperature > 90.{rule:04};\n" for rule in rules)
-    return f"CREATE TABLE readings {table}, 'topic' = '{topic}');\n{sinks}EXECUTE STATEMENT SET BEGIN\n{inserts}END;\n"
+    return f"CREATE TABLE readings {table}, 'topic' = '{topic}'{source_options});\n{sinks}EXECUTE STATEMENT SET BEGIN\n{inserts}END;\n"
 
 
 @contextlib.contextmanager
-def start_rules(suite: Suite, binary: Path, jobs: list[Job]) -> Iterator[tuple[server.Server, mosquitto.Client]]:
+def start_rules(
+    suite: Suite, binary: Path, jobs: list[Job], source_options: str = ""
+) -> Iterator[tuple[server.Server, mosquitto.Client]]:
     slots = str(max(1000, len(jobs)))
     with mosquitto.start(suite.directory) as client, server.serve(binary, suite.directory, "--slots", slots) as efctl:
         for number, (topic, rules) in enumerate(jobs):
-            efctl.call("jobs", {"name": f"rule-{number}", "sql": write_sql(client.port, topic, rules)})
+            efctl.call("jobs", {"name": f"rule-{number}", "sql": write_sql(client.port, topic, rules, source_options)})
 
         def probe_rules() -> bool:
             efctl.require_alive()
@@ -102,21 +104,28 @@ def measure_idle_rules(suite: Suite) -> None:
 def measure_one_topic(suite: Suite) -> None:
     rules = list(range(suite.scale(100)))
 
-    def measure_jobs(jobs: list[Job]) -> float:
-        with start_rules(suite, suite.efctl.binary, jobs) as (efctl, client):
+    def measure_jobs(jobs: list[Job], pooled: bool = False, linger: str = "") -> float:
+        source_options = f", 'ingest.linger' = '{linger}'" if linger else ""
+        source_options += ", 'session.pooled' = 'true'" if pooled else ""
+        with start_rules(suite, suite.efctl.binary, jobs, source_options) as (efctl, client):
             cpu_before = efctl.read_cpu_seconds()
             alarms = publish_steadily(client, len(rules), 20, suite.args.seconds, hot_every=20)
             cpu_seconds = efctl.read_cpu_seconds() - cpu_before
             load = 100 * cpu_seconds / suite.args.seconds
-            markdown.row(len(jobs), len(rules), f"{cpu_seconds:.2f}", f"{load:.1f}", *read_usage(efctl), f"all {len(alarms):,}")
+            setup = len(jobs), len(rules), "pooled" if pooled else "own", linger or "default"
+            markdown.row(*setup, f"{cpu_seconds:.2f}", f"{load:.1f}", *read_usage(efctl), f"all {len(alarms):,}")
             return cpu_seconds
 
     print("The topic has 20 messages a second. One of them raises the alarm of every rule.\n")
-    markdown.header("jobs", "rules", "CPU s", "% of a core", *USAGE_TITLES, "alarms")
+    markdown.header("jobs", "rules", "session", "ingest.linger", "CPU s", "% of a core", *USAGE_TITLES, "alarms")
     statement_set = measure_jobs([("readings", rules)])
     if not statement_set:
         raise JobFailed("the CPU time is too small to measure; raise --seconds")
-    suite.record(ONE_TOPIC, "rules", measure_jobs([("readings", [rule]) for rule in rules]) / statement_set)
+
+    jobs = [("readings", [rule]) for rule in rules]
+    measure_jobs(jobs)
+    suite.record(ONE_TOPIC, "rules", measure_jobs(jobs, pooled=True) / statement_set)
+    measure_jobs(jobs, pooled=True, linger="100 ms")
 
 
 def measure_latency(suite: Suite) -> None:

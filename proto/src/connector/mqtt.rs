@@ -64,6 +64,9 @@ pub struct MqttSourceOptions {
     /// `'ingest.log.sync-interval'`. `None`: each message is durable before the job reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_interval_ms: Option<u64>,
+    /// `'session.pooled'`: the jobs of a worker that have this subscription share a session and an ingest log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pooled: bool,
 }
 
 /// When an MQTT source acknowledges a message to the broker.

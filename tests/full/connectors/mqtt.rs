@@ -5,6 +5,7 @@ mod bad_messages;
 pub mod publisher;
 mod rejected_rows;
 mod sessions;
+mod shared_sessions;
 
 use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;

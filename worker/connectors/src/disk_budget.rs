@@ -115,6 +115,10 @@ impl DiskBudget {
         DiskBudget(self.0.clone(), priority)
     }
 
+    pub fn priority(&self) -> JobPriority {
+        self.1
+    }
+
     /// The budget for the disk that holds this directory.
     pub fn on(directory: &Path, limit: Option<u64>) -> DiskBudget {
         let shown = directory.to_path_buf();

@@ -64,6 +64,21 @@ pub fn adopt(own: &Path, id: u64) -> Result<LogTakeover> {
     Ok(LogTakeover::Moved { job, operator })
 }
 
+/// The directory of the log with this `id` that was once in `former`. None: it was deleted.
+#[cfg(feature = "mqtt")]
+pub fn locate(former: &Path, id: u64) -> Result<Option<PathBuf>> {
+    // One search can miss a log that is moved meanwhile.
+    for _ in 0..2 {
+        if id_of(former)? == Some(id) {
+            return Ok(Some(former.to_owned()));
+        }
+        if let Some(found) = find(former, id)? {
+            return Ok(Some(found.directory));
+        }
+    }
+    Ok(None)
+}
+
 fn find(own: &Path, id: u64) -> Result<Option<Found>> {
     // Logs are in `<root>/<job>/<operator>/<name>`.
     let (Some(root), Some(name)) = (own.ancestors().nth(3), own.file_name()) else { return Ok(None) };

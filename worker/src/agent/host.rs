@@ -156,6 +156,11 @@ async fn delete_job_directories(durable_dir: Option<PathBuf>, jobs: Vec<String>)
                 }
             }
         }
+
+        #[cfg(feature = "mqtt")]
+        if CLUSTER {
+            crate::connector::mqtt::delete_unused_shared_logs(&durable_dir);
+        }
     });
 
     if let Err(error) = deletion.await {

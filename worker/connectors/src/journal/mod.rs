@@ -10,7 +10,7 @@ pub mod covered;
 mod disk;
 mod open;
 mod reader;
-mod segment;
+pub(crate) mod segment;
 mod segment_index;
 #[cfg(test)]
 pub mod sim;
@@ -28,6 +28,8 @@ pub mod rules {
 }
 
 pub use chunk::{CHUNK_HEAD, ChunkHeader, is_whole, parse_chunk, seal, seal_filled};
+#[cfg(feature = "mqtt")]
+pub(crate) use disk::list as list_directory;
 pub(crate) use disk::read as read_at;
 pub use disk::{JournalDirectory, JournalStorage};
 pub use open::{JournalOpenReport, JournalSyncMode, RecoveredItem};
@@ -95,6 +97,11 @@ impl<D: JournalStorage> DurableLog<D> {
     /// The number after the last durable record.
     pub fn durable(&self) -> u64 {
         self.index.durable()
+    }
+
+    /// Changes the size at which the log is full.
+    pub fn set_limit(&mut self, bytes: u64) {
+        self.index.set_limit(bytes);
     }
 
     /// Size of the log's files.

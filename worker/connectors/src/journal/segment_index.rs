@@ -228,6 +228,10 @@ impl SegmentIndex {
         self.segments.iter().rev().map(|segment| segment.first).find(|first| *first <= to)
     }
 
+    pub fn set_limit(&mut self, bytes: u64) {
+        self.size.limit = bytes;
+    }
+
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }

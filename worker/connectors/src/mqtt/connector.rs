@@ -126,11 +126,13 @@ impl Connector for MqttConnector {
         let SourceConnector::Mqtt(mqtt) = source else { return Ok(()) };
 
         mqtt.group = None;
+        mqtt.is_pooled = false;
         mqtt.connection.client_id = None;
         mqtt.connection.session_expiry_ms = PREVIEW_SESSION_MS;
 
         options.remove("shared.group");
         options.remove("client.id");
+        options.remove("session.pooled");
         options.insert("session.expiry".into(), format!("{PREVIEW_SESSION_MS} ms"));
         Ok(())
     }

@@ -7,6 +7,7 @@
 
 mod grouping;
 mod handshake;
+mod pooled;
 mod read_pause;
 mod receive;
 
@@ -16,7 +17,7 @@ use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::log::IngestLog;
 use super::log::record::{IngestChunk, UnreleasedPacketIds};
 use super::packet;
-use super::shared::{BufferedChunk, SharedSlotState};
+use super::shared::{BufferedChunk, SessionFanOut, SharedSlotState};
 use super::sync_group::SyncGroup;
 use super::writer::{IngestLogWriter, LogWriterReport, LogWriterRequest};
 use super::writer_queue::LogWriterQueue;
@@ -57,6 +58,8 @@ const SUBSCRIBE_ID: u16 = 1;
 const UNSUBSCRIBE_ID: u16 = 2;
 /// Packet id of the first filter, if each filter has its own SUBSCRIBE.
 const FILTER_ID: u16 = 3;
+/// Packet id of the SUBSCRIBE for a job that joins a shared session.
+const RETAINED_ID: u16 = u16::MAX;
 
 /// How long a closing connection waits for the log, and then for the broker to close it.
 const LEAVE: Duration = Duration::from_millis(500);
@@ -82,6 +85,8 @@ pub struct MqttSubscription {
     pub sync_interval_ms: Option<u64>,
     /// The table's options, if several of its filters can match the same topic.
     pub overlapping: Option<Arc<MqttSourceOptions>>,
+    /// Set if several jobs share the session.
+    pub fan_out: Option<Arc<SessionFanOut>>,
 }
 
 /// When an MQTT source acknowledges a message to the broker.
@@ -117,6 +122,10 @@ impl MqttIngest {
         stall_reasons: &StallReasons,
     ) -> Result<MqttIngest> {
         let shared = SharedSlotState::new(next);
+        if CLUSTER && let Some(fan_out) = &subscription.fan_out {
+            let _ = shared.fan_out.set(fan_out.clone());
+        }
+
         let (sender, reports) = channel(4);
         let mut executor = ConnectionExecutor::choose()?;
         let mut ingest = MqttIngest { shared: shared.clone(), work: None, writer_thread: None, executor: None };
@@ -163,6 +172,11 @@ impl MqttIngest {
         executor.start("mqtt-source", Box::pin(connection.run()))?;
         ingest.executor = Some(executor);
         Ok(ingest)
+    }
+
+    /// For a job that gets its messages from the connection and the log of a shared session.
+    pub fn without_connection(shared: Arc<SharedSlotState>) -> MqttIngest {
+        MqttIngest { shared, work: None, writer_thread: None, executor: None }
     }
 
     /// Allows the records before `floor` to be deleted.
@@ -253,6 +267,10 @@ impl Connection {
         let mut failures = 0u32;
 
         while !self.shared.stopped.get() {
+            if CLUSTER {
+                self.prepare_shared_dial(attempt);
+            }
+
             let shared = self.shared.clone();
             let dialled = tokio::select! {
                 dialled = self.dialler.dial(attempt, false) => dialled,
@@ -276,7 +294,9 @@ impl Connection {
             };
 
             self.shared.link_errors.fetch_add(1, Ordering::Relaxed);
-            if let (MqttConnectionError::Lasting(words), false) = (&link_error, self.welcome) {
+            // A shared session exists only if the broker has once accepted its credentials and filters.
+            let was_accepted = self.welcome || (CLUSTER && self.subscription.fan_out.is_some());
+            if let (MqttConnectionError::Lasting(words), false) = (&link_error, was_accepted) {
                 self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
                 return;
             }
@@ -350,6 +370,9 @@ impl Connection {
                 link.out.extend(subscribe.take().into_iter().flatten());
             }
 
+            if CLUSTER && subscribe.is_none() {
+                self.send_retained_request(&mut link.out);
+            }
             self.shed_old_filters(&mut link.out);
             if ef_proto::features::Feature::Telemetry.is_built() && subscribe.is_none() {
                 self.send_requests(&mut link.out);

@@ -14,9 +14,13 @@ mod connector;
 #[cfg(feature = "mqtt")]
 mod dedup;
 #[cfg(feature = "mqtt")]
+mod delivery_pace;
+#[cfg(feature = "mqtt")]
 mod executor;
 #[cfg(feature = "mqtt")]
 mod gather;
+#[cfg(feature = "mqtt")]
+mod generations;
 #[cfg(feature = "mqtt")]
 mod identity;
 #[cfg(feature = "mqtt")]
@@ -48,7 +52,11 @@ mod publisher;
 #[cfg(feature = "mqtt")]
 mod reason;
 #[cfg(feature = "mqtt")]
+mod retained;
+#[cfg(feature = "mqtt")]
 mod shared;
+#[cfg(feature = "mqtt")]
+mod sharing;
 #[cfg(feature = "mqtt")]
 mod sink;
 #[cfg(feature = "mqtt")]
@@ -67,6 +75,8 @@ mod writer;
 mod writer_queue;
 
 pub(crate) use connector::MqttConnector;
+#[cfg(feature = "mqtt")]
+pub use sharing::delete_unused_shared_logs;
 #[cfg(feature = "mqtt")]
 pub use sink::MqttSinkWriter;
 #[cfg(feature = "mqtt")]

@@ -12,6 +12,7 @@ pub(super) use format::{sink_format, source_format};
 
 mod format;
 
+mod pooling;
 mod topic;
 
 /// The least `'ingest.log.max-size'`.
@@ -166,6 +167,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &CERTIFICATE,
     &KEY,
     &SESSION_EXPIRY,
+    &pooling::POOLED,
     &KEEP_ALIVE,
     &INFLIGHT,
     &ON_ERROR,
@@ -319,7 +321,7 @@ impl MqttCommonOptions {
         }
 
         writing(options)?;
-        Ok(MqttSourceOptions {
+        let source = MqttSourceOptions {
             connection,
             filters,
             qos,
@@ -330,7 +332,10 @@ impl MqttCommonOptions {
             on_gap,
             linger_ms: linger(options)?,
             sync_interval_ms: parse_sync_interval(options)?,
-        })
+            is_pooled: pooling::POOLED.flag(options)?,
+        };
+        pooling::check_conflicts(options, &source)?;
+        Ok(source)
     }
 
     pub fn sink(options: &mut TableOptions, schema: &Schema) -> Result<MqttSinkOptions, OptionError> {
@@ -382,6 +387,7 @@ impl MqttCommonOptions {
         ingest(options, None)?;
         parse_sync_interval(options)?;
         linger(options)?;
+        pooling::POOLED.flag(options)?;
         on_error(options)?;
 
         Ok(MqttSinkOptions {

@@ -390,6 +390,29 @@ impl MqttConnect<'_> {
 
 /// Builds a SUBSCRIBE. `id`: the subscription identifier, which the broker sends with every matching message; only in MQTT 5.
 pub fn subscribe(version: MqttVersion, pkid: u16, filters: &[String], qos: u8, id: Option<u32>) -> Vec<u8> {
+    // Retained messages are sent for new subscriptions only, not after every reconnect.
+    build_subscribe(version, pkid, filters, qos, id, 0x10)
+}
+
+/// Builds an MQTT 5 SUBSCRIBE that gets the retained messages or not, whether or not the subscription exists.
+pub fn subscribe_with_retained(
+    pkid: u16,
+    filters: &[String],
+    qos: u8,
+    id: Option<u32>,
+    wants_retained: bool,
+) -> Vec<u8> {
+    build_subscribe(MqttVersion::V5, pkid, filters, qos, id, if wants_retained { 0 } else { 0x20 })
+}
+
+fn build_subscribe(
+    version: MqttVersion,
+    pkid: u16,
+    filters: &[String],
+    qos: u8,
+    id: Option<u32>,
+    retain_handling: u8,
+) -> Vec<u8> {
     let mut body = pkid.to_be_bytes().to_vec();
     if version == MqttVersion::V5 {
         let mut properties = Vec::new();
@@ -403,10 +426,9 @@ pub fn subscribe(version: MqttVersion, pkid: u16, filters: &[String], qos: u8, i
 
     for filter in filters {
         put_sized(&mut body, filter.as_bytes());
-        // Retained messages are sent for new subscriptions only, not after every reconnect. Shared subscriptions never
-        // get them.
-        let only_new = if version == MqttVersion::V5 && !filter.starts_with("$share/") { 0x10 } else { 0 };
-        body.push(qos | only_new);
+        // Shared subscriptions never get retained messages.
+        let has_handling = version == MqttVersion::V5 && !filter.starts_with("$share/");
+        body.push(if has_handling { qos | retain_handling } else { qos });
     }
     framed(0x82, &body)
 }

@@ -4,15 +4,19 @@
 //! A slot, in this module, is a client id with its session at the broker and its log. There are as many slots as the highest
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
 //! session and log are read.
+//!
+//! The state is JSON. Version 2 adds `"shared":true` and `"generation"` to a slot, and is written only for a shared session.
 
 use super::log::record::UnreleasedPacketIds;
 use crate::check_version;
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::MqttAckMode;
+use ef_proto::features::CLUSTER;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
+const SHARED_VERSION: u32 = 2;
 
 /// The checkpointed state of one broker session of an MQTT source: its log, read position and QoS 2 packet ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +41,12 @@ pub struct SlotPosition {
     /// running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<u64>,
+    /// The next messages are in the log of a session that several jobs share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+    /// The [generation](super::generations) of the record before `next`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
 }
 
 impl SlotPosition {
@@ -78,7 +88,8 @@ pub fn write(
     decoder: Option<String>,
 ) -> Result<Vec<u8>> {
     let job = Some(job.to_owned());
-    let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job, decoder };
+    let version = if slots.iter().any(|slot| slot.shared) { SHARED_VERSION } else { VERSION };
+    let position = Position { version, ack, filters: filters.to_vec(), slots, job, decoder };
     serde_json::to_vec(&position).internal(|| "cannot encode or decode the position of an mqtt source".into())
 }
 
@@ -87,7 +98,9 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
     for blob in blobs {
         let position: Position =
             serde_json::from_slice(blob).corrupt(|| "cannot encode or decode the position of an mqtt source".into())?;
-        check_version("an mqtt source", position.version, VERSION)?;
+        if !(CLUSTER && position.version == SHARED_VERSION) {
+            check_version("an mqtt source", position.version, VERSION)?;
+        }
         if position.ack != ack {
             return Err(Error::invalid(
                 "option 'ack' was changed since the checkpoint; start fresh, or restore the option's \
@@ -123,7 +136,18 @@ mod tests {
     fn slot(slot: u32) -> SlotPosition {
         let (outstanding, fingerprints) = (vec![3, 9], vec![30, 90]);
         let client = Some(format!("edgeflow-j-1-{slot}"));
-        SlotPosition { slot, log: Some(7), next: 10, keep: 4, outstanding, fingerprints, client, unread: Some(0) }
+        SlotPosition {
+            slot,
+            log: Some(7),
+            next: 10,
+            keep: 4,
+            outstanding,
+            fingerprints,
+            client,
+            unread: Some(0),
+            shared: false,
+            generation: None,
+        }
     }
 
     fn restored(count: u32) -> RestoredMqttState {

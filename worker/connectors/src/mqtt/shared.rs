@@ -4,9 +4,14 @@
 //! Without a log (acknowledgement on checkpoints) they exist nowhere else, so the connection is not read while the ring
 //! buffer is full.
 
+use super::delivery_pace::DeliveryPace;
+use super::retained::RetainedRequest;
 use crate::error::Error;
+use crate::metrics::steady_ms;
 use crate::sync::lock;
+use ef_proto::connector::MqttConnectionOptions;
 use ef_proto::error::{ErrorCode, ErrorKind};
+use ef_proto::features::CLUSTER;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -24,7 +29,7 @@ const COPIES_BYTES: usize = 320 << 10;
 const REQUESTS_MAX: usize = 1_000;
 
 /// A chunk of received MQTT messages, records `first..end` of the log, held in memory for the source's task.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct BufferedChunk {
     pub first: u64,
     pub end: u64,
@@ -87,6 +92,77 @@ pub struct SharedSlotState {
     pub lost: AtomicU64,
     /// The topics and payloads that the format sends to the table's publishers.
     pub requests: Mutex<Vec<(String, Vec<u8>)>>,
+    /// Set if several jobs share the session.
+    pub fan_out: OnceLock<Arc<SessionFanOut>>,
+}
+
+/// Connects a session with the jobs that share it. Each of them has a [`SharedSlotState`] of its own.
+#[derive(Debug)]
+pub struct SessionFanOut {
+    pub delivery: Mutex<ChunkDelivery>,
+    /// The thread that delivers held chunks, and finds space for a full log.
+    pub upkeep: OnceLock<Thread>,
+    /// The session was created, and not reopened.
+    pub is_new: bool,
+    pub retained: Mutex<Option<RetainedRequest>>,
+    /// The session's connection options with each of the members' credentials; never empty.
+    pub logins: Mutex<Vec<MqttConnectionOptions>>,
+    /// The size of the chunk that the writer has, or last had.
+    pub write_bytes: AtomicU64,
+    /// Bytes of the log that only lagging jobs need. They do not count against its limit, or one job could stall all.
+    pub lag_bytes: AtomicU64,
+}
+
+impl SessionFanOut {
+    pub fn wake_upkeep(&self) {
+        self.upkeep.get().into_iter().for_each(Thread::unpark);
+    }
+
+    fn publish(&self, chunk: BufferedChunk) {
+        let mut delivery = lock(&self.delivery);
+        delivery.pace.record_chunk(chunk.bytes.capacity());
+        delivery.held.push(chunk);
+        if delivery.deliver_if_due().is_some() && delivery.held.len() == 1 {
+            self.wake_upkeep();
+        }
+    }
+}
+
+/// Passes the durable chunks of a shared session to its running jobs.
+#[derive(Debug)]
+pub struct ChunkDelivery {
+    pub followers: Vec<Arc<SharedSlotState>>,
+    /// The chunks of the next round, whose size `pace` limits.
+    held: Vec<BufferedChunk>,
+    pace: DeliveryPace,
+}
+
+impl ChunkDelivery {
+    pub fn new(linger_ms: Option<u64>) -> ChunkDelivery {
+        ChunkDelivery { followers: Vec::new(), held: Vec::new(), pace: DeliveryPace::new(linger_ms) }
+    }
+
+    /// Returns the milliseconds after which to call it again.
+    pub fn deliver_if_due(&mut self) -> Option<u64> {
+        let wait_ms = self.pace.find_wait_ms(steady_ms() as u64)?;
+        if wait_ms == 0 {
+            self.deliver_chunks();
+        }
+        (wait_ms > 0).then_some(wait_ms)
+    }
+
+    pub fn deliver_chunks(&mut self) {
+        if self.held.is_empty() {
+            return;
+        }
+
+        self.pace.record_round(self.followers.len(), steady_ms() as u64);
+        for follower in &self.followers {
+            self.held.iter().for_each(|chunk| follower.buffer_chunk(chunk.clone(), true));
+            follower.wake_task();
+        }
+        self.held.clear();
+    }
 }
 
 /// A boolean that one thread sets and others read.
@@ -121,6 +197,16 @@ impl SharedSlotState {
 
     /// Makes a chunk of messages available to the task. Only chunks that are on disk may be evicted from memory.
     pub fn publish(&self, chunk: BufferedChunk, is_on_disk: bool) {
+        let copy = CLUSTER.then(|| chunk.clone());
+        self.buffer_chunk(chunk, is_on_disk);
+        self.wake_task();
+
+        if CLUSTER && let Some((fan_out, chunk)) = self.fan_out.get().zip(copy) {
+            fan_out.publish(chunk);
+        }
+    }
+
+    fn buffer_chunk(&self, chunk: BufferedChunk, is_on_disk: bool) {
         let mut state = lock(&self.state);
         if is_on_disk && std::mem::replace(&mut state.synced, chunk.end) < self.wanted_sync() {
             self.synced.notify_all();
@@ -136,9 +222,6 @@ impl SharedSlotState {
             let Some(gone) = state.ring.pop_front() else { break };
             state.ring_bytes -= gone.bytes.capacity();
         }
-
-        drop(state);
-        self.wake_task();
     }
 
     pub fn wake_task(&self) {
@@ -192,7 +275,7 @@ impl SharedSlotState {
 
     /// Takes the chunk that contains record `next`.
     pub fn take(&self, next: u64) -> Result<NextChunk, Error> {
-        self.read.store(next, Ordering::Release);
+        self.record_read(next);
         let mut state = lock(&self.state);
         if next >= state.readable {
             return match &state.failed {
@@ -224,6 +307,14 @@ impl SharedSlotState {
     pub fn fail(&self, error: Error) {
         lock(&self.state).failed.get_or_insert(error);
         self.wake_task();
+    }
+
+    pub fn failure(&self) -> Option<Error> {
+        lock(&self.state).failed.clone()
+    }
+
+    pub fn record_read(&self, next: u64) {
+        self.read.store(next, Ordering::Release);
     }
 
     pub fn read(&self) -> u64 {

@@ -1,5 +1,8 @@
 //! One broker session of the MQTT source: its on-disk log, its connection, its read position, and its known deduplication keys.
 
+mod member;
+mod warnings;
+
 use super::dedup::MqttDeduplicator;
 use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
@@ -9,14 +12,17 @@ use super::options::{KEYS_PART, has_default_expiry};
 use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
 use super::shared::NextChunk;
+use super::sharing;
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::covered;
 use crate::journal::{CHUNK_HEAD, ChunkHeader, JournalDirectory, JournalLimits, JournalReader};
 use crate::log_takeover::{self, LogTakeover};
-use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};
+use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
+use member::SharedReading;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
@@ -66,6 +72,8 @@ pub struct MqttSessionSlot {
     pub(super) snapshots: VecDeque<(Epoch, u64, u64)>,
     /// The oldest record that each of the last completed checkpoints needs.
     pub(super) floors: VecDeque<u64>,
+    /// Set while the job reads a session that it shares with others.
+    member: Option<Box<dyn SharedReading>>,
 }
 
 impl MqttSessionSlot {
@@ -87,6 +95,19 @@ impl MqttSessionSlot {
             Some(orphan) => orphan.client_id.clone(),
             None => session(options, place, restored, number, directory.as_deref())?,
         };
+
+        if CLUSTER
+            && number == 0
+            && let Some(directory) = &directory
+            && let Some(member) = sharing::open_membership(directory, options, place, old, clock)?
+        {
+            return Ok(Self::open_shared(member, lane, options));
+        }
+        if options.is_pooled {
+            tracing::warn!("mqtt client `{client_id}`: 'session.pooled' does not apply; the job has its own session");
+        }
+
+        let old = old.filter(|old| !(CLUSTER && old.shared));
         let name = format!("mqtt client `{client_id}`");
         let mut connection = options.connection.clone();
         let is_last = place.is_last();
@@ -100,7 +121,7 @@ impl MqttSessionSlot {
             MqttAckMode::Checkpoint => IngestAckMode::Checkpoint,
         };
         if lane == 0 && place.index == 0 {
-            warn(&name, options, acks);
+            warnings::warn_about_options(&name, options, acks);
         }
 
         let dialler = MqttDialler { connection, client_id: client_id.clone(), secrets: place.secrets.clone() };
@@ -162,6 +183,7 @@ impl MqttSessionSlot {
             acks,
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
+            member: None,
         })
     }
 
@@ -215,7 +237,9 @@ impl MqttSessionSlot {
                     ));
                 }
             };
-            self.leap(failed)?;
+            if !(CLUSTER && self.skip_dropped_records()?) {
+                self.leap(failed)?;
+            }
         };
 
         let first = ChunkHeader::read(&chunk).map_or(self.next, |head| head.first);
@@ -372,24 +396,6 @@ fn open_log(
     }
 }
 
-/// Warns about options with which messages can be lost.
-fn warn(name: &str, options: &Options, acks: IngestAckMode) {
-    if acks == IngestAckMode::Checkpoint {
-        tracing::warn!(
-            "{name}: messages are acknowledged by checkpoints; messages that arrive between two checkpoints \
-             wait at the broker, which drops those beyond its limits (Mosquitto: max_inflight_messages, \
-             max_queued_messages)"
-        );
-    }
-
-    if options.group.is_some() && options.connection.version == MqttVersion::V311 {
-        tracing::warn!(
-            "{name}: MQTT 3.1.1 has no shared subscriptions ('shared.group'); a broker without this extension accepts the \
-             filter and sends nothing"
-        );
-    }
-}
-
 /// A locked, reusable client id for a job that cannot be resumed, if an abandoned broker session would keep receiving
 /// messages. None: a new id is used.
 fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan::LockedClientId> {
@@ -445,6 +451,7 @@ fn session(
     let is_ours = restored.job.as_deref().is_none_or(|job| job == place.job);
     Ok(match (&old.client, adopted) {
         (_, LogTakeover::InUse(_)) => own,
+        _ if CLUSTER && old.shared => own,
         (Some(client), LogTakeover::Moved { .. }) => client.clone(),
         (None, LogTakeover::Moved { job, operator }) => format!("edgeflow-{job}-{operator}-{slot}"),
         // Reuse the checkpointed client id if it is this job's own, or if the job that used it was stopped with this savepoint.

@@ -177,6 +177,7 @@ impl MqttSourceReader {
                 overlapping,
                 pause_max,
                 sync_interval_ms: options.sync_interval_ms,
+                fan_out: None,
             };
             slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
         }
@@ -245,7 +246,7 @@ impl MqttSourceReader {
 
                 let number = slot.next;
                 let emit = slot.next >= slot.emit_from;
-                if record.kind == IngestRecordKind::Message {
+                if record.kind == IngestRecordKind::Message && !slot.is_for_other_job(&record) {
                     let known = match (&self.key, &mut slot.dedup) {
                         (DedupKeySource::Property(name), Some(dedup)) if is_first_part => user_property(&record, name)
                             .is_some_and(|key| !dedup.is_new(key, number, record.received_ms)),
@@ -350,17 +351,7 @@ impl MqttSourceReader {
     }
 
     fn positions(&self) -> Vec<SlotPosition> {
-        let slot = |slot: &MqttSessionSlot| SlotPosition {
-            slot: slot.number,
-            log: slot.log,
-            next: slot.position(),
-            keep: slot.floor(),
-            outstanding: slot.outstanding.keys().copied().collect(),
-            fingerprints: slot.outstanding.values().copied().collect(),
-            client: slot.client.clone(),
-            unread: self.stopping.then(|| slot.unread()),
-        };
-        self.slots.iter().map(slot).collect()
+        self.slots.iter().map(|slot| slot.describe_position(self.stopping)).collect()
     }
 }
 
@@ -466,7 +457,7 @@ impl Source for MqttSourceReader {
             while Feature::Telemetry.is_built()
                 && let Some(request) = self.decoder.format.take_request()
             {
-                self.slots[at].ingest.shared.queue_request(request);
+                self.slots[at].queue_request(request);
             }
 
             let batch = self.take_batch(at)?;
@@ -515,7 +506,7 @@ impl Source for MqttSourceReader {
 
     fn stop(&mut self) {
         self.stopping = true;
-        self.slots.iter().for_each(|slot| slot.ingest.shared.pause());
+        self.slots.iter().for_each(MqttSessionSlot::stop_receiving);
     }
 
     fn is_drained(&self) -> bool {

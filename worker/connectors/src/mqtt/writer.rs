@@ -9,9 +9,11 @@ use super::shared::{BufferedChunk, SharedSlotState};
 use crate::disk_budget::DiskBudget;
 use crate::journal::{ChunkHeader, DurableLog, JournalStorage};
 use crate::metrics::StallReporter;
+use ef_proto::features::CLUSTER;
 use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
@@ -85,6 +87,12 @@ impl<D: JournalStorage> IngestLogWriter<D> {
         budget.record_log_size(held, log.journal.size_bytes());
         let LogWriterRequest::Chunk(chunk, outstanding) = request else { return true };
         loop {
+            if CLUSTER && let Some(fan_out) = shared.fan_out.get() {
+                // A message above the limit would otherwise wait until no member needs any record.
+                log.exempt_from_limit(fan_out.lag_bytes.load(Ordering::Relaxed) + chunk.len() as u64);
+                fan_out.write_bytes.store(chunk.len() as u64, Ordering::Relaxed);
+            }
+
             let floor = shared.floor();
             let free_bytes = budget.intake(log.journal.size_bytes(), unread(&log.journal, shared.read()));
             shared.has_headroom.set(free_bytes.min(log.free_bytes()) >= chunk.len() as u64 + HEADROOM_BYTES);
@@ -134,6 +142,10 @@ impl<D: JournalStorage> IngestLogWriter<D> {
             if !shared.short.get() {
                 shared.short.set(true);
                 shared.wake_task();
+                if CLUSTER && let Some(fan_out) = shared.fan_out.get() {
+                    fan_out.wake_upkeep();
+                }
+
                 *times_full += 1;
                 // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
                 if times_full.is_power_of_two() {

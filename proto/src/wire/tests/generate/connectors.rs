@@ -270,6 +270,7 @@ impl RandomPlanGenerator {
             on_gap: self.any(),
             linger_ms: None,
             sync_interval_ms: None,
+            is_pooled: false,
         }
     }
 

@@ -6,6 +6,7 @@ use crate::mqtt::link::{BrokerLink, read_some};
 use crate::mqtt::packet::{self, ConnAck};
 use bytes::BytesMut;
 use ef_proto::connector::MqttVersion;
+use ef_proto::features::CLUSTER;
 use tokio::io::AsyncWriteExt;
 
 impl Connection {
@@ -48,6 +49,10 @@ impl Connection {
         }
         if known || filters.is_empty() {
             return None;
+        }
+        // The first jobs of a shared session request their own retained messages.
+        if CLUSTER && !self.welcome && self.shared.fan_out.get().is_some_and(|fan_out| fan_out.is_new) {
+            return Some(packet::subscribe_with_retained(SUBSCRIBE_ID, filters, *qos, None, false));
         }
         if !identified {
             return Some(packet::subscribe(version, SUBSCRIBE_ID, filters, *qos, None));

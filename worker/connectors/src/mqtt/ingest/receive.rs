@@ -1,7 +1,7 @@
 //! Handles the packets that a source's connection reads: new messages are recorded, and all other packets are responses
 //! to requests.
 
-use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
+use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, RETAINED_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
 use crate::mqtt::link::{MqttConnectionError, READ_BYTES};
 use crate::mqtt::log::record::{IngestChunk, IngestRecord, IngestRecordKind, fingerprint};
@@ -10,7 +10,9 @@ use crate::mqtt::packet::{
     self, FRONT_BYTES, FixedHeader, MqttPacket, MqttProperties, MqttPropertyValue, MqttPublish, PACKET_BYTES, property,
 };
 use crate::mqtt::reason;
+use crate::mqtt::retained::find_subscription_id;
 use bytes::{Buf, BytesMut};
+use ef_proto::features::CLUSTER;
 
 impl Connection {
     /// Handles all complete packets of the input, as long as there is space for them.
@@ -84,6 +86,12 @@ impl Connection {
         cut: bool,
         received_ms: i64,
     ) -> std::result::Result<(), MqttConnectionError> {
+        if CLUSTER && publish.retain {
+            self.update_retained_request(|request| {
+                request.received_count += usize::from(find_subscription_id(publish.properties) == Some(request.id));
+            });
+        }
+
         if !self.filter_ids.is_empty() && self.is_copy(publish) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
@@ -178,6 +186,13 @@ impl Connection {
 
     /// Handles a SUBACK. A refused filter is an error, because its messages would be missing.
     fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), MqttConnectionError> {
+        if CLUSTER && pkid == RETAINED_ID {
+            self.update_retained_request(|request| {
+                request.is_granted = request.is_sent && codes.iter().all(|code| *code < 0x80)
+            });
+            return Ok(());
+        }
+
         let version = self.dialler.connection.version;
         let all = &self.subscription.filters;
         let asked = match pkid {

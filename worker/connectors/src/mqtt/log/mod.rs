@@ -61,6 +61,11 @@ impl<D: JournalStorage> IngestLog<D> {
         Ok((IngestLog { journal, limit_bytes, outstanding }, opened))
     }
 
+    /// Lets the log exceed its limit by this much.
+    pub fn exempt_from_limit(&mut self, bytes: u64) {
+        self.journal.set_limit(self.limit_bytes.saturating_add(bytes));
+    }
+
     pub fn free_bytes(&self) -> u64 {
         self.limit_bytes.saturating_sub(self.journal.size_bytes())
     }

@@ -37,8 +37,13 @@ impl MockBroker {
         };
         stream.set_nonblocking(false).expect("a socket can do that");
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket can do that");
-        let mut client =
-            MockBrokerConnection { stream, version: MqttVersion::V5, id: String::new(), clean_start: false };
+        let mut client = MockBrokerConnection {
+            stream,
+            version: MqttVersion::V5,
+            id: String::new(),
+            clean_start: false,
+            connect_body: Vec::new(),
+        };
         let (kind, body) = client.packet().expect("a CONNECT");
         assert_eq!(kind, 0x10, "a CONNECT");
         client.version = if body[6] == 5 { MqttVersion::V5 } else { MqttVersion::V311 };
@@ -47,6 +52,7 @@ impl MockBroker {
         let at = 10 + if body[6] == 5 { 1 + usize::from(body[10]) } else { 0 };
         let length = usize::from(u16::from_be_bytes([body[at], body[at + 1]]));
         client.id = String::from_utf8(body[at + 2..at + 2 + length].to_vec()).expect("UTF-8");
+        client.connect_body = body;
         client
     }
 
@@ -64,6 +70,7 @@ pub struct MockBrokerConnection {
     version: MqttVersion,
     pub id: String,
     pub clean_start: bool,
+    pub connect_body: Vec<u8>,
 }
 
 /// An MQTT packet that the mock broker has received from a client.
@@ -86,6 +93,13 @@ impl MockBrokerConnection {
         let five = [0x20, 3, session as u8, reason, 0];
         let three = [0x20, 2, session as u8, reason];
         self.send(if self.version == MqttVersion::V5 { &five } else { &three });
+    }
+
+    /// Grants all subscriptions from now on, and ignores the client's other packets.
+    pub fn respond_in_background(&self) {
+        let stream = self.stream.try_clone().expect("a socket can do that");
+        let mut reader = MockBrokerConnection { stream, id: self.id.clone(), connect_body: Vec::new(), ..*self };
+        std::thread::spawn(move || while !matches!(reader.next(), ClientPacket::Gone | ClientPacket::Disconnect(_)) {});
     }
 
     pub fn send(&mut self, bytes: &[u8]) {

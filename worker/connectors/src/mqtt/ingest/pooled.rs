@@ -1,0 +1,33 @@
+//! What the connection of a session that several jobs share does in addition.
+
+use super::{Connection, MqttSubscription, RETAINED_ID};
+use crate::mqtt::packet;
+use crate::mqtt::retained::RetainedRequest;
+use crate::sync::lock;
+
+impl Connection {
+    /// Tries the members' credentials in turn, because the broker may no longer accept all of them.
+    pub(super) fn prepare_shared_dial(&mut self, attempt: usize) {
+        let Some(fan_out) = self.shared.fan_out.get() else { return };
+        let logins = lock(&fan_out.logins);
+        self.dialler.connection = logins[attempt / self.dialler.connection.brokers.len() % logins.len()].clone();
+        self.update_retained_request(|request| *request = RetainedRequest { id: request.id, ..Default::default() });
+    }
+
+    pub(super) fn send_retained_request(&self, out: &mut Vec<u8>) {
+        let MqttSubscription { filters, qos, .. } = &self.subscription;
+        self.update_retained_request(|request| {
+            if !std::mem::replace(&mut request.is_sent, true) {
+                out.extend(packet::subscribe_with_retained(RETAINED_ID, filters, *qos, Some(request.id), true));
+            }
+        });
+    }
+
+    pub(super) fn update_retained_request(&self, update: impl FnOnce(&mut RetainedRequest)) {
+        if let Some(fan_out) = self.shared.fan_out.get()
+            && let Some(request) = &mut *lock(&fan_out.retained)
+        {
+            update(request);
+        }
+    }
+}
