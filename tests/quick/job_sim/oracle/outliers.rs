@@ -2,7 +2,7 @@
 //! inputs are 0, 1 and 2. No label is an error code.
 
 const FIRST_ROWS: usize = 16;
-/// Of the first rows, this many on each side can be outliers.
+/// The outlier guard may skip this many of the lowest and of the highest labels among a learner's first rows.
 const SUSPECT_ROWS: usize = 3;
 const LASTING_ROWS: f32 = 16.0;
 

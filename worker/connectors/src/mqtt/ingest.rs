@@ -296,8 +296,8 @@ impl Connection {
             self.shared.link_errors.fetch_add(1, Ordering::Relaxed);
             // A shared session exists only if the broker has once accepted its credentials and filters.
             let was_accepted = self.welcome || (CLUSTER && self.subscription.fan_out.is_some());
-            if let (MqttConnectionError::Lasting(words), false) = (&link_error, was_accepted) {
-                self.shared.fail(Error::invalid(format!("{}: {words}", self.name)));
+            if !was_accepted && let MqttConnectionError::Lasting(reason) = &link_error {
+                self.shared.fail(Error::invalid(format!("{}: {reason}", self.name)));
                 return;
             }
 

@@ -43,9 +43,8 @@ impl<V: KeyedValues> KeyedState<V> {
         let slots: Vec<u32> =
             (0..).zip(&self.flags).filter(|(_, flags)| is_changed(**flags)).map(|(slot, _)| slot).collect();
         let key_groups: Vec<u16> = slots.iter().map(|slot| self.keys.compute_key_group(*slot)).collect();
-        let (Some(lowest), Some(highest)) = (key_groups.iter().copied().min(), key_groups.iter().copied().max()) else {
-            return Ok(());
-        };
+        let Some(lowest) = key_groups.iter().copied().min() else { return Ok(()) };
+        let highest = key_groups.iter().copied().fold(lowest, Ord::max);
 
         let group_count = usize::from(highest - lowest) + 1;
         let groups_per_pass = group_count.div_ceil(PASSES);

@@ -94,7 +94,9 @@ impl KeyFilter {
         key_count: usize,
         scan_from: impl FnOnce(&[u8], StoreVisitor<'_>) -> Result<()>,
     ) -> Result<()> {
-        let (Some(bloom), Some(from)) = (&mut self.bloom, &self.unscanned_from) else { return Ok(()) };
+        let Some(bloom) = &mut self.bloom else { return Ok(()) };
+        let Some(from) = &self.unscanned_from else { return Ok(()) };
+
         self.next_step_cost += key_count as u64 * STEP_COST_PER_KEY;
         if self.next_step_cost < STEP_COST_MIN {
             return Ok(());
