@@ -77,6 +77,25 @@ fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
 }
 
 #[test]
+fn rescaled_job_is_listed_as_running_only_once_it_is_deployed() {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 8)]);
+    cluster.replan = Some(plan(EVERY_SECOND, 2, &[]));
+    cluster.stop_log();
+    cluster.ask(rescale(2));
+
+    let mut listed = Vec::new();
+    for _ in 0..10 {
+        let id = cluster.ask(LeaderRequest::ListJobs);
+        let Ok(LeaderResponse::Jobs(response)) = &cluster.replies[&id] else { panic!("{:?}", cluster.replies) };
+        listed.push(format!("{} at {}", response.jobs[0].state, response.jobs[0].parallelism));
+        cluster.log_once();
+    }
+
+    listed.dedup();
+    assert_eq!(listed, ["RUNNING at 1", "DEPLOYING at 2", "RUNNING at 2"]);
+}
+
+#[test]
 fn rescale_that_would_not_fit_is_refused() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     cluster.replan = Some(plan(EVERY_SECOND, 3, &[]));

@@ -45,6 +45,18 @@ impl ClusterView<'_> {
         ListJobsResponse { jobs }
     }
 
+    /// A job that the parent coordinator has paused is shown as stopped.
+    pub(super) fn displayed_state_name(&self, job: &JobRecord) -> &'static str {
+        if job.is_paused_for_parent() {
+            return "STOPPED";
+        }
+
+        // One log entry applies a change and a later one deploys it. In between, the new plan is not running yet.
+        let regions = self.executions.get(&job.id).map_or(0, |execution| execution.tasks.regions as usize);
+        let awaits_deployment = job.state == JobState::Running && job.regions.len() < regions;
+        if awaits_deployment { JobState::Deploying.name() } else { job.state.name() }
+    }
+
     pub(super) fn summarize_job(&self, job: &JobRecord) -> Job {
         let workers: BTreeSet<&WorkerId> = job.regions.values().flat_map(|region| region.slots.keys()).collect();
         let sites = self.sites.count_sites_of_job(job);
@@ -54,7 +66,7 @@ impl ClusterView<'_> {
         let mut summary = Job {
             id: job.id.0.clone(),
             name: job.name.clone(),
-            state: displayed_state_name(job).into(),
+            state: self.displayed_state_name(job).into(),
             reason: explanation.reason,
             parallelism: self.load_plan(job).ok().and_then(|plan| highest_parallelism(&plan)).unwrap_or(0),
             submitted_at_ms: job.submitted_at_ms,
@@ -173,11 +185,6 @@ impl ClusterView<'_> {
         let events = job.events.iter().filter(|event| event.sequence > after_sequence).map(job_event_to_wire).collect();
         Ok(LeaderResponse::Events { events, ended: job.state.has_ended() })
     }
-}
-
-/// A job that the parent coordinator has paused is shown as stopped.
-pub(super) fn displayed_state_name(job: &JobRecord) -> &'static str {
-    if job.is_paused_for_parent() { "STOPPED" } else { job.state.name() }
 }
 
 /// The guarantee, such as exactly-once, of each path from a source to a sink.

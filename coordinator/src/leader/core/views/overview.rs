@@ -1,7 +1,6 @@
 //! The web UI's cluster overview: a summary of each job, the totals of workers and sites, and all diagnosed problems.
 
 use super::ClusterView;
-use super::jobs::displayed_state_name;
 use crate::insight::bottleneck::JobLoad;
 use crate::insight::subtask_rates::round_rate;
 use crate::meta::JobRecord;
@@ -66,7 +65,7 @@ impl ClusterView<'_> {
         JobRow {
             id: job.id.0.clone(),
             name: job.name.clone(),
-            state: displayed_state_name(job).into(),
+            state: self.displayed_state_name(job).into(),
             severity: main_finding.severity.clone(),
             finding: main_finding.kind.clone(),
             parallelism: tasks.iter().map(|task| task.parallelism).max().unwrap_or(0),
