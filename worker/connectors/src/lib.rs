@@ -4,7 +4,7 @@
 //! Each connector implements [`Connector`] in its own folder, and has one line in `CONNECTORS`. `registry/` finds a table's
 //! connector there, and `format_factory.rs` supplies decoders and encoders.
 //! Connectors share `net/` (addresses, connections, retries), `delivery/` (a queue in front of a server that may be
-//! unreachable) and `journal/` (a durable log on the worker's disk).
+//! unreachable), `journal/` (a durable log on the worker's disk) and `intake/` (a source that reads through such a log).
 //!
 //! A source decodes into the plan's `physical` schema; its task computes the other columns and the watermarks. All
 //! calls to a source or sink are made on the task's thread, and none may block for long unless the trait documents it:
@@ -27,6 +27,12 @@ mod generate;
 pub mod guarantee;
 mod http;
 mod influxdb;
+#[cfg(any(feature = "http", feature = "modbus", feature = "opcua"))]
+#[cfg_attr(
+    not(all(feature = "http", feature = "modbus", feature = "opcua")),
+    allow(dead_code, unused_imports, reason = "each connector uses a part")
+)]
+mod intake;
 pub mod journal;
 mod kafka;
 mod log_takeover;
@@ -37,7 +43,9 @@ pub mod mqtt;
 #[cfg(any(
     feature = "redis",
     feature = "http",
+    feature = "modbus",
     feature = "mqtt",
+    feature = "opcua",
     feature = "parquet",
     feature = "schema-registry",
     feature = "vision"

@@ -1,9 +1,24 @@
 //! Shared code of connectors that connect to servers: `guard` decides which addresses are allowed, `http` and `redis`
 //! open the connections, `backoff` and `retry` decide when to retry, and `mask` keeps secrets out of messages.
 
-#[cfg(any(feature = "redis", feature = "http", feature = "mqtt", feature = "schema-registry"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "http",
+    feature = "modbus",
+    feature = "mqtt",
+    feature = "opcua",
+    feature = "schema-registry"
+))]
 pub(super) mod backoff;
-#[cfg(any(feature = "redis", feature = "http", feature = "parquet", feature = "schema-registry", feature = "vision"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "http",
+    feature = "modbus",
+    feature = "opcua",
+    feature = "parquet",
+    feature = "schema-registry",
+    feature = "vision"
+))]
 pub(super) mod guard;
 #[cfg(any(feature = "http", feature = "schema-registry"))]
 pub(super) mod http;

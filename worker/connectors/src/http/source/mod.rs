@@ -1,8 +1,6 @@
 //! `'connector' = 'http'` as a source. A `webhook` receives messages, or `poll` fetches them; both append them to a durable
-//! `log`, which the `reader` decodes. So a message that was acknowledged survives a crash, and is processed exactly once.
+//! log, which the `reader` decodes. So a message that was acknowledged survives a crash, and is processed exactly once.
 
-#[cfg(feature = "http")]
-mod log;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "without the feature, options are only checked"))]
 pub mod options;
 #[cfg(feature = "http")]
@@ -11,5 +9,7 @@ mod poll;
 mod poll_state;
 #[cfg(feature = "http")]
 pub mod reader;
+#[cfg(feature = "http")]
+mod record;
 #[cfg(feature = "http")]
 mod webhook;

@@ -1,10 +1,11 @@
 //! Requests a URL, once or at an interval, follows its pages, and appends each changed response to the log.
 
-use super::log::MessageLog;
 use super::options::{HttpPollOptions, PAGES_MAX};
 use super::poll_state::{PollState, PolledPage, find_next_link};
+use super::record::append_message;
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::intake::IntakeLog;
 use crate::metrics::StallReporter;
 use crate::net::guard::AddressGuard;
 use crate::net::http::{self, ResponseBodyKind};
@@ -18,7 +19,6 @@ use reqwest::header::{HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use reqwest::{Client, StatusCode, Url};
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often a request is repeated if no later poll would make up for it.
@@ -33,8 +33,7 @@ pub struct UrlPoller {
     headers: HeaderMap,
     interval: Option<Duration>,
     message_bytes: usize,
-    log: Arc<MessageLog>,
-    failures: Arc<AtomicU64>,
+    log: Arc<IntakeLog>,
     stalls: StallReporter,
     state: PollState,
     max_pages: Option<usize>,
@@ -48,8 +47,7 @@ impl UrlPoller {
         options: &HttpPollOptions,
         message_bytes: usize,
         place: &SubtaskContext,
-        log: Arc<MessageLog>,
-        failures: Arc<AtomicU64>,
+        log: Arc<IntakeLog>,
         state: PollState,
     ) -> Result<UrlPoller> {
         let guard = AddressGuard::of_process();
@@ -72,7 +70,6 @@ impl UrlPoller {
             interval,
             message_bytes,
             log,
-            failures,
             stalls,
             state,
             max_pages: options.max_pages,
@@ -90,7 +87,7 @@ impl UrlPoller {
         loop {
             ticks.tick().await;
             match self.fetch_pages(0).await {
-                Ok(()) => self.log.is_connected.store(true, Ordering::Relaxed),
+                Ok(()) => self.log.status.set_connected(true),
                 Err(error) => self.report_failure(error),
             }
             if let Some(pause_ms) = self.retry_after_ms.take() {
@@ -100,7 +97,7 @@ impl UrlPoller {
     }
 
     fn report_failure(&self, error: Error) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.log.status.count_error();
         if !self.stalls.is_met() {
             tracing::warn!("{error}; the request is repeated");
         }
@@ -133,8 +130,7 @@ impl UrlPoller {
             page.set_validators(&headers, &body);
             if number >= stored_pages && !self.state.is_unchanged(&page) {
                 let description = serde_json::to_string(&page).internal(|| "cannot describe a response".into())?;
-                self.log
-                    .append(&format!("?{description}"), &body)
+                append_message(&self.log, &format!("?{description}"), &body)
                     .unavailable(|| format!("a response of {} was not stored", self.host()))?;
             }
             self.state.record_page(page);

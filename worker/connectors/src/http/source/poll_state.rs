@@ -1,7 +1,7 @@
 //! What a polling source remembers of earlier responses, so that it does not read an unchanged one again. Each response is logged
 //! with its [`PolledPage`]; a checkpoint stores their sum, the [`PollState`].
 
-use super::log::LoggedMessage;
+use super::record::LoggedMessage;
 use ef_proto::keys::{combine, hash_bytes};
 use reqwest::header::{DATE, ETAG, HeaderMap, LAST_MODIFIED, LINK};
 use serde::{Deserialize, Serialize};

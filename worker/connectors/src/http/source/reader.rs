@@ -1,147 +1,50 @@
-//! The subtask of an HTTP source: it decodes the messages of the ingest log. Its position is a record's number.
-//!
-//! When the job is stopped, the log is closed and read to its end, so a savepoint needs nothing from this worker's disk.
+//! Opens an HTTP source, and decodes the messages of its ingest log.
 
-use super::log::{FIRST_MESSAGE, LoggedMessage, MessageLog};
 use super::options::{HttpInput, HttpPollOptions, HttpSourceOptions};
 use super::poll::UrlPoller;
 use super::poll_state::PollState;
-use super::webhook::{BodyFormat, KEPT_ALIVE_MAX, Webhook};
-use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use super::record::LoggedMessage;
+use super::webhook::{BodyFormat, Webhook};
+use crate::error::{Error, ErrorContext, Result};
 use crate::format::metadata::{self, DecoderColumn};
-use crate::format::{ErrorRows, MessageDecoder, NulledFieldErrors};
-use crate::frame::{BATCH_BYTES, BATCH_ROWS};
-use crate::journal::{JournalReader, covered};
-use crate::log_takeover::{LogTakeover, adopt};
-use crate::metrics::{OperatorMetrics, SourceNotice};
-use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
+use crate::format::{DecodeError, ErrorRows, MessageDecoder, NulledFieldErrors};
+use crate::frame::BATCH_BYTES;
+use crate::intake::{IdleSubtask, IntakeCursor, IntakeDecoder, IntakeSource, IntakeThread, decode_position};
+use crate::journal::CHUNK_HEAD;
+use crate::{ProcessingClock, Source, SourceBatch, SubtaskContext};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use ef_proto::connector::{OnError, TableFormat, TelemetryFormat};
-use ef_proto::counters::Counter;
-use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::rpc::InputWarning;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
-use tokio::sync::oneshot;
 
-const VERSION: u32 = 1;
-const WAIT_MS: u64 = 5;
-/// How long too many connections are reported.
-const CROWDED_MS: u64 = 60_000;
-/// The records of at least this many completed checkpoints are kept, in case the newest one is damaged.
-const RETAINED: usize = 2;
+/// Number of characters of an undecodable message that are logged.
+const SHOWN_CHARS: usize = 100;
 
-#[derive(Serialize, Deserialize)]
-struct Position {
-    version: u32,
-    log: u64,
-    next: u64,
+/// The fields that an HTTP source adds to its position.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct PollProgress {
     /// The last page of a bounded source has been read.
     is_complete: bool,
     #[serde(default, skip_serializing_if = "PollState::is_empty")]
     polled: PollState,
 }
 
-/// The thread that receives or fetches messages. Dropping this ends it, which releases the address and the log.
-struct IntakeThread {
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<Result<()>>>,
-}
-
-impl IntakeThread {
-    fn start(work: BoxFuture<'static, Result<()>>) -> Result<IntakeThread> {
-        let failed = || "cannot start a thread".to_owned();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .max_blocking_threads(16)
-            .build()
-            .unavailable(failed)?;
-        let (stop, stopped) = oneshot::channel();
-
-        let run = move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    result = work => result,
-                    _ = stopped => Ok(()),
-                }
-            })
-        };
-
-        let thread = std::thread::Builder::new().name("http-source".into()).spawn(run).unavailable(failed)?;
-        Ok(IntakeThread { stop: Some(stop), thread: Some(thread) })
-    }
-
-    fn has_ended(&mut self) -> Result<bool> {
-        if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
-            thread
-                .join()
-                .map_err(|_| Error::new(ErrorCode::Internal, "the thread of an HTTP source has panicked"))??;
-        }
-        Ok(self.thread.is_none())
-    }
-}
-
-impl Drop for IntakeThread {
-    fn drop(&mut self) {
-        self.stop.take();
-        self.thread.take().map(JoinHandle::join);
-    }
-}
-
-/// The subtasks other than the first, which have nothing to read.
-struct IdleSubtask {
-    first: Option<PollResult>,
-    is_bounded: bool,
-}
-
-impl Source for IdleSubtask {
-    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
-        Ok(if self.is_bounded { PollResult::End } else { self.first.take().unwrap_or(PollResult::Wait(100)) })
-    }
-
-    fn position(&self) -> Result<Vec<u8>> {
-        Ok(Vec::new())
-    }
-
-    fn is_bounded(&self) -> bool {
-        self.is_bounded
-    }
-}
-
-struct HttpSourceReader {
+struct HttpMessageDecoder {
     table: String,
     schema: SchemaRef,
     decoder: MessageDecoder,
     /// The record of a message that is partly decoded.
     unfinished: Option<Vec<u8>>,
-    polled: PollState,
+    progress: PollProgress,
     /// Each METADATA column's position, whether it is the path, and its values.
     metadata: Vec<(usize, bool, DecoderColumn)>,
-    intake: IntakeThread,
-    log: Arc<MessageLog>,
-    directory: PathBuf,
-    reader: JournalReader,
-    next: u64,
     is_bounded: bool,
-    is_complete: bool,
-    events: VecDeque<PollResult>,
-    rows_max: usize,
-    /// The positions of the checkpoints in progress, and of the retained completed ones.
-    snapshots: VecDeque<(Epoch, u64)>,
-    floors: VecDeque<u64>,
-    retained: usize,
-    /// The number of requests that were refused or have failed.
-    failures: Arc<AtomicU64>,
     has_nulled: bool,
-    notes: Vec<SourceNotice>,
+    /// Only the first undecodable message is logged, and none if an error table keeps them.
+    logs_next_error: bool,
 }
 
 pub fn open(
@@ -153,55 +56,20 @@ pub fn open(
 ) -> Result<Box<dyn Source>> {
     let is_bounded = matches!(options.input, HttpInput::Poll(HttpPollOptions { interval_ms: None, .. }));
     if place.index > 0 {
-        return Ok(Box::new(IdleSubtask { first: Some(PollResult::Idle), is_bounded }));
+        return Ok(Box::new(IdleSubtask::new(is_bounded)));
     }
-    let decode =
-        |blob: &Vec<u8>| serde_json::from_slice(blob).corrupt(|| "cannot decode the position of an HTTP source".into());
-    let restored: Option<Position> = restored.iter().find(|blob| !blob.is_empty()).map(decode).transpose()?;
-    let directory = place.durable.as_ref().unwrap_or(&place.scratch).join("messages");
-    let mut notes = Vec::new();
-    let mut note =
-        |what: &str| notes.push(SourceNotice { location: directory.display().to_string(), message: what.into() });
+
+    let mut cursor = IntakeCursor::open("messages", options.log_bytes, place, restored, clock)?;
     if place.durable.is_none() && matches!(options.input, HttpInput::Webhook(_)) {
-        note("the job has no state directory, so a crash loses requests that were acknowledged and not yet processed");
-    }
-    if let Some(position) = &restored {
-        check_version("an HTTP source", position.version, VERSION)?;
-        match place.durable.as_ref().map_or(Ok(LogTakeover::Missing), |_| adopt(&directory, position.log))? {
-            LogTakeover::InUse(job) => {
-                return Err(Error::new(
-                    ErrorCode::Conflict,
-                    format!("job {job} still uses the ingest log; stop it first"),
-                ));
-            }
-            LogTakeover::Missing => note(
-                "the checkpoint's ingest log is not on this worker; messages that arrived after the checkpoint stay there",
-            ),
-            LogTakeover::Own | LogTakeover::Moved { .. } => {}
-        }
-    }
-    let log = Arc::new(MessageLog::open(&directory, options.log_bytes, place.disk_budget.clone(), clock)?);
-    let own = restored.as_ref().filter(|position| position.log == log.id).map(|position| position.next);
-    if own.is_some_and(|next| next < log.first() || next > log.durable()) {
-        return Err(Error::corrupt(format!(
-            "the ingest log `{}` no longer has the position of the checkpoint",
-            directory.display()
-        )));
+        cursor.add_notice(
+            "the job has no state directory, so a crash loses requests that were acknowledged and not yet processed",
+        );
     }
     // A bounded source that starts fresh must not take the response of an earlier run.
-    let fresh = if is_bounded { log.durable() } else { covered::read(&directory, log.id).unwrap_or(0) };
-    let next = own.unwrap_or(fresh).clamp(log.first().max(FIRST_MESSAGE), log.durable());
-
-    let polled = restored.as_ref().map(|position| position.polled.clone()).unwrap_or_default();
-    let mut stored = polled.clone();
-    if matches!(options.input, HttpInput::Poll(_)) {
-        let mut reader = JournalReader::new(directory.clone());
-        for number in next..log.durable() {
-            stored.record_message(&parse_message(&reader.read_chunk(number)?, number)?);
-        }
+    if is_bounded && !cursor.is_restored() {
+        cursor.skip_to_end();
     }
-    let has_last_page = next < log.durable() && !stored.last.has_next;
-    let is_fetched = is_bounded && restored.as_ref().is_some_and(|position| position.is_complete || has_last_page);
+    let progress: PollProgress = decode_position(restored)?.unwrap_or_default();
 
     let (decoded, metadata) = source.decoded_and_metadata();
     let format = source.format.as_ref().unwrap_or(&options.format);
@@ -212,60 +80,77 @@ pub fn open(
         has_precision: matches!(format, TableFormat::Telemetry(telemetry) if telemetry.format == TelemetryFormat::Influx),
     };
 
-    let failures = Arc::new(AtomicU64::new(0));
+    let log = cursor.log().clone();
     let work = match &options.input {
         HttpInput::Webhook(webhook) => {
-            Webhook::bind(webhook, options.message_bytes, &place.secrets, log.clone(), failures.clone(), body_format)?
-                .serve()
-                .boxed()
+            Webhook::bind(webhook, options.message_bytes, &place.secrets, log, body_format)?.serve().boxed()
         }
-        HttpInput::Poll(_) if is_fetched => async { Ok(()) }.boxed(),
         HttpInput::Poll(poll) => {
-            UrlPoller::new(poll, options.message_bytes, place, log.clone(), failures.clone(), stored)?.run().boxed()
+            let stored = add_unread_pages(progress.polled.clone(), &cursor)?;
+            let has_last_page = cursor.has_record() && !stored.last.has_next;
+            if is_bounded && (progress.is_complete || has_last_page) {
+                async { Ok(()) }.boxed()
+            } else {
+                UrlPoller::new(poll, options.message_bytes, place, log, stored)?.run().boxed()
+            }
         }
     };
+
     let column = |(at, field, key): (usize, _, String)| Ok((at, key == "path", DecoderColumn::new(&field)?));
-    Ok(Box::new(HttpSourceReader {
+    let decoder = HttpMessageDecoder {
         table: source.table.clone(),
         schema: source.physical.to_arrow(),
         decoder,
         unfinished: None,
-        polled,
+        progress,
         metadata: metadata.into_iter().map(column).collect::<Result<_>>()?,
-        intake: IntakeThread::start(work)?,
-        log,
-        reader: JournalReader::new(directory.clone()),
-        directory,
-        next,
         is_bounded,
-        is_complete: restored.is_some_and(|position| position.is_complete),
-        events: [PollResult::Opened(0)].into(),
-        rows_max: BATCH_ROWS,
-        snapshots: VecDeque::new(),
-        floors: VecDeque::new(),
-        retained: place.retained.max(RETAINED),
-        failures,
         has_nulled: false,
-        notes,
-    }))
+        logs_next_error: !place.keeps_errors,
+    };
+    Ok(Box::new(IntakeSource::new(IntakeThread::start("http-source", work)?, cursor, decoder)))
 }
 
-fn parse_message(chunk: &[u8], number: u64) -> Result<LoggedMessage<'_>> {
-    LoggedMessage::read(chunk).ok_or_else(|| Error::corrupt(format!("record {number} of the ingest log is damaged")))
+fn add_unread_pages(mut state: PollState, cursor: &IntakeCursor) -> Result<PollState> {
+    for record in cursor.log().read_records(cursor.record_number()) {
+        let record = record?;
+        let message = LoggedMessage::read(&record);
+        state.record_message(&message.ok_or_else(|| Error::corrupt("a record of the ingest log is damaged"))?);
+    }
+    Ok(state)
 }
 
-impl HttpSourceReader {
-    fn read(&mut self) -> Result<SourceBatch> {
+impl HttpMessageDecoder {
+    fn log_first_error(&mut self, number: u64, error: &DecodeError) {
+        if std::mem::take(&mut self.logs_next_error) {
+            let shown: String = error.raw.chars().take(SHOWN_CHARS).flat_map(char::escape_debug).collect();
+            tracing::warn!(
+                "table \"{}\": message {number}, `{shown}`, is not a valid row: {error}. It is skipped, and so are other \
+                 invalid messages; they are counted as rows that could not be decoded. An 'error.table' keeps them",
+                self.table
+            );
+        }
+    }
+}
+
+impl IntakeDecoder for HttpMessageDecoder {
+    type State = PollProgress;
+
+    fn state(&self) -> PollProgress {
+        self.progress.clone()
+    }
+
+    fn decode_batch(&mut self, cursor: &mut IntakeCursor, rows_max: usize) -> Result<SourceBatch> {
         let mut errors = ErrorRows::default();
         let mut nulled = NulledFieldErrors::default();
         let mut bytes = 0;
-        while self.next < self.log.durable()
-            && self.decoder.format.rows() + errors.len() < self.rows_max
+        while cursor.has_record()
+            && self.decoder.format.rows() + errors.len() < rows_max
             && bytes < BATCH_BYTES
             && !self.decoder.is_full()
         {
-            let chunk = self.unfinished.take().map_or_else(|| self.reader.read_chunk(self.next), Ok)?;
-            let message = parse_message(&chunk, self.next)?;
+            let record = self.unfinished.take().map_or_else(|| cursor.read_record(), Ok)?;
+            let message = LoggedMessage::read(&record).ok_or_else(|| cursor.report_damage())?;
             let (path, _) = message.split_path();
 
             self.decoder.format.announce(message.path, message.received_ms);
@@ -275,10 +160,11 @@ impl HttpSourceReader {
                     return Err(Error::invalid(format!("table \"{}\": {error}", self.table)));
                 }
                 Err(error) => {
+                    self.log_first_error(cursor.record_number(), &error);
                     errors.push(
                         &self.table,
                         str::from_utf8(path).ok().filter(|path| !path.is_empty()),
-                        Some(self.next),
+                        Some(cursor.record_number()),
                         &error,
                     );
                     0
@@ -294,14 +180,14 @@ impl HttpSourceReader {
                 });
             }
             if self.decoder.has_rest() {
-                self.unfinished = Some(chunk);
+                self.unfinished = Some(record);
                 continue;
             }
 
-            self.polled.record_message(&message);
-            self.next += 1;
-            self.is_complete = self.is_bounded && !self.polled.last.has_next;
-            bytes += chunk.len();
+            self.progress.polled.record_message(&message);
+            cursor.advance();
+            self.progress.is_complete = self.is_bounded && !self.progress.polled.last.has_next;
+            bytes += CHUNK_HEAD + record.len();
         }
 
         let batch = self.decoder.take()?;
@@ -327,105 +213,16 @@ impl HttpSourceReader {
             bytes: bytes as u64,
         })
     }
-}
 
-impl Source for HttpSourceReader {
-    fn limit_rows(&mut self, rows: usize) {
-        self.rows_max = rows.clamp(1, BATCH_ROWS);
-    }
-
-    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
-        if let Some(event) = self.events.pop_front() {
-            return Ok(event);
-        }
-        let has_ended = self.intake.has_ended()?;
-        if self.next < self.log.durable() {
-            return self.read().map(PollResult::Batch);
-        }
-        if has_ended {
-            self.events.push_back(PollResult::End);
-            return Ok(PollResult::Closed(0));
-        }
-        Ok(PollResult::Wait(WAIT_MS))
-    }
-
-    fn position(&self) -> Result<Vec<u8>> {
-        let position = Position {
-            version: VERSION,
-            log: self.log.id,
-            next: self.next,
-            is_complete: self.is_complete,
-            polled: self.polled.clone(),
-        };
-        serde_json::to_vec(&position).internal(|| "cannot encode the position of an HTTP source".into())
+    fn is_inside_record(&self) -> bool {
+        self.unfinished.is_some()
     }
 
     fn is_bounded(&self) -> bool {
         self.is_bounded
     }
 
-    fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
-        self.snapshots.push_back((epoch, self.next));
-        self.position()
-    }
-
-    fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
-        let Some((_, next)) = std::iter::from_fn(|| self.snapshots.pop_front_if(|(of, _)| *of <= epoch)).last() else {
-            return Ok(());
-        };
-        if self.floors.back() != Some(&next) {
-            covered::write(&self.directory, self.log.id, next);
-        }
-        self.floors.push_back(next);
-        if self.floors.len() >= self.retained {
-            self.log.trim(self.floors.pop_front().unwrap_or(0));
-        }
-        Ok(())
-    }
-
-    fn stop(&mut self) {
-        if !self.is_bounded {
-            self.log.close();
-        }
-    }
-
-    fn is_drained(&self) -> bool {
-        self.next >= self.log.durable()
-    }
-
-    fn wants_checkpoint(&mut self) -> bool {
-        self.snapshots.is_empty()
-            && self.floors.front() != Some(&self.next)
-            && self.log.is_short.swap(false, Ordering::Relaxed)
-    }
-
-    fn update_metrics(&self, to: &OperatorMetrics) {
-        to.set(Counter::WaitingRows, self.log.durable() - self.next);
-        to.set(Counter::ConnectionErrors, self.failures.load(Ordering::Relaxed));
-    }
-
-    fn take_notices(&mut self) -> Vec<SourceNotice> {
-        std::mem::take(&mut self.notes)
-    }
-
-    fn is_connected(&self) -> bool {
-        self.is_bounded || self.log.is_connected.load(Ordering::Relaxed)
-    }
-
-    fn is_inside_message(&self) -> bool {
-        self.unfinished.is_some()
-    }
-
     fn list_warnings(&self) -> Vec<InputWarning> {
-        let mut warnings = self.decoder.format.list_warnings();
-        if self.log.now_ms().abs_diff(self.log.crowded_ms.load(Ordering::Relaxed)) < CROWDED_MS {
-            warnings.push(InputWarning {
-                subject: format!("the webhook has more than {KEPT_ALIVE_MAX} connections"),
-                detail: "so senders must connect again for each request".into(),
-                remedy: "No request is lost. A reverse proxy can combine the connections.".into(),
-                is_urgent: false,
-            });
-        }
-        warnings
+        self.decoder.format.list_warnings()
     }
 }

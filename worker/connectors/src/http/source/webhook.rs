@@ -1,11 +1,13 @@
 //! The HTTP server of a webhook. It responds with 204 only when the request's body is durable in the log.
 
-use super::log::MessageLog;
 use super::options::WebhookOptions;
+use super::record::append_message;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::{GzipFault, inflate, is_gzip, parse_precision};
+use crate::intake::IntakeLog;
 use crate::secrets::SecretResolver;
 use crate::sync::lock;
+use ef_proto::rpc::InputWarning;
 use ef_tls::Fingerprint;
 use http_body::Body;
 use hyper::body::Incoming;
@@ -19,7 +21,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,7 +31,7 @@ use tokio_rustls::TlsAcceptor;
 /// For a further connection, the oldest one is closed as soon as it is idle.
 const CONNECTIONS_MAX: usize = 256;
 /// With more connections, responses end theirs, so that all senders get their turn.
-pub const KEPT_ALIVE_MAX: usize = 192;
+const KEPT_ALIVE_MAX: usize = 192;
 /// How long a new connection waits before the next old one is closed.
 const EVICTION_WAIT: Duration = Duration::from_millis(20);
 /// A connection is not closed before it had this time for its first request.
@@ -65,8 +66,7 @@ pub struct Webhook {
     message_bytes: usize,
     rate: Mutex<RateLimit>,
     bodies: Semaphore,
-    log: Arc<MessageLog>,
-    refused: Arc<AtomicU64>,
+    log: Arc<IntakeLog>,
     connections: Arc<Semaphore>,
     eviction: Notify,
     format: BodyFormat,
@@ -96,13 +96,11 @@ fn acceptor(chain: &str, key: &str) -> Result<TlsAcceptor> {
 }
 
 impl Webhook {
-    /// Binds the address. `refused` counts the requests that were not stored.
     pub fn bind(
         options: &WebhookOptions,
         message_bytes: usize,
         secrets: &SecretResolver,
-        log: Arc<MessageLog>,
-        refused: Arc<AtomicU64>,
+        log: Arc<IntakeLog>,
         format: BodyFormat,
     ) -> Result<Webhook> {
         let token = options.token.as_ref().map(|token| secrets.reveal(token)).transpose()?;
@@ -133,7 +131,6 @@ impl Webhook {
             format,
             bodies: Semaphore::new(BODIES_BYTES_MAX),
             log,
-            refused,
         })
     }
 
@@ -144,7 +141,7 @@ impl Webhook {
             .and_then(tokio::net::TcpListener::from_std)
             .unavailable(|| "cannot listen".into())?;
         let webhook = Arc::new(self);
-        webhook.log.is_connected.store(true, Ordering::Relaxed);
+        webhook.log.status.set_connected(true);
 
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -200,7 +197,10 @@ impl Webhook {
 
     async fn respond(&self, request: Request<Incoming>) -> Response<String> {
         let (status, reason) = self.store(request).await.err().unwrap_or((StatusCode::NO_CONTENT, String::new()));
-        self.refused.fetch_add(u64::from(!status.is_success()), Ordering::Relaxed);
+        if !status.is_success() {
+            self.log.status.count_error();
+        }
+
         let advice = match status {
             StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, "Bearer")),
             StatusCode::UNSUPPORTED_MEDIA_TYPE => {
@@ -216,7 +216,7 @@ impl Webhook {
         response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
 
         if CONNECTIONS_MAX - self.connections.available_permits() > KEPT_ALIVE_MAX {
-            self.log.crowded_ms.store(self.log.now_ms(), Ordering::Relaxed);
+            self.log.status.report_warning(describe_crowding(), self.log.now_ms());
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -270,7 +270,7 @@ impl Webhook {
             if is_compressed {
                 check_gzip(&body)?;
             }
-            log.append(&path, &body).map_err(refuse_for_now)
+            append_message(&log, &path, &body).map_err(refuse_for_now)
         });
         appended.await.map_err(refuse_for_now)?
     }
@@ -325,6 +325,15 @@ impl Webhook {
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("the body has more than {} bytes ('message.max-size')\n", self.message_bytes),
         )
+    }
+}
+
+fn describe_crowding() -> InputWarning {
+    InputWarning {
+        subject: format!("the webhook has more than {KEPT_ALIVE_MAX} connections"),
+        detail: "so senders must connect again for each request".into(),
+        remedy: "No request is lost. A reverse proxy can combine the connections.".into(),
+        is_urgent: false,
     }
 }
 

@@ -1,0 +1,183 @@
+//! The reading side of an ingest log: finds the log of a checkpoint, reads its records, and deletes those that no
+//! retained checkpoint needs.
+//!
+//! A position is the JSON object `{"version":1,"log":ID,"next":RECORD}`, to which a connector may add fields.
+
+use super::log::{IntakeLog, read_record};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::{JournalReader, covered};
+use crate::log_takeover::{LogTakeover, adopt};
+use crate::metrics::SourceNotice;
+use crate::{ProcessingClock, SubtaskContext, check_version};
+use ef_proto::ids::Epoch;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const VERSION: u32 = 1;
+/// The records of at least this many completed checkpoints are kept, in case the newest one is damaged.
+const RETAINED: usize = 2;
+
+#[derive(Serialize, Deserialize)]
+struct LogPosition {
+    version: u32,
+    log: u64,
+    next: u64,
+}
+
+#[derive(Serialize)]
+struct PositionWithState<State> {
+    #[serde(flatten)]
+    position: LogPosition,
+    #[serde(flatten)]
+    state: State,
+}
+
+/// A task's position in its ingest log.
+pub struct IntakeCursor {
+    log: Arc<IntakeLog>,
+    reader: JournalReader,
+    next: u64,
+    is_restored: bool,
+    /// The positions of the checkpoints in progress, and of the retained completed ones.
+    snapshots: VecDeque<(Epoch, u64)>,
+    floors: VecDeque<u64>,
+    retained: usize,
+    pub(super) notices: Vec<SourceNotice>,
+}
+
+impl IntakeCursor {
+    /// Opens the operator's log `name`, which differs for each kind of record. Without a position in this log, the
+    /// cursor starts at the first record that no checkpoint has covered.
+    pub fn open(
+        name: &str,
+        log_bytes: u64,
+        context: &SubtaskContext,
+        restored: &[Vec<u8>],
+        clock: ProcessingClock,
+    ) -> Result<IntakeCursor> {
+        let directory = context.durable.as_ref().unwrap_or(&context.scratch).join(name);
+        let position: Option<LogPosition> = decode_position(restored)?;
+        if let Some(position) = &position {
+            check_version("an ingest log", position.version, VERSION)?;
+            if context.durable.is_some() {
+                take_over_log(&directory, position.log)?;
+            }
+        }
+
+        let log = Arc::new(IntakeLog::open(&directory, log_bytes, context.disk_budget.clone(), clock)?);
+        let restored_next = position.as_ref().filter(|position| position.log == log.id).map(|position| position.next);
+        if restored_next.is_some_and(|next| next < log.first() || next > log.durable()) {
+            return Err(Error::corrupt(format!(
+                "the ingest log `{}` no longer has the position of the checkpoint",
+                directory.display()
+            )));
+        }
+
+        let next = restored_next.or_else(|| covered::read(&directory, log.id)).unwrap_or(0);
+        let mut cursor = IntakeCursor {
+            next: next.clamp(log.first(), log.durable()),
+            log,
+            reader: JournalReader::new(directory),
+            is_restored: restored_next.is_some(),
+            snapshots: VecDeque::new(),
+            floors: VecDeque::new(),
+            retained: context.retained.max(RETAINED),
+            notices: Vec::new(),
+        };
+        if position.is_some() && !cursor.is_restored {
+            cursor.add_notice(
+                "the checkpoint's ingest log is not on this worker; messages that arrived after the checkpoint stay there",
+            );
+        }
+        Ok(cursor)
+    }
+
+    pub fn log(&self) -> &Arc<IntakeLog> {
+        &self.log
+    }
+
+    /// Whether the cursor has started at a checkpoint's position in this log.
+    pub fn is_restored(&self) -> bool {
+        self.is_restored
+    }
+
+    pub fn record_number(&self) -> u64 {
+        self.next
+    }
+
+    pub fn has_record(&self) -> bool {
+        self.next < self.log.durable()
+    }
+
+    /// Reads the record at the cursor, which must exist, without advancing.
+    pub fn read_record(&mut self) -> Result<Vec<u8>> {
+        read_record(&mut self.reader, self.next)
+    }
+
+    pub fn advance(&mut self) {
+        self.next += 1;
+    }
+
+    pub fn skip_to_end(&mut self) {
+        self.next = self.log.durable();
+    }
+
+    /// The error for a record at the cursor that the connector cannot parse.
+    pub fn report_damage(&self) -> Error {
+        Error::corrupt(format!("record {} of the ingest log is damaged", self.next))
+    }
+
+    pub fn add_notice(&mut self, message: &str) {
+        let location = self.log.directory().display().to_string();
+        self.notices.push(SourceNotice { location, message: message.into() });
+    }
+
+    pub(super) fn encode_position(&self, state: impl Serialize) -> Result<Vec<u8>> {
+        let position = LogPosition { version: VERSION, log: self.log.id, next: self.next };
+        serde_json::to_vec(&PositionWithState { position, state })
+            .internal(|| "cannot encode the position of an ingest log".into())
+    }
+
+    pub(super) fn begin_checkpoint(&mut self, epoch: Epoch) {
+        self.snapshots.push_back((epoch, self.next));
+    }
+
+    pub(super) fn complete_checkpoint(&mut self, epoch: Epoch) {
+        let completed = std::iter::from_fn(|| self.snapshots.pop_front_if(|(begun, _)| *begun <= epoch));
+        let Some((_, next)) = completed.last() else { return };
+        if self.floors.back() != Some(&next) {
+            covered::write(self.log.directory(), self.log.id, next);
+        }
+
+        self.floors.push_back(next);
+        if self.floors.len() >= self.retained {
+            self.log.trim(self.floors.pop_front().unwrap_or(0));
+        }
+    }
+
+    /// Whether the log is full, and a checkpoint would free space.
+    pub(super) fn wants_checkpoint(&self) -> bool {
+        self.snapshots.is_empty()
+            && self.floors.front() != Some(&self.next)
+            && self.log.is_short.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// Decodes fields of the reading subtask's position. None: the source starts without a checkpoint.
+pub fn decode_position<Fields: DeserializeOwned>(restored: &[Vec<u8>]) -> Result<Option<Fields>> {
+    let Some(blob) = restored.iter().find(|blob| !blob.is_empty()) else { return Ok(None) };
+    serde_json::from_slice(blob).map(Some).corrupt(|| "cannot decode the position of an ingest log".into())
+}
+
+fn take_over_log(directory: &Path, id: u64) -> Result<()> {
+    match adopt(directory, id)? {
+        LogTakeover::InUse(job) => {
+            Err(Error::new(ErrorCode::Conflict, format!("job {job} still uses the ingest log; stop it first")))
+        }
+        LogTakeover::Own | LogTakeover::Moved { .. } | LogTakeover::Missing => Ok(()),
+    }
+}
