@@ -44,7 +44,7 @@ impl SecretResolver {
 
     pub fn value(&self, name: &str) -> Result<String> {
         check_name(name).map_err(|e| Error::invalid(e.to_string()))?;
-        let variable = variable(name);
+        let variable = name_variable(name);
         if let Some(path) = self.directory.as_ref().map(|directory| directory.join(name)) {
             let failed = |what: String| Error::invalid(format!("secret '{name}': file {}: {what}", path.display()));
             match std::fs::File::open(&path) {
@@ -97,7 +97,7 @@ impl HiddenSecrets {
 }
 
 /// The environment variable for a secret: `mqtt-password` is in `EDGEFLOW_SECRET_MQTT_PASSWORD`.
-fn variable(name: &str) -> String {
+pub fn name_variable(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     format!("EDGEFLOW_SECRET_{}", name.chars().map(plain).collect::<String>())
 }

@@ -170,6 +170,14 @@ impl<'a> VariableScanner<'a> {
         let padded_name: String = rest[2..closing_brace].iter().collect();
         let name = padded_name.trim();
         let value = resolve(name, &self.statement_code).map_err(|details| {
+            if let Some(variable) = name.strip_prefix("env:") {
+                let message =
+                    format!("`${{{name}}}` is not supported: SQL cannot read arbitrary environment variables");
+                return self.error_at(self.offset, &message).hint(suggest_for_environment(variable));
+            }
+
+            let is_password = ["pass", "pw", "secret", "token"].iter().any(|word| name.to_lowercase().contains(word));
+            let details = if is_password { format!("{details}; {}", suggest_secret(name)) } else { details };
             self.error_at(self.offset, &format!("variable `{name}` is not set"))
                 .hint(format!("set it with -D {name}=VALUE, or in `spec.variables` of a StreamJob{details}"))
         })?;
@@ -262,6 +270,20 @@ impl SubstitutedSql {
         };
         line_and_column(&self.original_line_starts, original)
     }
+}
+
+/// Only variables with the prefix of secrets are readable, because a job's author must not see a worker's own credentials.
+fn suggest_for_environment(variable: &str) -> String {
+    let name = variable.strip_prefix("EDGEFLOW_SECRET_").unwrap_or(variable);
+    let secret = suggest_secret(name);
+    format!(
+        "{secret}; for a value that may be stored with the job, write ${{{name}}} and pass -D {name}=\"${variable}\""
+    )
+}
+
+fn suggest_secret(name: &str) -> String {
+    let variable = ef_connectors::secrets::name_variable(name);
+    format!("for a password, write '${{secret:{name}}}' and set {variable} where the job runs")
 }
 
 fn line_start_offsets(text: &str) -> Vec<usize> {
