@@ -7,6 +7,8 @@ pub mod cli;
 pub mod contexts;
 #[cfg(feature = "runtime")]
 pub mod embedded;
+#[doc(hidden)]
+pub mod includes;
 pub mod local_cluster;
 pub mod output;
 #[cfg(feature = "runtime")]

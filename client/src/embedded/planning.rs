@@ -1,5 +1,6 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
+use crate::includes::locate_message;
 use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob, PlannerEdition};
 use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::ids::OperatorId;
@@ -80,9 +81,10 @@ pub fn plan_editions(
 ) -> Result<(Vec<PlannedJob>, Files), String> {
     let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
     let models = RecordingInspector::default();
-    let newest = planner::plan_part(sql, vars, options.clone(), &models).map_err(|e| e.to_string())?;
+    let newest = planner::plan_part(sql, vars, options.clone(), &models)
+        .map_err(|error| locate_message(sql, &error.to_string()))?;
     let is_corrected = newest.is_corrected;
-    let notices = newest.notices.clone();
+    let notices = newest.notices.iter().map(|notice| locate_message(sql, notice)).collect();
     let in_edition = |edition| {
         let options = PlanOptions { edition, ..options.clone() };
         // Ignore errors: if an earlier version (edition) of the planner's rules rejects the SQL, no job can have state from it.

@@ -1,6 +1,7 @@
 //! Arguments that define a job before submission: its SQL file, variables and parallelism.
 
 use ef_client::cli::key_value;
+use ef_client::includes::{expand_includes, read_sql_file};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -24,13 +25,12 @@ pub struct SqlFile {
 
 impl JobArgs {
     pub fn read(&self) -> Result<SqlFile, String> {
-        let path = self.file.display();
         if self.file.as_os_str() == "-" {
             let sql =
                 std::io::read_to_string(std::io::stdin()).map_err(|e| format!("cannot read standard input: {e}"))?;
-            return Ok(SqlFile { sql, name: "stdin".into() });
+            return Ok(SqlFile { sql: expand_includes(&sql, None)?.sql, name: "stdin".into() });
         }
-        let sql = std::fs::read_to_string(&self.file).map_err(|e| format!("cannot read {path}: {e}"))?;
+        let sql = read_sql_file(&self.file)?.sql;
         let name = self.file.file_stem().map_or_else(|| "job".into(), |stem| stem.to_string_lossy().into_owned());
         Ok(SqlFile { sql, name })
     }

@@ -122,6 +122,9 @@ fn parse_statement_set_start(parser: &mut Parser) -> Result<(), ParserError> {
 const ACCEPTED: &str = "accepted: CREATE TABLE, CREATE VIEW, CREATE MODEL, CREATE FUNCTION, DROP, DESCRIBE, SHOW, \
                         SET, RESET, INSERT INTO, BEGIN STATEMENT SET, and one SELECT at the end";
 
+const INCLUDE_REFUSAL: &str = "INCLUDE works only in SQL that efctl reads: a coordinator never reads a file for it";
+const INCLUDE_REMEDY: &str = "use `efctl submit` or `efctl apply`, or paste the file's declarations here";
+
 fn parse_statement(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, PlannerError> {
     let first = parser.peek_token();
     let keyword = match &first.token {
@@ -138,6 +141,8 @@ fn parse_statement(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, 
         "INSERT" => parse_insert(parser),
         "SELECT" | "WITH" | "VALUES" => parser.parse_query().map(StatementKind::Query),
         "EXPLAIN" => return Err(unsupported("EXPLAIN", first.span, "use `efctl explain FILE`")),
+        "INCLUDE" => return Err(PlannerError::new(INCLUDE_REFUSAL, span).hint(INCLUDE_REMEDY)),
+        "IMPORT" | "SOURCE" => return Err(unsupported(&keyword, first.span, "accepted: INCLUDE 'tables.sql';")),
         "DESCRIBE" | "DESC" => parse_describe(parser),
         "SHOW" => parse_show(parser),
         "ALTER" | "USE" | "LOAD" | "UNLOAD" | "ANALYZE" | "ADD" | "REMOVE" | "UPDATE" | "DELETE" | "MERGE"
@@ -145,7 +150,7 @@ fn parse_statement(parser: &mut Parser, span: SqlSpan) -> Result<StatementKind, 
             return Err(unsupported(&keyword, first.span, ACCEPTED));
         }
         _ => {
-            let known = ["CREATE", "DROP", "SET", "RESET", "INSERT", "SELECT", "WITH", "VALUES", "BEGIN"];
+            let known = ["CREATE", "DROP", "SET", "RESET", "INSERT", "SELECT", "WITH", "VALUES", "BEGIN", "INCLUDE"];
             let suggestion = known.iter().find(|known| edit_distance(known, &keyword) <= 2);
             let message = format!("unexpected `{}`", first.token);
             return Err(PlannerError::new(message, span).hint(match suggestion {
