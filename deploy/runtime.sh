@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 name=$(echo "$1" | tr , -)
 case "$1" in
 	core) features=mqtt,trees ;;
-	edge) features=mqtt,trees,avro,geo,http,joins,learning,patterns,protobuf,ranks,readings,regex,site,spectra,telemetry,tls,zones ;;
+	edge) features=mqtt,trees,avro,geo,http,joins,learning,modbus,patterns,protobuf,ranks,readings,regex,site,spectra,telemetry,tls,zones ;;
 	*) features=$1 ;;
 esac
 own=$(uname -m | sed 's/armv7l/armv7/')

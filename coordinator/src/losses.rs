@@ -41,7 +41,7 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
-        let gone = " were deleted before they could be read";
+        let gone = " were deleted or overwritten before they could be read";
         let jumped =
             " values were not carried across a gap of years, so the gap has no results; a clock may have been set";
 

@@ -77,6 +77,9 @@ pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_insta
 /// The name of the connector that reads cameras and video files.
 pub const CAMERA: &str = "camera";
 
+/// The name of the connector that polls Modbus devices.
+pub const MODBUS: &str = "modbus";
+
 /// The key of the METADATA column that every source table offers. The column holds the name of the site that read the row.
 pub const SITE: &str = "site";
 

@@ -41,8 +41,10 @@ impl Source {
             time = left;
         }
 
+        // Modbus responses have no time of their own.
+        let clock_key = if self.connector.name() == crate::connector::MODBUS { "timestamp" } else { "received-time" };
         match &time.kind {
-            ExprKind::Column(column) => self.metadata.iter().any(|(at, key)| at == column && key == "received-time"),
+            ExprKind::Column(column) => self.metadata.iter().any(|(at, key)| at == column && key == clock_key),
             ExprKind::Call { args, .. } => args.is_empty() && matches!(time.ty, DataType::TimestampLtz(_)),
             _ => false,
         }

@@ -254,6 +254,7 @@ const CONNECTORS: &[(&str, &[&str])] = &[
     ("format", &[]),
     ("journal", &[]),
     ("metrics", &["format", "secrets"]),
+    ("intake", &["disk_budget", "journal", "metrics"]),
 ];
 
 const WORKER: &[(&str, &[&str])] = &[

@@ -38,6 +38,7 @@ mod kafka;
 mod log_takeover;
 pub mod lookup;
 pub mod metrics;
+mod modbus;
 mod model_guard;
 pub mod mqtt;
 #[cfg(any(
@@ -109,6 +110,7 @@ static CONNECTORS: &[Option<&dyn Connector>] = &[
     list_if(cfg!(feature = "http"), &influxdb::InfluxDbConnector),
     list_if(cfg!(feature = "postgres"), &postgres::POSTGRES),
     list_if(cfg!(feature = "postgres"), &postgres::JDBC),
+    list_if(cfg!(feature = "modbus"), &modbus::ModbusConnector),
     list_if(cfg!(feature = "vision"), &camera::CameraConnector),
 ];
 

@@ -59,6 +59,7 @@ const SAMPLES: &[Sample] = &[
     ("http", TableUse::Read, &[("listen", "127.0.0.1:8088"), JSON]),
     ("http", TableUse::Written, &[HTTP, JSON, ("headers.X-Plant", "a")]),
     ("http", TableUse::LookedUp, &[HTTP, JSON, ("headers.X-Plant", "a")]),
+    ("modbus", TableUse::Read, &[("url", "tcp://meter"), ("address.base", "0"), ("fields.X.register", "coil:1")]),
     ("datagen", TableUse::Read, &[]),
     ("datagen", TableUse::Read, &[("fields.X.kind", "sequence"), ("fields.X.start", "1"), ("fields.X.end", "9")]),
     ("nexmark", TableUse::Read, &[("nexmark.table", "bid")]),
@@ -111,6 +112,7 @@ fn columns(connector: &str) -> Vec<Vec<Field>> {
                 one("X", DataType::Timestamp(TimestampUnit::Milli)),
             ]
         }
+        "modbus" => vec![one("X", DataType::Boolean)],
         "nexmark" => vec![one("price", DataType::Int64)],
         _ => vec![[one("X", DataType::String), one("value", DataType::String)].concat()],
     }

@@ -1,0 +1,57 @@
+//! Appends a table's readings to its ingest log. A device keeps no history, so readings that do not fit are lost.
+
+use super::record::EncodedRecord;
+use crate::SubtaskContext;
+use crate::intake::{AppendError, IntakeLog};
+use crate::metrics::StallReporter;
+use ef_proto::rpc::InputWarning;
+use std::sync::Arc;
+use tokio::sync::mpsc::Receiver;
+
+/// The writer of a Modbus table's log.
+pub struct RecordStore {
+    table: String,
+    log: Arc<IntakeLog>,
+    stalls: StallReporter,
+}
+
+impl RecordStore {
+    pub fn new(context: &SubtaskContext, log: Arc<IntakeLog>) -> RecordStore {
+        RecordStore { table: context.table.clone(), log, stalls: context.stall_reasons.reporter() }
+    }
+
+    /// Stores records until the queue or the log is closed. The records that have queued up share one sync.
+    pub async fn run(self, mut queue: Receiver<EncodedRecord>) {
+        let capacity = queue.max_capacity();
+        let mut records = Vec::new();
+
+        while queue.recv_many(&mut records, capacity).await > 0 {
+            let writes: Vec<_> = records.iter().map(|record| self.log.write(&record.bytes)).collect();
+            for (record, write) in records.drain(..).zip(writes) {
+                match write.and_then(|written| self.log.sync(written)) {
+                    Ok(()) => self.stalls.clear(),
+                    // The next run counts these readings as missing.
+                    Err(AppendError::Closed) => return,
+                    Err(error) => self.report_loss(&error, record.readings),
+                }
+            }
+
+            // With a slow disk the queue is never empty, and the thread would not see its stop signal.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn report_loss(&self, error: &AppendError, readings: u64) {
+        if let Some(kind) = error.stall_kind() {
+            self.stalls.report_stall(kind, error.to_string());
+        }
+
+        let cause = InputWarning {
+            subject: "readings were not stored".into(),
+            detail: format!("because {error}"),
+            remedy: "Completed checkpoints free the log. Check them, the disk and 'ingest.log.max-size'.".into(),
+            is_urgent: true,
+        };
+        self.log.status.report_gap(&self.table, readings, cause, self.log.now_ms());
+    }
+}
