@@ -7,7 +7,8 @@
 #   sh deploy/setup.sh lint     also for `make lint`: Node.js and the packages of the web UI, ShellCheck, pip
 #   sh deploy/setup.sh test-full  also for `make test-full`: ip and nft (broken networks), openssl, Java and Maven (for servers),
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Clang and
-#                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze
+#                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze,
+#                               and for PLC sources mbpoll, pymodbus, asyncua and node-opcua
 #   sh deploy/setup.sh test     all of these, and for `make test-long` and the examples: Chromium, SUMO, containerd and, if
 #                               micromamba is there, Kubernetes and Helm from conda-forge
 #   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test-full`
@@ -96,8 +97,11 @@ if includes test-full; then
 	need systemd-analyze systemd
 	need valgrind valgrind
 	need avro python3-avro
+	need mbpoll mbpoll
+	need node nodejs
+	need npm npm
+	need pip3 python3-pip
 	duckdb="$HOME/.cache/edgeflow/duckdb"
-	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi
 	if lacks redis-server; then servers="$servers redis-server"; fi
 	if lacks prometheus; then servers="$servers prometheus"; fi
@@ -116,6 +120,22 @@ runtimes() {
 		$sudo install -m 644 "$wheels/ai_edge_litert/libLiteRt.so" "$libraries/libLiteRt.so" &&
 		rm -r "$wheels"
 }
+# Their lists of versions are written last, so that an interrupted or outdated installation is repeated.
+plc_servers() {
+	plc="$HOME/.cache/edgeflow/plc"
+	python_packages="pymodbus==3.16.3 pyserial==3.5 asyncua==2.2.0"
+	node_package="node-opcua@2.182.2"
+	if ! grep -qsxF "$python_packages" "$plc/python/versions"; then
+		# shellcheck disable=SC2086 # a list of package names
+		pip3 install --quiet --root-user-action=ignore --upgrade --target "$plc/python" $python_packages || return
+		echo "$python_packages" >"$plc/python/versions"
+	fi
+	if ! grep -qsxF "$node_package" "$plc/node/versions"; then
+		mkdir -p "$plc/node"
+		npm install --silent --no-audit --no-fund --save-exact --prefix "$plc/node" "$node_package" || return
+		echo "$node_package" >"$plc/node/versions"
+	fi
+}
 others() {
 	if [ "$stage" = vision ] && lacks_runtimes; then runtimes; fi
 	ui="$(dirname "$0")/../coordinator/ui"
@@ -125,6 +145,7 @@ others() {
 	fi
 	if ! includes test-full; then return; fi
 	if lacks_runtimes; then runtimes || echo "Tests of image models need ONNX Runtime and LiteRT and will say so" >&2; fi
+	plc_servers || echo "Tests of PLC sources need pymodbus, asyncua and node-opcua and will say so" >&2
 	mediamtx="$HOME/.cache/edgeflow/mediamtx"
 	if lacks mediamtx && [ ! -x "$mediamtx/bin/mediamtx" ] && ! lacks micromamba; then
 		micromamba create --yes --quiet --prefix "$mediamtx" --channel conda-forge mediamtx ||
