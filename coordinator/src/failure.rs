@@ -18,6 +18,9 @@ pub struct FailureDetail {
     pub operator: String,
     /// The error message, without the prefix that names the worker and the operator.
     pub error: String,
+    /// Whether a source's input does not exist. It only selects advice, so an older coordinator may drop it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_input_missing: bool,
 }
 
 /// Why a job restarts or has failed.
@@ -29,7 +32,13 @@ pub struct JobFailure {
 
 impl JobFailure {
     pub fn new(kind: ErrorKind, message: String) -> JobFailure {
-        let detail = FailureDetail { kind, worker: String::new(), operator: String::new(), error: message.clone() };
+        let detail = FailureDetail {
+            kind,
+            worker: String::new(),
+            operator: String::new(),
+            error: message.clone(),
+            is_input_missing: false,
+        };
         JobFailure { message, detail }
     }
 
@@ -66,7 +75,13 @@ impl FailureDetail {
             }
             _ => ErrorKind::Other,
         };
-        FailureDetail { kind, worker: worker.into(), operator: operator.into(), error: error.into() }
+        FailureDetail {
+            kind,
+            worker: worker.into(),
+            operator: operator.into(),
+            error: error.into(),
+            is_input_missing: false,
+        }
     }
 }
 

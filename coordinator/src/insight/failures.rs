@@ -2,7 +2,7 @@
 //! leader change.
 
 use crate::failure::{FailureDetail, JobFailure};
-use crate::meta::{EventDetail, JobEventRecord};
+use crate::meta::{EventDetail, JobEventRecord, JobRecord};
 use ef_proto::wire::generated::control::Failure;
 
 /// Lists the failures, newest first. Consecutive identical failures are merged into one entry.
@@ -42,6 +42,15 @@ pub fn list_failures_from_events<'a>(events: impl IntoIterator<Item = &'a JobEve
 
     failures.reverse();
     failures
+}
+
+/// Whether the job's latest failure is that of a source whose input does not exist.
+pub fn is_input_missing(job: &JobRecord) -> bool {
+    let latest = job.events.iter().rev().find_map(|event| match event.detail()? {
+        EventDetail::Failed { failure, .. } => Some(failure),
+        EventDetail::Deployed { .. } => None,
+    });
+    latest.is_some_and(|failure| failure.detail.is_input_missing)
 }
 
 /// Splits an error message into its chain of causes at each `: `, except inside quotes and brackets, which may contain

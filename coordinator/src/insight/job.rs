@@ -20,6 +20,7 @@ pub struct JobDiagnosisInput<'a> {
     pub waits: Option<StallKind>,
     /// The kind of error that caused the job's current state or stall. It selects the advice shown to the user.
     pub cause: ErrorKind,
+    pub is_input_missing: bool,
     /// The path of the newest checkpoint.
     pub checkpoint: Option<String>,
     /// Whether a change of the job's SQL or parallelism is waiting for a checkpoint.
@@ -92,7 +93,7 @@ fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
             .map(|path| format!(" --from-savepoint {}", super::formatting::quote_for_shell(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
-        let mend = format!("{} Then submit the job again.", failure_remedy(facts.cause));
+        let mend = format!("{} Then submit the job again.", failure_remedy(facts));
         facts.job.build_finding(
             FindingSeverity::Critical,
             "failed",
@@ -120,12 +121,16 @@ fn is_of_store(cause: ErrorKind) -> bool {
     matches!(cause, ErrorKind::StateStore | ErrorKind::StateStoreUnreachable)
 }
 
-fn failure_remedy(cause: ErrorKind) -> &'static str {
-    match cause {
+fn failure_remedy(facts: &JobDiagnosisInput<'_>) -> &'static str {
+    match facts.cause {
         ErrorKind::StateStore | ErrorKind::StateStoreUnreachable => STORE_REMEDY,
         ErrorKind::DiskFull => super::cluster::DISK_REMEDY,
         ErrorKind::WorkerLost | ErrorKind::BrokenChannel => {
             "Start the worker again, or another one, so that the job can restart."
+        }
+        ErrorKind::Input if facts.is_input_missing => {
+            "The worker cannot find the table's input. Provide it there, or correct the table. Files are read on the \
+             worker's machine, and a relative 'path' starts at the worker's working directory."
         }
         ErrorKind::Input => {
             "If a row cannot be read, fix it in the source, or give the table an 'error.table' for such \
@@ -172,7 +177,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         }
         StallKind::Failure => (
             "has failed, and is restarting",
-            failure_remedy(cause),
+            failure_remedy(facts),
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
         StallKind::Checkpoint if is_slow => (

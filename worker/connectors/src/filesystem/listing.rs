@@ -4,6 +4,7 @@ use crate::error::{Error, ErrorContext, Result};
 use crate::journal::read_at;
 use ef_proto::compact::CompactSort;
 use ef_proto::connector::FileCompression;
+use ef_proto::error::ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -149,7 +150,7 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePo
 
     if paths.is_empty() && gone == MissingFilePolicy::Refused {
         let what = if is_glob { "no file matches" } else { "the directory holds no files" };
-        return Err(Error::invalid(format!("path \"{path}\": {what}")));
+        return Err(Error::new(ErrorCode::NotFound, format!("path \"{path}\": {what}")));
     }
 
     paths.compact_sort();
@@ -171,6 +172,9 @@ fn walk(path: &Path, gone: MissingFilePolicy, may_go: bool, into: &mut Vec<Strin
     let missing = |error: &io::Error| may_go && error.kind() == ErrorKind::NotFound;
     let meta = match fs::metadata(path) {
         Err(error) if missing(&error) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return Err(Error::new(ErrorCode::NotFound, format!("{}: {error}", shown())));
+        }
         meta => meta.invalid(shown)?,
     };
     if !meta.is_dir() {

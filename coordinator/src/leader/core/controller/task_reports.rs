@@ -6,7 +6,7 @@ use crate::checkpoint_machine::Event;
 use crate::failure::{FailureDetail, JobFailure};
 use crate::leader::core::job::plans::is_source;
 use crate::leader::core::workers::{WorkerDeployment, truncate_error_message};
-use ef_proto::error::{Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, OperatorId, WorkerId};
 use ef_proto::rpc::{DeploymentPhase, DeploymentReport};
@@ -72,6 +72,7 @@ impl JobController<'_> {
             worker: if is_single_process { String::new() } else { worker.to_string() },
             operator: operator_name.into(),
             error: error_text.strip_prefix(&format!("in {operator_name}: ")).unwrap_or(&error_text).to_string(),
+            is_input_missing: kind == ErrorKind::Input && error.code == ErrorCode::NotFound,
         };
         JobFailure { message, detail }
     }

@@ -46,6 +46,7 @@ impl ClusterView<'_> {
         let execution = self.find_execution_if_active(job);
         let explanation = self.explain_job_state(job);
         let checkpoint_to_resume = if job.state == JobState::Failed { job.latest_checkpoint() } else { None };
+        let cause = self.classify_failure_or_stall(job);
         let slow_clocks =
             execution.iter().flat_map(|execution| execution.metrics.list_sites_with_slow_clocks(&execution.plan));
 
@@ -54,7 +55,8 @@ impl ClusterView<'_> {
             state: job.state,
             reason: if explanation.reason.is_empty() { &job.cause } else { &explanation.reason },
             waits: explanation.stall_kind,
-            cause: self.classify_failure_or_stall(job),
+            cause,
+            is_input_missing: cause == ErrorKind::Input && insight::failures::is_input_missing(job),
             is_changing: job.pending.is_some(),
             checkpoint: checkpoint_to_resume.map(|checkpoint| job.checkpoint_path(checkpoint.epoch)),
             loads: load,
