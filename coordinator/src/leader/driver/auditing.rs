@@ -20,8 +20,8 @@ impl LeaderLoop {
         // The process that served the request also mentions the change in its ordinary log.
         let request_id = &author.call;
         if CLUSTER && self.is_proposed_by_this_process(entry) && !request_id.is_empty() {
-            let (action, target) = audit::parse_action_and_target(&line);
-            let request = strip_request_id_suffix(request_id);
+            let (command, target) = audit::parse_action_and_target(&line);
+            let (request, action) = request_id.split_once('/').unwrap_or((request_id.as_str(), command.as_str()));
             tracing::info!(
                 request,
                 who = author.name,
@@ -53,11 +53,6 @@ pub(super) fn identify_audit_author(caller: &ApiCaller, at_ms: u64, command: &Me
     let request_id = &caller.call;
     let author = AuditAuthor { name: caller.name.clone(), call: request_id.clone(), at_ms };
     Some(audit_author_for_command(&author, command))
-}
-
-/// Undoes the `/replace` that [`audit_author_for_command`] may have appended.
-fn strip_request_id_suffix(request_id: &str) -> Option<&str> {
-    request_id.split('/').next()
 }
 
 /// Returns the author to record in the audit log. Replacing a job's SQL and rescaling it share one command, so a
