@@ -132,7 +132,8 @@ fn describe_unused_saved_state(
         .list_user_jobs()
         .into_iter()
         .filter(|job| job.state.has_ended() && job.has_state() && view.caller.sees(&job.name))
-        .find(|job| job.name == submitted.name || endpoints.overlaps(job))?;
+        .filter(|job| job.name == submitted.name || endpoints.overlaps(job))
+        .max_by_key(|job| (job.since_ms, job.submitted_at_ms))?;
     let keeps_sql = true;
     if explain_why_not_resumable(job, keeps_sql, view.meta).is_some() {
         return None;
@@ -140,7 +141,8 @@ fn describe_unused_saved_state(
 
     let state = view.meta.describe_saved_state(job);
     Some(format!(
-        "the job starts from scratch, and does not use {state}; `efctl resume {}` would continue from it",
+        "warning: the job starts from scratch, and does not use {state}, so it may write rows again. To continue from \
+         that state, cancel the new job, and run `efctl resume {}`",
         job.id
     ))
 }

@@ -178,7 +178,7 @@ impl RequestHandler<'_> {
         let mut state_mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
             if CLUSTER {
-                response.notices.extend(self.check_for_job_with_same_name(&submitted)?);
+                response.notices.extend(self.check_for_job_with_same_name(&submitted, dry_run)?);
                 response.notices.extend(check_for_unused_saved_state(&submitted, &self.view)?);
             }
             self.add_site_warnings(response, submitted.part.as_ref());
@@ -203,7 +203,7 @@ impl RequestHandler<'_> {
 
     /// Returns a notice if an active job has the submitted job's name. If that job has also started from the same
     /// savepoint, with the same SQL, this is a repeated request, and would write every row a second time.
-    fn check_for_job_with_same_name(&self, submitted: &SubmittedJob) -> Result<Option<String>, Error> {
+    fn check_for_job_with_same_name(&self, submitted: &SubmittedJob, dry_run: bool) -> Result<Option<String>, Error> {
         if self.view.caller.name == PARENT || submitted.job.is_preview() {
             return Ok(None);
         }
@@ -230,8 +230,10 @@ impl RequestHandler<'_> {
         }
 
         let Some(JobRecord { id, name, .. }) = namesakes.first() else { return Ok(None) };
+        let undo = if dry_run { String::new() } else { format!("run `efctl cancel {}`, and ", submitted.job) };
         Ok(Some(format!(
-            "job `{id}` is also named `{name}`, and both will run; to change its SQL instead, use --replace {id}"
+            "warning: job `{id}` is also named `{name}`, so both will run and write their rows. To change its SQL \
+             instead, {undo}submit with --replace {id}"
         )))
     }
 

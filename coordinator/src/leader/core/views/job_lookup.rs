@@ -6,13 +6,19 @@
 use super::ClusterView;
 use crate::leader::core::job::JobExecution;
 use crate::meta::{JobRecord, JobState, PlanBasis};
+use ef_proto::connector::edit_distance;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::plan::{Plan, PlanOperator};
 use std::sync::Arc;
 
+/// Longer names get no suggestion, because comparing names takes quadratic time.
+const COMPARED_BYTES_MAX: usize = 128;
+
 impl<'a> ClusterView<'a> {
-    /// Among jobs with the same name, prefers the newest active one, and otherwise the newest.
+    /// Among jobs with the same name, prefers the newest active one, and otherwise the newest. A duplicate that was
+    /// cancelled while the original kept running comes last, so that it is not resumed in place of the original.
     pub fn find_job(&self, id_or_name: &str) -> Result<&'a JobRecord, Error> {
         if let Some(job) = self.meta.jobs.get(&JobId(id_or_name.to_string()))
             && self.caller.sees(&job.name)
@@ -20,12 +26,36 @@ impl<'a> ClusterView<'a> {
             return Ok(job);
         }
 
-        self.meta
-            .jobs
-            .values()
-            .filter(|job| job.name == id_or_name && self.caller.sees(&job.name))
-            .max_by_key(|job| (!job.state.has_ended(), job.submitted_at_ms, &job.id))
-            .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no job `{id_or_name}`")))
+        let namesakes = self.meta.jobs.values().filter(|job| job.name == id_or_name && self.caller.sees(&job.name));
+        let uncancelled = namesakes.clone().filter(|job| job.state != JobState::Cancelled);
+        let last_change_ms = uncancelled.map(|job| job.since_ms).max().unwrap_or(0);
+
+        namesakes
+            .max_by_key(|job| {
+                let is_duplicate = job.state == JobState::Cancelled && job.since_ms < last_change_ms;
+                (!job.state.has_ended(), !is_duplicate, job.submitted_at_ms, &job.id)
+            })
+            .ok_or_else(|| {
+                let remedy = if CLUSTER { self.suggest_job(id_or_name) } else { String::new() };
+                Error::new(ErrorCode::NotFound, format!("there is no job `{id_or_name}`{remedy}"))
+            })
+    }
+
+    /// The end of the error for an unknown job. It also recognizes a file name, and kubectl's `job/NAME`.
+    fn suggest_job(&self, given: &str) -> String {
+        let wanted = given.trim_start_matches("job/").trim_end_matches(".sql").to_lowercase();
+        let nearest = self
+            .iter_visible_jobs()
+            .filter(|job| !job.id.is_preview())
+            .flat_map(|job| [&job.name, &job.id.0])
+            .filter(|known| known.len().max(wanted.len()) <= COMPARED_BYTES_MAX)
+            .map(|known| (edit_distance(&known.to_lowercase(), &wanted), known))
+            .min();
+
+        match nearest {
+            Some((distance, known)) if distance <= 2 && distance < wanted.len() => format!("; did you mean `{known}`?"),
+            _ => "; `efctl get jobs` lists the jobs".into(),
+        }
     }
 
     pub fn find_active_job(&self, id_or_name: &str) -> Result<&'a JobRecord, Error> {

@@ -16,7 +16,12 @@ impl<'a> ClusterView<'a> {
             .get(id_or_path)
             .or_else(|| savepoints.values().find(|savepoint| savepoint.path.trim_end_matches('/') == path))
             .filter(|savepoint| self.caller.sees(&savepoint.job_name))
-            .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no savepoint `{id_or_path}`")))
+            .ok_or_else(|| {
+                Error::new(
+                    ErrorCode::NotFound,
+                    format!("there is no savepoint `{id_or_path}`; see `efctl get savepoints`"),
+                )
+            })
     }
 
     /// A savepoint at an unknown path may belong to any job, so the caller needs access to all jobs.
