@@ -43,8 +43,11 @@ struct Args {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://, hdfs://
-    #[arg(long, value_name = "DIR|URL")]
-    state: PathBuf,
+    #[arg(long, value_name = "DIR|URL", group = "store", required_unless_present = "state")]
+    state_dir: Option<PathBuf>,
+    // An alias would not be read from EDGEFLOW_STATE.
+    #[arg(long, hide = true, group = "store")]
+    state: Option<PathBuf>,
     /// Start with a new data directory although --state has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
@@ -109,7 +112,7 @@ struct RecoverArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The cluster's state store
-    #[arg(long, value_name = "DIR|URL")]
+    #[arg(long = "state-dir", alias = "state", value_name = "DIR|URL")]
     state: PathBuf,
     /// Recover even if the cluster has a running leader, or the state store has newer changes than this directory
     #[arg(long)]
@@ -128,7 +131,7 @@ struct CheckRestoreArgs {
     #[arg(value_name = "FILE")]
     key: PathBuf,
     /// The cluster's state store, or a replica of it
-    #[arg(long, value_name = "DIR|URL")]
+    #[arg(long = "state-dir", alias = "state", value_name = "DIR|URL")]
     state: String,
     #[command(flatten)]
     log: LogFlags,
@@ -235,7 +238,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let has_place = args.place.site.is_some() || !labels.is_empty();
     let membership =
         MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone(), seeds: args.peer.clone() };
-    let state = state_place(&args.state)?;
+    let state = state_place(args.state_dir.as_ref().or(args.state.as_ref()).expect("clap requires one of them"))?;
     let mut flags = args.place.given(labels, args.tls.files(), args.insecure);
     let is_founder = args.founder.is_some() && args.founder == args.id;
     if args.restore.is_some() && !args.peer.is_empty() && args.founder.is_none() {

@@ -16,8 +16,8 @@ pub struct Flags {
     /// Store checkpoints here (a directory or s3://, gs://, az://, abfs://, hdfs://) and resume from the last one
     #[arg(long, value_name = "DIR|URL")]
     pub state_dir: Option<String>,
-    /// Start from this checkpoint instead of the last one
-    #[arg(long, value_name = "PATH", conflicts_with = "fresh")]
+    /// Start from this savepoint or checkpoint instead of the last checkpoint
+    #[arg(long = "from-savepoint", alias = "restore", value_name = "PATH", conflicts_with = "fresh")]
     pub restore: Option<String>,
     /// Ignore the checkpoints in the state directory and start empty
     #[arg(long)]

@@ -55,13 +55,14 @@ impl Start {
         let incarnation = manifests.claim_next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
+            Resume::From(path) if savepoint::split_checkpoint_path(path).is_none() => {
+                Some(import_savepoint(path, &manifests, &options).await?)
+            }
             Resume::From(path) => Some(manifests.load(path, &directories.state, &options).await?),
             Resume::Fresh => None,
         };
         if let (Resume::Last, None, Some(path)) = (resume, &restore, find_recovery_path(&plan.config)) {
-            let (root, manifest) = savepoint::load_root_and_manifest(path, &options).await?;
-            manifests.import_savepoint_files(&root, &manifest).await?;
-            restore = Some(Manifest { terminal: false, ..manifest });
+            restore = Some(import_savepoint(path, &manifests, &options).await?);
         }
 
         if cfg!(feature = "small")
@@ -123,6 +124,12 @@ impl Start {
         let Start { manifests, restore: start, incarnation, completed, last_epoch } = self;
         SingleJob { submitted, manifests, incarnation, start, completed, last_epoch }
     }
+}
+
+async fn import_savepoint(path: &str, manifests: &ManifestStore, options: &StoreOptions) -> Result<Manifest, Error> {
+    let (root, manifest) = savepoint::load_root_and_manifest(path, options).await?;
+    manifests.import_savepoint_files(&root, &manifest).await?;
+    Ok(Manifest { terminal: false, ..manifest })
 }
 
 /// Prints what changed SQL does to the restored state.

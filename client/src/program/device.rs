@@ -49,7 +49,7 @@ fn in_literals(values: Values) -> Values {
 fn check(args: &StandaloneArgs, directory: &str) -> Result<(), String> {
     let has = |name: &str| Path::new(directory).join(name).exists();
     if args.run.fresh || args.run.restore.is_some() || args.run.summary_json.is_some() {
-        Err("--fresh, --restore and --summary-json cannot be used on a device of a fleet: its parent coordinator \
+        Err("--fresh, --from-savepoint and --summary-json cannot be used on a device of a fleet: its parent coordinator \
          starts and ends its jobs"
             .into())
     } else if directory.contains("://") {

@@ -52,7 +52,7 @@ impl ManifestStore {
 }
 
 /// Splits a checkpoint's path into the job's checkpoint directory and the checkpoint id (epoch).
-pub(super) fn split_checkpoint_path(location: &str) -> Option<(&str, Epoch)> {
+pub fn split_checkpoint_path(location: &str) -> Option<(&str, Epoch)> {
     let directory = location.trim_end_matches('/');
     let directory = directory.strip_suffix("/manifest").unwrap_or(directory);
     let (chk, digits) = directory.rsplit_once('/')?;

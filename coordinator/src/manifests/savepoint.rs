@@ -5,9 +5,9 @@
 //! order, so a savepoint that looks complete always is. The caller must pin the checkpoint while copying it from a
 //! job's root.
 
+pub use super::restore::split_checkpoint_path;
 pub use super::state_mapping::{check_state_fits_plan, has_guards, list_notices, list_state_mappings};
 
-use super::restore::split_checkpoint_path;
 use super::{ManifestStore, Result, decode, describe_manifest};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{Error, ErrorCode};

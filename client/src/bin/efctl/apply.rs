@@ -4,8 +4,9 @@
 pub mod specs;
 
 use super::exit::Exit;
+use super::format::OutputArgs;
 use super::session::CliSession;
-use super::wait;
+use super::wait::{self, WaitArgs};
 use ef_client::show::human;
 use ef_proto::wire::generated::control::{ApplyRequest, ApplyResponse, ApplyResult, JobSpec};
 use specs::SpecFiles;
@@ -21,6 +22,7 @@ pub const REFUSED: &str = "REFUSED";
 const DEFAULT_OWNER: &str = "efctl";
 
 #[derive(clap::Args)]
+#[command(after_help = "Without --wait, the command waits for five minutes. --wait=false takes only the first step.")]
 pub struct ApplyArgs {
     /// A StreamJob in YAML or JSON, a SQL file, or a directory of such files; may be given several times
     #[arg(short, long, value_name = "FILE|DIR", required = true)]
@@ -37,15 +39,24 @@ pub struct ApplyArgs {
     /// Show the next step for each job and the difference in its SQL, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// How long to wait until all jobs are as specified; 0s takes only the first step
-    #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = wait::limit)]
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[arg(long, hide = true, default_value = "5min", value_parser = wait::limit, conflicts_with = "wait")]
     timeout: Duration,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn run(args: ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
+    session.format = args.output.format;
+
     let SpecFiles { mut jobs, invalid, skipped } = specs::read(&args.file).map_err(Exit::Usage)?;
     skipped.iter().for_each(|notice| session.tell(notice));
     jobs.iter_mut().for_each(|spec| spec.ignore_state_of.extend(args.ignore_state_of.iter().cloned()));
+
+    if jobs.is_empty() && invalid.is_empty() && !args.prune {
+        session.tell("warning: nothing is applied, because no .sql, .yaml, .yml or .json file there specifies a job");
+    }
 
     // The name of a job may be in the SQL that cannot be planned.
     let prune = args.prune && invalid.is_empty();
@@ -89,9 +100,22 @@ async fn warn_of_pruning(request: &ApplyRequest, session: &mut CliSession) -> Re
     Ok(())
 }
 
+/// Applies the specifications. The result has the last step of each job, also if the command fails.
+async fn converge(request: ApplyRequest, args: &ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let mut last_results = BTreeMap::new();
+    let outcome = repeat_request(request, args, &mut last_results, session).await;
+    outcome.and(session.print_result(&Vec::from_iter(last_results.values())))
+}
+
 /// Repeats the request until each job is as specified or refused.
-async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let deadline = Instant::now() + args.timeout;
+async fn repeat_request(
+    mut request: ApplyRequest,
+    args: &ApplyArgs,
+    last_results: &mut BTreeMap<String, ApplyResult>,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
+    let started = Instant::now();
+    let limit = if args.wait.is_given() { args.wait.limit().unwrap_or(Duration::MAX) } else { args.timeout };
     let mut refused = Vec::new();
     // The last line that was printed for each job.
     let mut printed: BTreeMap<String, String> = BTreeMap::new();
@@ -101,6 +125,7 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
         request.sequence = sequence;
         results.retain(|result| !refused.contains(&result.name));
         for result in &results {
+            record_result(result, last_results);
             let before = printed.get(&result.name);
             let line = describe(result, before.is_none_or(|line| line.starts_with("unchanged")), args.dry_run);
             let is_waiting = result.action == "NONE" && result.outcome == IN_PROGRESS;
@@ -117,9 +142,9 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
         request.jobs.retain(|spec| !refused.contains(&spec.name));
         request.keep.clone_from(&refused);
         match results.iter().find(|result| result.outcome == IN_PROGRESS).filter(|_| !args.dry_run) {
-            Some(_) if Instant::now() < deadline => sleep(session.refresh / 4).await,
+            Some(_) if started.elapsed() < limit => sleep(session.refresh / 4).await,
             _ if !refused.is_empty() => return Err(Exit::Failed(format!("not applied: {}", refused.join(", ")))),
-            Some(result) if !args.timeout.is_zero() => {
+            Some(result) if !limit.is_zero() => {
                 let name = &result.name;
                 let message = &result.message;
                 return Err(Exit::GoesOn(format!(
@@ -129,6 +154,13 @@ async fn converge(mut request: ApplyRequest, args: &ApplyArgs, session: &mut Cli
             _ => return Ok(()),
         }
     }
+}
+
+/// Keeps the last action that was taken, so that a script can distinguish a changed job from an unchanged one.
+fn record_result(result: &ApplyResult, last_results: &mut BTreeMap<String, ApplyResult>) {
+    let earlier = last_results.remove(&result.name).filter(|_| result.action == "NONE");
+    let action = earlier.map_or_else(|| result.action.clone(), |earlier| earlier.action);
+    last_results.insert(result.name.clone(), ApplyResult { action, ..result.clone() });
 }
 
 fn describe(result: &ApplyResult, is_unchanged: bool, dry_run: bool) -> String {

@@ -1,7 +1,7 @@
 //! `efctl audit`: prints the audit log. Each line contains the hash of the previous line, so tampering can be detected.
 
 use super::exit::Exit;
-use super::get::ListFormat;
+use super::format::ListFormat;
 use super::session::CliSession;
 use ef_client::show::table::Watched;
 use ef_client::show::{access, human, yaml};
@@ -20,7 +20,7 @@ pub struct AuditArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     since_line: u64,
     /// Output format; json prints the lines as they are stored
-    #[arg(short, long, value_enum, default_value = "table")]
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
     output: ListFormat,
 }
 

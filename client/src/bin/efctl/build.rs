@@ -1,4 +1,4 @@
-//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime (a prebuilt executable that runs plans) with the cargo
+//! `efctl build FILE`: plans a job, chooses a runtime (a prebuilt executable that runs plans) with the cargo
 //! features that the plan needs, and writes both into one standalone binary.
 
 mod elf;
@@ -27,7 +27,7 @@ pub struct BuildArgs {
     #[command(flatten)]
     job: JobArgs,
     /// The binary to write (default: the SQL file's name without .sql)
-    #[arg(short, long, value_name = "PROGRAM")]
+    #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
     output: Option<PathBuf>,
     /// CPU architecture of the target machine (default: that of this machine)
     #[arg(long = "for", value_name = "PROCESSOR", value_parser = processor)]
@@ -63,7 +63,7 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let output = args.output.clone().unwrap_or_else(|| name.clone().into());
     if args.job.is_file(&output) {
         return Err(Exit::Usage(format!(
-            "{} is the job's SQL file; choose another output file with -o",
+            "{} is the job's SQL file; choose another one with --output-file",
             output.display()
         )));
     }

@@ -1,8 +1,8 @@
 //! `efctl ca status|replace|export`: manages the cluster's certificate authority. A new root signs immediately; the old
 //! root is dropped once every member has a certificate from the new one.
 
-use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
+use super::format::{DescribeFormat, OutputArgs, shown};
 use super::session::CliSession;
 use super::wait::{self, WaitArgs, dry};
 use clap::Subcommand;
@@ -21,7 +21,8 @@ pub struct CaArgs {
 enum CaCommand {
     /// Show the current root certificate and, during a replacement, the members that have not renewed yet
     Status {
-        #[arg(short, long, value_enum, default_value = "text")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
         output: DescribeFormat,
     },
     /// Start replacing the root certificate or, once all members have renewed, finish by dropping the old root
@@ -34,9 +35,11 @@ enum CaCommand {
         dry_run: bool,
         #[command(flatten)]
         wait: WaitArgs,
+        #[command(flatten)]
+        output: OutputArgs,
     },
     /// Print the root certificates as PEM, for browsers and other tools
-    Export,
+    Export(OutputArgs),
 }
 
 impl CaArgs {
@@ -52,8 +55,13 @@ pub async fn run(args: CaArgs, session: &mut CliSession) -> Result<(), Exit> {
             let now_ms = session.now_ms();
             session.print(&shown(&authority, output, |authority| access::authority(authority, now_ms)))
         }
-        CaCommand::Replace { force, dry_run, wait } => replace(authority, force, dry_run, wait, session).await,
-        CaCommand::Export => session.print(&authority.roots),
+        CaCommand::Replace { force, dry_run, wait, output } => {
+            session.format = output.format;
+            replace(authority, force, dry_run, wait, session).await
+        }
+        CaCommand::Export(output) => {
+            session.print(&shown(&authority, output.format, |authority| authority.roots.clone()))
+        }
     }
 }
 
@@ -87,7 +95,7 @@ async fn replace(
                 waiting(&before)
             ),
         };
-        return session.line(format_args!("{what}{}", dry(true)));
+        return session.report(&before, format_args!("{what}{}", dry(true)));
     }
 
     let mut authority = before;
@@ -128,6 +136,7 @@ async fn replace(
         })?;
     }
 
+    session.print_result(&authority)?;
     match (authority.old_root.as_str(), authority.waiting_for.len()) {
         ("", _) => session.line("the old root is dropped and no longer trusted"),
         (_, 0) => session.line("all members have renewed: `efctl ca replace` drops the old root"),

@@ -2,6 +2,8 @@
 //! are lost unless the job is resubmitted from that checkpoint. Rows that sites have not sent yet are lost and counted.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
+use super::namesakes::warn_of_namesakes;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_client::show::human;
@@ -17,21 +19,25 @@ pub struct CancelArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CancelArgs { job: named, dry_run, wait } = args;
+    let CancelArgs { job: named, dry_run, wait, output } = args;
+    session.format = output.format;
+
     let events = if wait.is_wanted() { Some(wait::future_events(session, &named).await?) } else { None };
-    let CancelJobResponse { job, lost } =
-        session.client.cancel_job(CancelJobRequest { job: named.clone(), dry_run }).await?;
-    super::stop::warn_of_namesakes(&named, &job, session).await;
+    let response = session.client.cancel_job(CancelJobRequest { job: named.clone(), dry_run }).await?;
+    let CancelJobResponse { job, lost } = &response;
+    warn_of_namesakes(&named, job, session).await;
     if !lost.is_empty() {
-        session.tell(format_args!("{}", human::line(&lost)));
+        session.tell(human::line(lost));
     }
 
-    session.line(format_args!("job {job} cancelling{}", wait::dry(dry_run)))?;
+    session.report(&response, format_args!("job {job} cancelling{}", wait::dry(dry_run)))?;
     let Some(events) = events else { return Ok(()) };
-    let ended = wait::job_end(session, &job, wait, events).await?;
+    let ended = wait::job_end(session, job, wait, events).await?;
     match ended.status() {
         JobStatus::Cancelled => session.line(format_args!("job {} cancelled", wait::named(&ended))),
         // The job finished before the cancellation took effect.

@@ -1,6 +1,8 @@
 //! `efctl checkpoint JOB`: triggers a checkpoint in addition to the periodic ones.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
+use super::namesakes::warn_of_namesakes;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_client::remote::Client;
@@ -8,6 +10,7 @@ use ef_client::show::human;
 use ef_proto::error::Error;
 use ef_proto::status::CheckpointStatus;
 use ef_proto::wire::generated::control::{Checkpoint, JobRequest, TriggerCheckpointRequest};
+use serde_json::json;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 #[derive(clap::Args)]
@@ -19,16 +22,22 @@ pub struct CheckpointArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CheckpointArgs { job, dry_run, wait } = args;
+    let CheckpointArgs { job: name, dry_run, wait, output } = args;
+    session.format = output.format;
+
     // Read the highest checkpoint number before triggering, to recognize the requested checkpoint by its higher number.
-    let before = if wait.is_wanted() { highest(&session.client, &job).await? } else { 0 };
-    let job = session.client.trigger_checkpoint(TriggerCheckpointRequest { job, dry_run }).await?.job;
+    let before = if wait.is_wanted() { highest(&session.client, &name).await? } else { 0 };
+    let job = session.client.trigger_checkpoint(TriggerCheckpointRequest { job: name.clone(), dry_run }).await?.job;
+    warn_of_namesakes(&name, &job, session).await;
+
     session.line(format_args!("checkpoint of job {job} requested{}", wait::dry(dry_run)))?;
     if !wait.is_wanted() {
-        return Ok(());
+        return session.print_result(&json!({ "job": job, "checkpoint": null }));
     }
 
     let client = session.client.clone();
@@ -43,8 +52,11 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
         return Err(Exit::Failed(format!("checkpoint {epoch} of job {job} failed: {reason}")));
     }
 
-    let (took, size, new) = (human::duration(*duration_ms), human::size(*bytes), human::size(*new_bytes));
-    session.line(format_args!("checkpoint {epoch} of job {job} completed in {took}: {size}, {new} of it new"))
+    let took = human::duration(*duration_ms);
+    let size = human::size(*bytes);
+    let new = human::size(*new_bytes);
+    session.line(format_args!("checkpoint {epoch} of job {job} completed in {took}: {size}, {new} of it new"))?;
+    session.print_result(&json!({ "job": job, "checkpoint": checkpoint }))
 }
 
 async fn highest(client: &Client, job: &str) -> Result<u64, Error> {

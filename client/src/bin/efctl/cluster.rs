@@ -36,6 +36,7 @@ struct ClusterStartArgs {
     /// With 3, the cluster survives the loss of one coordinator
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
     coordinators: u16,
+    /// Number of workers
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
     /// Slots per worker

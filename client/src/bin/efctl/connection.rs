@@ -7,21 +7,23 @@ use ef_proto::error::Error;
 use ef_tls::AccessToken;
 use std::path::{Path, PathBuf};
 
+const HEADING: &str = "Connection options";
+
 #[derive(clap::Args)]
 pub struct ConnectionArgs {
     /// Coordinator URL; several comma-separated URLs are tried in turn [default: $EFCTL_COORDINATOR, the current
     /// context, or `http://127.0.0.1:7070`]
-    #[arg(long, global = true, value_name = "URL")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
     pub coordinator: Option<String>,
     /// Use this context from `efctl login` instead of the current one
-    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
     pub context: Option<String>,
     /// Root certificates (PEM) for verifying the coordinator's host name [default: the root that the token names, or
     /// the system's roots]
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// Connect to other machines without encryption
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = HEADING)]
     pub insecure: bool,
 }
 

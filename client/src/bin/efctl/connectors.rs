@@ -1,7 +1,7 @@
-//! `efctl connectors [NAME]`: lists the connectors and formats, or the options of one of them.
+//! `efctl get connectors` and `efctl describe connector`: list the connectors and formats, or the options of one of them.
 
 use super::exit::{self, Exit};
-use super::get::{ListFormat, document};
+use super::format::{ListFormat, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::Table;
@@ -13,17 +13,25 @@ use serde_json::{Value, json};
 #[derive(clap::Args)]
 pub struct ConnectorsArgs {
     /// Show the options of this connector or format, with their defaults
-    #[arg(value_parser = PossibleValuesParser::new(all().chain(FORMATS).map(|about| about.name)))]
+    #[arg(value_parser = list_names())]
     name: Option<String>,
-    #[arg(short, long, value_enum, default_value = "table")]
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
     output: ListFormat,
 }
 
 pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
-    let ConnectorsArgs { name, output } = args;
+    exit::print(&format_connectors(args.name, args.output))
+}
+
+pub fn list_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(all().chain(FORMATS).map(|about| about.name))
+}
+
+pub fn format_connectors(name: Option<String>, output: ListFormat) -> String {
     let wide = output == ListFormat::Wide;
     let found = name.and_then(|name| all().chain(FORMATS).find(|about| about.name == name));
-    let text = match (output, found) {
+    match (output, found) {
         (ListFormat::Table | ListFormat::Wide, Some(about)) => describe(about, wide),
         (ListFormat::Table | ListFormat::Wide, None) => {
             format!("{}\n{}", list("CONNECTOR", all(), wide), list("FORMAT", FORMATS, wide))
@@ -47,8 +55,7 @@ pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
             });
             document(&all, output)
         }
-    };
-    exit::print(&text)
+    }
 }
 
 fn is_format(about: &ConnectorInfo) -> bool {

@@ -1,7 +1,7 @@
-//! `efctl context list|use|show|delete`: manages the coordinators that the user has logged in to.
+//! `efctl context use|show`: manages the coordinators that the user has logged in to.
 
 use super::connection::ConnectionArgs;
-use super::get::{ListFormat, document};
+use super::format::{self, ListFormat, OutputArgs, document};
 use clap::Subcommand;
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::show::human::or_nothing;
@@ -17,21 +17,27 @@ pub struct ContextArgs {
 
 #[derive(Subcommand)]
 enum ContextCommand {
-    /// List all contexts
-    #[command(visible_alias = "ls")]
+    /// The same as `efctl get contexts`
+    #[command(hide = true, alias = "ls")]
     List {
-        #[arg(short, long, value_enum, default_value = "table")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
         output: ListFormat,
     },
     /// Make this the current context for later commands
-    Use { name: String },
+    Use {
+        name: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Show the current context, or the one named by --context
     Show {
-        #[arg(short, long, value_enum, default_value = "table")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
         output: ListFormat,
     },
-    /// Delete a context and its saved token; the token stays valid until it is revoked
-    #[command(visible_alias = "rm")]
+    /// The same as `efctl delete context`
+    #[command(hide = true, alias = "rm")]
     Delete { name: String },
 }
 
@@ -40,8 +46,7 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
     match args.what {
         ContextCommand::List { output } => {
             let contexts = store.read()?;
-            let all: Vec<&Context> = contexts.contexts.iter().collect();
-            Ok(shown(&all, &contexts, output))
+            Ok(shown(&contexts.contexts, &contexts, output))
         }
         ContextCommand::Show { output } => {
             let contexts = store.read()?;
@@ -50,12 +55,13 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
                 Some(name) => contexts.find(name)?,
                 None => contexts.current().ok_or_else(none)?,
             };
-            Ok(shown(&[found], &contexts, output))
+            Ok(shown(std::slice::from_ref(found), &contexts, output))
         }
-        ContextCommand::Use { name } => store.change(|contexts| {
-            contexts.find(&name)?;
+        ContextCommand::Use { name, output } => store.change(|contexts| {
+            let context = contexts.find(&name)?.clone();
             contexts.current = Some(name.clone());
-            Ok(format!("context {name} is in use\n"))
+            let document = convert_to_json(&context, contexts);
+            Ok(format::shown(&document, output.format, |_| format!("context {name} is in use\n")))
         }),
         ContextCommand::Delete { name } => {
             store.change(|contexts| contexts.delete(&name))?;
@@ -64,31 +70,44 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
     }
 }
 
-/// Formats saved login contexts. Only the id of a token is shown, never its secret.
-fn shown(found: &[&Context], contexts: &Contexts, output: ListFormat) -> String {
-    let token = |context: &Context| context.token().ok().flatten().map(|token| token.id);
-    let ca = |context: &Context| context.ca.as_ref().map(|path| path.display().to_string());
-    let in_use = |context: &Context| contexts.current.as_ref() == Some(&context.name);
-    if matches!(output, ListFormat::Json | ListFormat::Yaml) {
-        let all = found.iter().map(|context| {
-            json!({
-                "name": context.name, "current": in_use(context), "coordinator": context.coordinator,
-                "token": token(context), "ca": ca(context), "insecure": context.insecure,
-            })
-        });
-        return document(&Value::Array(all.collect()), output);
-    }
+pub fn locate_store() -> Result<Store, Error> {
+    let message = "cannot locate the saved contexts: neither HOME nor XDG_CONFIG_HOME is set";
+    Store::of_user().ok_or_else(|| Error::new(ErrorCode::Unavailable, message))
+}
 
-    let wide = output == ListFormat::Wide;
+fn shown(selected: &[Context], saved: &Contexts, output: ListFormat) -> String {
+    match output {
+        ListFormat::Table | ListFormat::Wide => tabulate(selected, saved, output == ListFormat::Wide).to_string(),
+        ListFormat::Json | ListFormat::Yaml => {
+            document(&Value::from_iter(selected.iter().map(|context| convert_to_json(context, saved))), output)
+        }
+    }
+}
+
+/// Has only the id of the token, never its secret.
+pub fn convert_to_json(context: &Context, saved: &Contexts) -> Value {
+    json!({
+        "name": context.name,
+        "current": saved.current.as_ref() == Some(&context.name),
+        "coordinator": context.coordinator,
+        "token": context.token().ok().flatten().map(|token| token.id),
+        "ca": context.ca.as_ref().map(|path| path.display().to_string()),
+        "insecure": context.insecure,
+    })
+}
+
+pub fn tabulate(selected: &[Context], saved: &Contexts, wide: bool) -> Table {
     let names = ["CURRENT", "NAME", "COORDINATOR", "TOKEN", "CA"].into_iter().take(if wide { 5 } else { 3 });
     let mut table = Table::new(names.map(Column::new).collect());
-    for context in found {
-        let mut cells =
-            vec![if in_use(context) { "*" } else { "" }.into(), context.name.clone(), context.coordinator.clone()];
+
+    for context in selected {
+        let fields = convert_to_json(context, saved);
+        let marker = if fields["current"] == true { "*" } else { "" };
+        let mut cells = vec![marker.into(), context.name.clone(), context.coordinator.clone()];
         if wide {
-            cells.extend([token(context), ca(context)].map(|text| or_nothing(&text.unwrap_or_default())));
+            cells.extend(["token", "ca"].map(|field| or_nothing(fields[field].as_str().unwrap_or_default())));
         }
         table.push(&context.name, cells);
     }
-    table.to_string()
+    table
 }

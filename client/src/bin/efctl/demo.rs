@@ -22,7 +22,8 @@ pub struct DemoArgs {
     /// Readings per second; 0 for as fast as possible
     #[arg(long, default_value_t = 20_000)]
     rows_per_second: u64,
-    #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    /// Parallel subtasks of each operator
+    #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallelism: u32,
     /// Explain the job, kill and resume it, and show its alarms as a table (default on a terminal; otherwise, JSON rows)
     #[arg(long)]

@@ -1,30 +1,27 @@
-//! `efctl describe job|worker|site|checkpoint|savepoint`: shows the details of one resource.
+//! `efctl describe RESOURCE NAME`: shows the details of one resource.
 
 use super::exit::Exit;
-use super::get::{self, ListFormat, document, value};
+use super::format::{DescribeFormat, shown};
+use super::location::absolute;
+use super::registry::RegistryArgs;
+use super::resources::{ResourceList, ResourceQuery, fetch_sites};
 use super::session::CliSession;
-use super::submit::absolute;
-use clap::{Subcommand, ValueEnum};
-use ef_client::show::{describe, sites};
+use clap::Subcommand;
+use ef_client::show::table::Table;
+use ef_client::show::{describe, models, sites};
 use ef_proto::error::ErrorCode;
 use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::*;
 use serde::Serialize;
 
 #[derive(clap::Args)]
+#[command(subcommand_value_name = "RESOURCE", subcommand_help_heading = "Resources")]
 pub struct DescribeArgs {
     #[command(subcommand)]
     what: DescribeCommand,
-    #[arg(short, long, global = true, value_enum, default_value = "text")]
+    /// Output format
+    #[arg(short, long, global = true, value_name = "FORMAT", value_enum, default_value = "text")]
     output: DescribeFormat,
-}
-
-/// The output format (`-o`) of commands that show one resource, such as `efctl describe`.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum DescribeFormat {
-    Text,
-    Json,
-    Yaml,
 }
 
 #[derive(Subcommand)]
@@ -47,6 +44,49 @@ enum DescribeCommand {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
     },
+    /// A model: its versions, which version each job uses, and the counts of the guards
+    #[command(visible_alias = "models")]
+    Model {
+        name: String,
+        #[command(flatten)]
+        registry: RegistryArgs,
+    },
+    /// A coordinator: its role, address and version
+    #[command(visible_alias = "coordinators")]
+    Coordinator { name: String },
+    /// A tier: its capacity, sites and jobs
+    #[command(visible_alias = "tiers")]
+    Tier { name: String },
+    /// A release: its size and checksum for each CPU architecture
+    #[command(visible_alias = "releases")]
+    Release { version: String },
+    /// A member: its location and certificate
+    #[command(visible_alias = "members")]
+    Member { name: String },
+    /// A token: its role, restrictions and uses
+    #[command(visible_alias = "tokens")]
+    Token { id: String },
+    /// A context: its coordinator, and the id of its token
+    #[command(visible_alias = "contexts")]
+    Context { name: String },
+    /// A connector or format: its options, with their defaults
+    #[cfg(feature = "small")]
+    #[command(visible_aliases = ["connectors", "format", "formats"])]
+    Connector {
+        #[arg(value_parser = super::connectors::list_names(), hide_possible_values = true)]
+        name: String,
+    },
+}
+
+impl DescribeArgs {
+    pub fn is_local(&self) -> bool {
+        match self.what {
+            DescribeCommand::Context { .. } => true,
+            #[cfg(feature = "small")]
+            DescribeCommand::Connector { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 pub async fn run(args: DescribeArgs, session: &mut CliSession) -> Result<(), Exit> {
@@ -61,7 +101,7 @@ pub async fn run(args: DescribeArgs, session: &mut CliSession) -> Result<(), Exi
             shown(&found, args.output, |found| describe::worker(found, now_ms))
         }
         DescribeCommand::Site { site } => {
-            let found = get::site(&session.client, &site).await?;
+            let found = fetch_sites(&session.client, Some(&site)).await?.remove(0);
             shown(&found, args.output, |found| sites::site(found, now_ms))
         }
         DescribeCommand::Checkpoint { job, epoch } => {
@@ -69,16 +109,64 @@ pub async fn run(args: DescribeArgs, session: &mut CliSession) -> Result<(), Exi
             shown(&found, args.output, |found| describe::state(found, now_ms))
         }
         DescribeCommand::Savepoint { savepoint } => return self::savepoint(&savepoint, args.output, session).await,
+        DescribeCommand::Model { name, registry } => describe_model(&name, &registry, args.output, session).await?,
+        DescribeCommand::Coordinator { name } => {
+            describe_listed(ResourceQuery::Coordinators { name: Some(name) }, args.output, session).await?
+        }
+        DescribeCommand::Tier { name } => {
+            describe_listed(ResourceQuery::Tiers { name: Some(name) }, args.output, session).await?
+        }
+        DescribeCommand::Release { version } => {
+            describe_listed(ResourceQuery::Releases { version: Some(version) }, args.output, session).await?
+        }
+        DescribeCommand::Member { name } => {
+            describe_listed(ResourceQuery::Members { name: Some(name) }, args.output, session).await?
+        }
+        DescribeCommand::Token { id } => {
+            describe_listed(ResourceQuery::Tokens { id: Some(id) }, args.output, session).await?
+        }
+        DescribeCommand::Context { name } => {
+            describe_listed(ResourceQuery::Contexts { name: Some(name) }, args.output, session).await?
+        }
+        #[cfg(feature = "small")]
+        DescribeCommand::Connector { name } => super::connectors::format_connectors(Some(name), args.output.into()),
     };
     session.print(&text)
 }
 
-pub fn shown<T: Serialize>(found: &T, output: DescribeFormat, text: impl FnOnce(&T) -> String) -> String {
-    match output {
-        DescribeFormat::Text => text(found),
-        DescribeFormat::Json => document(&value(found), ListFormat::Json),
-        DescribeFormat::Yaml => document(&value(found), ListFormat::Yaml),
+pub async fn describe_model(
+    name: &str,
+    registry: &RegistryArgs,
+    output: DescribeFormat,
+    session: &CliSession,
+) -> Result<String, Exit> {
+    let model = registry.open_existing(session)?.describe(name).await?;
+    let format_page = if registry.uses_coordinator() { models::describe } else { models::describe_stored };
+    Ok(shown(&model, output, |model| format_page(model, session.now_ms())))
+}
+
+/// Describes a resource that has no details beyond the columns of its wide table.
+async fn describe_listed(query: ResourceQuery, output: DescribeFormat, session: &CliSession) -> Result<String, Exit> {
+    let ResourceList { table, documents } = query.fetch(true, session).await?;
+    Ok(shown(&query.join_documents(documents), output, |_| format_as_fields(&table)))
+}
+
+fn format_as_fields(table: &Table) -> String {
+    let labels: Vec<String> = table.columns.iter().map(|column| format_label(column.name)).collect();
+    let width = labels.iter().map(String::len).max().unwrap_or(0);
+
+    let mut lines = Vec::new();
+    for row in &table.rows {
+        lines.extend(labels.iter().zip(&row.cells).map(|(label, cell)| format!("{label:<width$}  {cell}")));
+        lines.push(String::new());
     }
+    lines.join("\n")
+}
+
+/// Turns the heading `EXPIRES-IN` into `Expires in:`.
+fn format_label(heading: &str) -> String {
+    let (initial, rest) = heading.split_at(1);
+    format!("{initial}{}:", rest.to_lowercase().replace('-', " "))
 }
 
 #[derive(Serialize)]

@@ -15,7 +15,8 @@ use ef_proto::wire::generated::control::ExplainRequest;
 pub struct ExplainArgs {
     #[command(flatten)]
     job: JobArgs,
-    #[arg(long, value_enum, default_value = "text")]
+    /// Output format
+    #[arg(short = 'o', long = "output", alias = "format", value_enum, default_value = "text")]
     format: ExplainOutputFormat,
     /// Ask the coordinator how it would divide the job among its sites, and show the plan of each location
     #[arg(long)]

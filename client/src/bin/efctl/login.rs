@@ -2,7 +2,9 @@
 //! in or read from a file, because an argument would be visible to all users of the machine.
 
 use super::connection::{ConnectionArgs, options};
+use super::context::locate_store;
 use super::exit::Exit;
+use super::format::OutputArgs;
 use super::session::CliSession;
 use clap::ValueHint;
 use ef_client::contexts::{Context, Store};
@@ -23,11 +25,8 @@ pub struct LoginArgs {
     /// Read the token from this file instead of the terminal or standard input
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     token_file: Option<PathBuf>,
-}
-
-pub fn store() -> Result<Store, Exit> {
-    Store::of_user()
-        .ok_or_else(|| Exit::Failed("cannot locate the saved contexts: neither HOME nor XDG_CONFIG_HOME is set".into()))
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 /// Runs `efctl login`. Installs the Ctrl-C handler first; otherwise Ctrl-C at the token prompt could leave terminal echo off.
@@ -47,7 +46,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
         ));
     }
 
-    let store = store()?;
+    let store = locate_store()?;
     store.read()?;
     let mut coordinator = remote::urls(&args.url, connection.insecure)?;
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
@@ -77,7 +76,9 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
     };
 
     let client = super::session::client(&context.coordinator, options(&context)?)?;
-    keep(context, &store, &mut CliSession::of(client)).await
+    let mut session = CliSession::of(client);
+    session.format = args.output.format;
+    keep(context, &store, &mut session).await
 }
 
 /// The default name for a saved login: the first coordinator's host, with its port unless that is 7070. If the
@@ -113,7 +114,8 @@ pub async fn keep(mut context: Context, store: &Store, session: &mut CliSession)
         Ok(())
     })?;
     session.line(format_args!("logged in to {coordinator}: {}", access::rights(&caller)))?;
-    session.line(format_args!("context {name} is in use"))
+    let login = serde_json::json!({ "context": name, "coordinator": coordinator, "caller": caller });
+    session.report(&login, format_args!("context {name} is in use"))
 }
 
 #[cfg(test)]

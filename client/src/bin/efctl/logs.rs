@@ -2,6 +2,7 @@
 //! With `--site`, it prints the lines that sites have sent.
 
 use super::exit::Exit;
+use super::format::{DescribeFormat, OutputArgs, format_stream_item};
 use super::session::CliSession;
 use ef_client::show::human::timestamp;
 use ef_proto::wire::generated::control::{LogLine, LogsRequest, SiteLogLine, SiteLogLines, SiteLogsRequest};
@@ -24,11 +25,13 @@ pub struct LogsArgs {
     /// Show only the last N of the existing lines
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let LogsArgs { job, site, worker, follow, tail } = args;
-    let Some(job) = job else { return of_sites(site.unwrap_or_default(), follow, tail, session).await };
+    let LogsArgs { job, site, worker, follow, tail, output } = args;
+    let Some(job) = job else { return of_sites(site.unwrap_or_default(), follow, tail, output.format, session).await };
     let worker = worker.unwrap_or_default();
     let mut lines = session.client.logs(&job, &worker, follow && tail.is_none());
 
@@ -44,7 +47,7 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
         }
 
         for line in last {
-            session.line(shown(&line))?;
+            session.print(&format_stream_item(&line, output.format, shown))?;
         }
 
         if !follow {
@@ -54,19 +57,28 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
     }
 
     while let Some(line) = lines.next().await? {
-        session.line(shown(&line))?;
+        session.print(&format_stream_item(&line, output.format, shown))?;
     }
     Ok(())
 }
 
-async fn of_sites(site: String, follow: bool, tail: Option<usize>, session: &mut CliSession) -> Result<(), Exit> {
+async fn of_sites(
+    site: String,
+    follow: bool,
+    tail: Option<usize>,
+    format: DescribeFormat,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
     let mut request = SiteLogsRequest { site, ..SiteLogsRequest::default() };
     let mut tail = tail.unwrap_or(usize::MAX);
     loop {
         let SiteLogLines { lines, upto } = session.client.site_logs(request.clone()).await?;
-        let skipped = lines.len().saturating_sub(tail);
-        for SiteLogLine { site, at_ms, level, message } in lines.into_iter().skip(skipped) {
-            session.line(shown(&LogLine { at_ms, worker: site, level, message }))?;
+        if lines.is_empty() && !follow {
+            session.tell(format_args!("no lines found of a site `{}`; see `efctl get sites`", request.site));
+        }
+
+        for line in &lines[lines.len().saturating_sub(tail)..] {
+            session.print(&format_stream_item(line, format, format_site_line))?;
         }
         if !follow {
             return Ok(());
@@ -74,6 +86,11 @@ async fn of_sites(site: String, follow: bool, tail: Option<usize>, session: &mut
         (request.after, tail) = (upto, usize::MAX);
         tokio::time::sleep(session.refresh).await;
     }
+}
+
+fn format_site_line(line: &SiteLogLine) -> String {
+    let SiteLogLine { site, at_ms, level, message } = line.clone();
+    shown(&LogLine { at_ms, worker: site, level, message })
 }
 
 fn shown(line: &LogLine) -> String {

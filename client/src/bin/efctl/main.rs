@@ -19,6 +19,7 @@ mod connection;
 #[cfg(feature = "small")]
 mod connectors;
 mod context;
+mod corrections;
 mod delete;
 #[cfg(feature = "small")]
 mod demo;
@@ -26,19 +27,25 @@ mod describe;
 mod events;
 #[cfg(feature = "small")]
 mod explain;
+mod format;
 mod get;
+mod help;
 mod job;
+mod location;
 mod login;
 mod logs;
 #[cfg(not(feature = "embedded"))]
 mod missing;
 mod model;
+mod namesakes;
 #[cfg(feature = "embedded")]
 mod operator;
+mod registry;
 #[cfg(feature = "embedded")]
 mod release;
 mod replace;
 mod rescale;
+mod resources;
 mod resume;
 mod revoke;
 #[cfg(feature = "small")]
@@ -60,9 +67,11 @@ mod wait;
 mod why;
 mod worker;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use connection::ConnectionArgs;
 use ef_client::cli::exit::{self, Exit};
+use ef_client::output::tell;
+use help::HelpLayout;
 use session::CliSession;
 use std::process::ExitCode;
 
@@ -73,6 +82,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
 #[command(name = "efctl", version, about = "EdgeFlow: stream processing from the edge to the cloud")]
+#[command(after_help = "`efctl COMMAND --help` shows the options and examples of a command.")]
+#[command(with_groups_and_examples())]
 struct Cli {
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -100,16 +111,16 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Explain(missing::MissingCommandArgs),
-    /// Look through a camera
+    /// Save a frame of a camera, to check its view, a detector and counting lines
     #[cfg(feature = "embedded")]
     #[command(subcommand)]
     Camera(camera::CameraCommand),
     #[cfg(not(feature = "embedded"))]
     #[command(hide = true)]
     Camera(missing::MissingCommandArgs),
-    /// List the connectors and formats of tables, or all options of one
+    /// The same as `efctl get connectors`
     #[cfg(feature = "small")]
-    #[command(visible_alias = "connector")]
+    #[command(hide = true, alias = "connector")]
     Connectors(connectors::ConnectorsArgs),
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
@@ -141,7 +152,7 @@ enum Command {
     /// Run the Kubernetes operator, which applies StreamJob resources and scales pools of workers
     #[cfg(feature = "embedded")]
     Operator(operator::OperatorArgs),
-    /// Sign, add, list or delete the releases to which sites are upgraded
+    /// Sign and upload the releases to which sites are upgraded
     #[cfg(feature = "embedded")]
     Release(release::ReleaseArgs),
     #[cfg(not(feature = "embedded"))]
@@ -154,7 +165,7 @@ enum Command {
     #[command(flatten)]
     Remote(RemoteCommand),
     /// Print the version and the features of this build
-    Version,
+    Version(format::OutputArgs),
     /// Print a completion script for your shell
     Completion(completion::CompletionArgs),
 }
@@ -164,9 +175,10 @@ enum Command {
 enum RemoteCommand {
     /// Submit a SQL file as a new job, or as a new revision of a running job
     Submit(submit::SubmitArgs),
-    /// List jobs, workers, tiers, checkpoints or savepoints
+    /// List jobs, checkpoints, savepoints, models, workers, coordinators, tiers, sites, releases, members, tokens,
+    /// contexts or connectors
     Get(get::GetArgs),
-    /// Show the details of a job, worker, site, checkpoint or savepoint
+    /// Show the details of anything that `efctl get` lists
     Describe(describe::DescribeArgs),
     /// Show what needs attention in the cluster or limits a job, and how to fix it
     Why(why::WhyArgs),
@@ -178,13 +190,14 @@ enum RemoteCommand {
     Top(top::TopArgs),
     /// Take a checkpoint of a job now
     Checkpoint(checkpoint::CheckpointArgs),
-    /// Create, list, describe or dispose of savepoints
+    /// Take a savepoint of a running job; it is retained until you delete it
     #[command(visible_alias = "sp")]
     Savepoint(savepoint::SavepointArgs),
     /// Register model versions, and promote, roll out or roll back a version
     #[command(visible_alias = "models")]
     Model(model::ModelArgs),
     /// Change the parallelism of a running job
+    #[command(alias = "scale")]
     Rescale(rescale::RescaleArgs),
     /// Stop a job gracefully after a final checkpoint, optionally with a savepoint
     Stop(stop::StopArgs),
@@ -198,7 +211,7 @@ enum RemoteCommand {
     Uncordon(worker::CordonArgs),
     /// Cordon a worker and move its tasks to other workers
     Drain(worker::DrainArgs),
-    /// Create, list or revoke join tokens for machines and login tokens for users
+    /// Create join tokens for machines and login tokens for users
     Token(token::TokenArgs),
     /// Upgrade sites to a release, in waves
     Upgrade(upgrade::UpgradeArgs),
@@ -206,9 +219,10 @@ enum RemoteCommand {
     Label(site_settings::LabelArgs),
     /// Change the log level or the disk budget of a site
     Set(site_settings::SetArgs),
-    /// Delete a site or a worker that will not reconnect
+    /// Delete a job, savepoint, worker, coordinator, site, release, member, token or context
     Delete(delete::DeleteArgs),
-    /// Revoke the membership of a lost or stolen machine
+    /// The same as `efctl delete member`
+    #[command(hide = true)]
     Revoke(revoke::RevokeArgs),
     /// Show or replace the cluster's root certificate
     Ca(ca::CaArgs),
@@ -217,6 +231,16 @@ enum RemoteCommand {
 }
 
 impl RemoteCommand {
+    fn open_session(&self, connection: &ConnectionArgs) -> Result<CliSession, Exit> {
+        let is_local = match self {
+            RemoteCommand::Get(args) => args.is_local(),
+            RemoteCommand::Describe(args) => args.is_local(),
+            RemoteCommand::Delete(args) => args.is_local(),
+            _ => false,
+        };
+        if is_local { CliSession::without_login() } else { CliSession::open(connection) }
+    }
+
     fn changes(&self) -> bool {
         match self {
             RemoteCommand::Get(_)
@@ -293,15 +317,7 @@ fn main() -> ExitCode {
         _ => {}
     }
 
-    #[cfg(feature = "embedded")]
-    let cli: Cli = if std::env::args_os().any(|argument| argument == "serve") {
-        ef_logs::parse_with_environment(Some("serve"))
-    } else {
-        Cli::parse()
-    };
-    #[cfg(not(feature = "embedded"))]
-    let cli = Cli::parse();
-
+    let cli = parse_command_line();
     let ended = match cli.command {
         #[cfg(feature = "embedded")]
         Command::Camera(command) => camera::run(command),
@@ -355,12 +371,12 @@ fn main() -> ExitCode {
         Command::Login(args) => block_on(login::run(args, &cli.connection)),
         Command::Context(args) => contexts(args, &cli.connection),
         Command::Remote(command) => block_on(async {
-            let mut session = CliSession::open(&cli.connection)?;
+            let mut session = command.open_session(&cli.connection)?;
             let ended = command.run(&mut session).await;
             session.follow_root();
             ended
         }),
-        Command::Version => version::run(),
+        Command::Version(output) => version::run(output),
         Command::Completion(args) => completion::run(args),
     };
 
@@ -374,6 +390,25 @@ fn main() -> ExitCode {
     code
 }
 
+/// Exits after printing the help, or a usage error with advice.
+fn parse_command_line() -> Cli {
+    let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    #[cfg(feature = "embedded")]
+    if arguments.iter().any(|argument| argument == "serve") {
+        return ef_logs::parse_with_environment(Some("serve"));
+    }
+
+    let matches = Cli::command().try_get_matches().unwrap_or_else(|mut error| {
+        if error.use_stderr() {
+            corrections::add_advice(&mut error, &Cli::command(), &arguments);
+        }
+        error.exit()
+    });
+
+    corrections::list_warnings(&matches).iter().for_each(|warning| tell(format_args!("warning: {warning}")));
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
+
 /// Runs an async command on the calling thread, not on a pool thread: the kernel kills the processes of a local cluster
 /// when the thread that started them ends.
 fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
@@ -382,5 +417,5 @@ fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
 }
 
 fn contexts(args: context::ContextArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
-    exit::print(&context::run(args, connection, &login::store()?)?)
+    exit::print(&context::run(args, connection, &context::locate_store()?)?)
 }

@@ -11,22 +11,22 @@ mod samples;
 #[cfg(feature = "embedded")]
 pub use images::StepsArgs;
 
-use super::describe::{self, DescribeFormat};
+use super::describe::describe_model;
 use super::exit::Exit;
+use super::format::{DescribeFormat, ListFormat, document, value};
 use super::get;
+use super::registry::RegistryArgs;
+use super::resources::ResourceQuery;
 use super::session::CliSession;
 use clap::Subcommand;
-use ef_client::remote::Models;
 use ef_client::show::models;
 use ef_proto::model::CHAMPION;
-use ef_registry::ModelRegistry;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub struct ModelArgs {
-    /// Use the registry in this directory or bucket directly, as `efctl run` does, instead of a coordinator
-    #[arg(long, global = true, value_name = "DIR|URL")]
-    registry: Option<String>,
+    #[command(flatten)]
+    registry: RegistryArgs,
     #[command(subcommand)]
     what: ModelSubcommand,
 }
@@ -36,26 +36,30 @@ enum ModelSubcommand {
     /// Store a model file as the next version; the first one becomes the champion
     #[cfg(feature = "small")]
     Register(Box<files::RegisterModelArgs>),
-    /// List the models
-    #[command(visible_alias = "ls")]
+    /// The same as `efctl get models`
+    #[command(hide = true, alias = "ls")]
     List {
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: get::ListFormat,
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
+        output: ListFormat,
     },
-    /// Show a model's versions, which version each job uses, and the counts of the guards
+    /// The same as `efctl describe model`
+    #[command(hide = true)]
     Describe {
         model: String,
-        #[arg(short, long, value_enum, default_value = "text")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
         output: DescribeFormat,
     },
     /// Show what was changed, when, by whom and why
     History {
         model: String,
         /// Number of most recent entries to show, at most 1000
-        #[arg(long, value_name = "N", default_value_t = 50)]
+        #[arg(long = "tail", alias = "last", value_name = "N", default_value_t = 50)]
         last: u32,
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: get::ListFormat,
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
+        output: ListFormat,
     },
     /// Make a version the champion: jobs switch at their next barrier
     Promote(change::PromoteArgs),
@@ -70,7 +74,7 @@ enum ModelSubcommand {
         #[arg(default_value = CHAMPION)]
         version: String,
         /// The file to write (default: MODEL-NUMBER.onnx)
-        #[arg(short, long, value_name = "FILE")]
+        #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Run a version on the rows of a CSV file and print one JSON object per row
@@ -87,46 +91,35 @@ impl ModelArgs {
                 | ModelSubcommand::History { .. }
                 | ModelSubcommand::Pull { .. }
         );
-        !reads && self.registry.is_none()
+        !reads && self.registry.uses_coordinator()
     }
-}
-
-fn open(args: &ModelArgs, session: &CliSession) -> Result<Models, Exit> {
-    let Some(location) = &args.registry else { return Ok(Models::Cluster(session.client.clone())) };
-    #[cfg(feature = "small")]
-    let creates = matches!(args.what, ModelSubcommand::Register(_));
-    #[cfg(not(feature = "small"))]
-    let creates = false;
-    if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
-        return Err(Exit::NotFound(format!("--registry {location}: there is no such directory")));
-    }
-    let registry = ModelRegistry::open(location, &Default::default())?;
-    let by = std::env::var("USER").unwrap_or_default();
-    Ok(Models::Own { registry, by, now_ms: session.now_ms() })
 }
 
 pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let registry = open(&args, session)?;
-    let now_ms = session.now_ms();
-    let knows_jobs = args.registry.is_none();
+    let registry = match args.what {
+        #[cfg(feature = "small")]
+        ModelSubcommand::Register(_) => args.registry.open_or_create(session)?,
+        _ => args.registry.open_existing(session)?,
+    };
+
     match args.what {
         #[cfg(feature = "small")]
         ModelSubcommand::Register(args) => files::register(*args, &registry, session).await,
         #[cfg(feature = "small")]
         ModelSubcommand::Test(args) => files::test(args, &registry, session).await,
         ModelSubcommand::List { output } => {
-            let all = registry.list().await?;
-            let table = if knows_jobs { models::list } else { models::list_stored };
-            get::list("models", &all, output, |_| table(&all, now_ms), session)
+            get::print_resources(&ResourceQuery::Models { name: None, registry: args.registry }, output, session).await
         }
         ModelSubcommand::Describe { model, output } => {
-            let found = registry.describe(&model).await?;
-            let page = if knows_jobs { models::describe } else { models::describe_stored };
-            session.print(&describe::shown(&found, output, |found| page(found, now_ms)))
+            let description = describe_model(&model, &args.registry, output, session).await?;
+            session.print(&description)
         }
         ModelSubcommand::History { model, last, output } => {
             let changes = registry.history(&model, last).await?;
-            get::list("changes", &changes, output, |_| models::history(&changes), session)
+            match output {
+                ListFormat::Table | ListFormat::Wide => session.print_table("change", &models::history(&changes)),
+                ListFormat::Json | ListFormat::Yaml => session.print(&document(&value(&changes), output)),
+            }
         }
         ModelSubcommand::Promote(args) => change::promote(args, &registry, session).await,
         ModelSubcommand::Rollout(args) => change::roll_out(*args, &registry, session).await,

@@ -1,17 +1,15 @@
 //! `efctl release`: creates a signing key, signs binaries, and manages the releases that a coordinator offers to its sites.
 
 use super::connection::ConnectionArgs;
-use super::describe::{DescribeFormat, shown};
+use super::delete::delete_release;
 use super::exit::{self, Exit};
+use super::format::{DescribeFormat, OutputArgs, shown};
+use super::resources::tabulate_releases;
 use super::session::CliSession;
-use super::wait::dry;
 use clap::Subcommand;
 use ef_client::show::human;
-use ef_client::show::table::{Table, fixed};
 use ef_coordinator::fleet::package;
-use ef_proto::wire::generated::control::{
-    AddReleaseRequest, DeleteReleaseRequest, ListReleasesRequest, ListReleasesResponse,
-};
+use ef_proto::wire::generated::control::{AddReleaseRequest, ListReleasesRequest};
 use ef_tls::ReleaseSigningKey;
 use std::fs::File;
 use std::io::Write;
@@ -47,21 +45,25 @@ enum ReleaseCommand {
         #[arg(long, value_parser = ["x86_64", "aarch64", "arm"])]
         architecture: Option<String>,
         /// The file to write (default: edgeflow-VERSION-ARCHITECTURE.release)
-        #[arg(short, long, value_name = "FILE")]
+        #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Upload a signed release to the coordinator
     Add {
         /// A file from `efctl release sign`
         file: PathBuf,
+        #[command(flatten)]
+        output: OutputArgs,
     },
-    /// List the releases
+    /// The same as `efctl get releases`
+    #[command(hide = true)]
     List {
         /// Output format
-        #[arg(short, long, value_enum, default_value = "text")]
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
         output: DescribeFormat,
     },
-    /// Delete the releases of a version. Sites that run it keep it
+    /// The same as `efctl delete release`
+    #[command(hide = true)]
     Delete {
         /// The version, from `efctl release list`
         version: String,
@@ -113,10 +115,11 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
             create(&output, 0o644, &release)?;
             exit::print(&format!("{}\n", output.display()))
         }
-        ReleaseCommand::Add { file } => {
+        ReleaseCommand::Add { file, output } => {
             let content = read(&file)?;
             let (release, payload) = package::split(&content).map_err(|error| wrong(&file, error))?;
             let mut session = CliSession::for_change(connection)?;
+            session.format = output.format;
             let mut rest = payload;
 
             while !rest.is_empty() {
@@ -128,28 +131,15 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
                     .await?;
                 rest = payload.get(answer.received as usize..).unwrap_or_default();
             }
-            session.line(format_args!("release {} for {} added", release.version, release.architecture))
+            session.report(&release, format_args!("release {} for {} added", release.version, release.architecture))
         }
         ReleaseCommand::List { output } => {
             let mut session = CliSession::open(connection)?;
             let listed = session.client.list_releases(ListReleasesRequest {}).await?;
-            session.print(&shown(&listed, output, table))
+            session.print(&shown(&listed, output, |listed| tabulate_releases(&listed.releases, false).to_string()))
         }
         ReleaseCommand::Delete { version, dry_run } => {
-            let mut session = CliSession::for_change(connection)?;
-            session.client.delete_release(DeleteReleaseRequest { version: version.clone(), dry_run }).await?;
-            session.line(format_args!("release {version} deleted{}", dry(dry_run)))
+            delete_release(&version, dry_run, &mut CliSession::for_change(connection)?).await
         }
     }
-}
-
-fn table(listed: &ListReleasesResponse) -> String {
-    let table = Table::of(&listed.releases, |release| {
-        vec![
-            fixed("VERSION", &release.version),
-            fixed("ARCHITECTURE", &release.architecture),
-            fixed("SIZE", human::size(release.bytes)),
-        ]
-    });
-    table.to_string()
 }

@@ -2,6 +2,7 @@
 //! revision has completed its first checkpoint, or when the job has rolled back to the previous one.
 
 use super::exit::Exit;
+use super::namesakes::warn_of_namesakes;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_proto::status::RevisionStatus;
@@ -10,8 +11,18 @@ use std::ops::ControlFlow::{Break, Continue};
 
 /// Looks up the job to replace. Fails if the coordinator is too old to support `--replace`, because it would run the
 /// SQL as a new job.
-pub async fn find(job: &str, session: &CliSession) -> Result<Job, Exit> {
+pub async fn find(job: &str, session: &mut CliSession) -> Result<Job, Exit> {
     let found = session.client.describe_job(JobRequest { job: job.into() }).await?.job.unwrap_or_default();
+    if found.status().has_ended() {
+        return Err(Exit::Failed(format!(
+            "job {} is {} already; run `efctl resume {}` first, or submit with --from-savepoint instead of --replace",
+            wait::named(&found),
+            found.state,
+            found.id
+        )));
+    }
+    warn_of_namesakes(job, &found.id, session).await;
+
     match found.revision {
         0 => Err(Exit::Failed(
             "the coordinator is of an older version, which cannot replace jobs; update it first".into(),

@@ -1,6 +1,8 @@
 //! `efctl rescale JOB`: changes the parallelism of operators by restarting them from a checkpoint.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
+use super::namesakes::warn_of_namesakes;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use clap::ArgGroup;
@@ -26,6 +28,8 @@ pub struct RescaleArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 /// Parses `NAME=N` at the last equals sign, because operator names may contain one.
@@ -37,7 +41,9 @@ fn operator(text: &str) -> Result<(String, u32), String> {
 }
 
 pub async fn run(args: RescaleArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let RescaleArgs { job, parallelism, operator, dry_run, wait } = args;
+    let RescaleArgs { job: id_or_name, parallelism, operator, dry_run, wait, output } = args;
+    session.format = output.format;
+
     let mut operators = BTreeMap::new();
     for (name, n) in operator {
         if operators.insert(name.clone(), n).is_some() {
@@ -45,9 +51,11 @@ pub async fn run(args: RescaleArgs, session: &mut CliSession) -> Result<(), Exit
         }
     }
 
-    let request = RescaleJobRequest { job, parallelism, operators, dry_run };
+    let request = RescaleJobRequest { job: id_or_name.clone(), parallelism, operators, dry_run };
     let response = session.client.rescale_job(request).await?;
     let RescaleJobResponse { job, operators, restarting, untouched } = &response;
+    warn_of_namesakes(&id_or_name, job, session).await;
+    session.print_result(&response)?;
     session.print(&views::rescaled(operators).to_string())?;
 
     let verb = if dry_run { "would restart" } else { "restart" };

@@ -1,42 +1,53 @@
-//! `efctl savepoint create|list|describe|dispose`. Savepoints are checkpoints that the user owns and deletes.
+//! `efctl savepoint JOB`. Savepoints are checkpoints that the user owns and deletes.
 
-use super::describe::{self, DescribeFormat};
+use super::describe;
 use super::exit::Exit;
+use super::format::{DescribeFormat, ListFormat, OutputArgs};
 use super::get;
+use super::location::{absolute, absolute_directory};
+use super::namesakes::warn_of_namesakes;
+use super::resources::ResourceQuery;
 use super::session::CliSession;
-use super::submit::{absolute, absolute_directory};
 use super::wait::{self, WaitArgs};
 use clap::Subcommand;
-use ef_client::show::{human, views};
+use ef_client::show::human;
 use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::*;
 
 #[derive(clap::Args)]
+#[command(subcommand_negates_reqs = true, override_usage = "efctl savepoint [OPTIONS] <JOB> [DIR]")]
 pub struct SavepointArgs {
+    #[command(flatten)]
+    create: CreateSavepointArgs,
     #[command(subcommand)]
-    what: SavepointCommand,
+    what: Option<SavepointCommand>,
 }
 
+// Released spellings, which scripts may use.
 #[derive(Subcommand)]
 enum SavepointCommand {
-    /// Create a savepoint of a running job; it is retained until you dispose of it
+    /// The same as `efctl savepoint JOB`
+    #[command(hide = true)]
     Create(CreateSavepointArgs),
-    /// List savepoints, of all jobs or of one
-    #[command(visible_alias = "ls")]
+    /// The same as `efctl get savepoints`
+    #[command(hide = true, alias = "ls")]
     List {
         job: Option<String>,
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: get::ListFormat,
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
+        output: ListFormat,
     },
-    /// Show the contents of a savepoint
+    /// The same as `efctl describe savepoint`
+    #[command(hide = true)]
     Describe {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
-        #[arg(short, long, value_enum, default_value = "text")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
         output: DescribeFormat,
     },
-    /// Delete a savepoint and its files
-    #[command(visible_aliases = ["delete", "rm"])]
+    /// The same as `efctl delete savepoint`
+    #[command(hide = true, aliases = ["delete", "rm"])]
     Dispose {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
@@ -49,7 +60,8 @@ enum SavepointCommand {
 #[derive(clap::Args)]
 struct CreateSavepointArgs {
     /// Job id or name
-    job: String,
+    #[arg(required = true)]
+    job: Option<String>,
     /// Directory or URL to create the savepoint in (default: next to the cluster's state)
     #[arg(value_name = "DIR")]
     directory: Option<String>,
@@ -58,45 +70,62 @@ struct CreateSavepointArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 impl SavepointArgs {
     pub fn changes(&self) -> bool {
-        matches!(self.what, SavepointCommand::Create(_) | SavepointCommand::Dispose { .. })
+        !matches!(self.what, Some(SavepointCommand::List { .. } | SavepointCommand::Describe { .. }))
     }
 }
 
 pub async fn run(args: SavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
-    match args.what {
+    let Some(command) = args.what else { return create(args.create, session).await };
+
+    // Otherwise `savepoint --dry-run dispose ID` would delete the savepoint.
+    let CreateSavepointArgs { job, dry_run, wait, output, .. } = args.create;
+    if job.is_some() || dry_run || wait.is_given() || output.format != DescribeFormat::Text {
+        return Err(Exit::Usage("`create`, `list`, `describe` and `dispose` must directly follow `savepoint`".into()));
+    }
+
+    match command {
         SavepointCommand::Create(args) => create(args, session).await,
-        SavepointCommand::List { job, output } => list(job, output, session).await,
-        SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
-        SavepointCommand::Dispose { savepoint, dry_run } => {
-            let request = DisposeSavepointRequest { savepoint: absolute(&savepoint), dry_run };
-            let disposed = session.client.dispose_savepoint(request).await?;
-            let name = if disposed.id.is_empty() { savepoint } else { disposed.id };
-            session.line(format_args!("savepoint {name} disposed{}", wait::dry(dry_run)))
+        SavepointCommand::List { job, output } => {
+            get::print_resources(&ResourceQuery::Savepoints { job }, output, session).await
         }
+        SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
+        SavepointCommand::Dispose { savepoint, dry_run } => delete_savepoint(&savepoint, dry_run, session).await,
     }
 }
 
 async fn create(args: CreateSavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CreateSavepointArgs { job, directory, dry_run, wait } = args;
-    let directory = directory.as_deref().map_or_else(String::new, absolute_directory);
-    let savepoint = session.client.create_savepoint(CreateSavepointRequest { job, directory, dry_run }).await?;
+    let CreateSavepointArgs { job, directory, dry_run, wait, output } = args;
+    session.format = output.format;
+
+    let name = job.unwrap_or_default();
+    let directory = directory.unwrap_or_default();
+    if wait.is_wanted() && wait::limit(&directory).is_ok() {
+        session.tell(format_args!(
+            "warning: `{directory}` is taken as the savepoint's directory; a time limit is written --wait={directory}"
+        ));
+    }
+
+    let request = CreateSavepointRequest { job: name.clone(), directory: absolute_directory(&directory), dry_run };
+    let savepoint = session.client.create_savepoint(request).await?;
     let Savepoint { id, job, job_name, .. } = &savepoint;
+    warn_of_namesakes(&name, job, session).await;
     if dry_run {
-        return session.line(format_args!("savepoint of job {job} ({job_name}) not created (dry run)"));
+        return session.report(&savepoint, format_args!("savepoint of job {job} ({job_name}) not created (dry run)"));
     }
+
     session.line(format_args!("savepoint {id} of job {job} ({job_name}) started"))?;
-    if !wait.is_wanted() {
-        return Ok(());
-    }
-    complete(id, wait, session).await
+    let latest = if wait.is_wanted() { complete(id, wait, session).await? } else { savepoint };
+    session.print_result(&latest)
 }
 
 /// Waits until the savepoint is complete and prints its path.
-pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
+pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<Savepoint, Exit> {
     let client = session.client.clone();
     let pending_message = format!("savepoint {id} continues; `efctl savepoint describe {id}` shows its progress");
     let waited = session.unless_interrupted(pending_message, client.wait_savepoint(id, wait.limit())).await?;
@@ -105,15 +134,17 @@ pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Res
         SavepointStatus::Completed => {
             let took = human::duration(done.completed_at_ms.saturating_sub(done.created_at_ms));
             let size = human::size(done.bytes);
-            session.line(format_args!("savepoint {id} completed in {took}: {size} in {}", done.path))
+            session.line(format_args!("savepoint {id} completed in {took}: {size} in {}", done.path))?;
+            Ok(done)
         }
         _ => Err(Exit::Failed(format!("savepoint {id} is {}: {}", done.state, human::or_nothing(&done.reason)))),
     }
 }
 
-async fn list(job: Option<String>, output: get::ListFormat, session: &mut CliSession) -> Result<(), Exit> {
-    let request = ListSavepointsRequest { job: job.unwrap_or_default() };
-    let savepoints = session.client.list_savepoints(request).await?.savepoints;
-    let now_ms = session.now_ms();
-    get::list("savepoints", &savepoints, output, |wide| views::savepoints(&savepoints, now_ms, wide), session)
+pub async fn delete_savepoint(id_or_path: &str, dry_run: bool, session: &mut CliSession) -> Result<(), Exit> {
+    let request = DisposeSavepointRequest { savepoint: absolute(id_or_path), dry_run };
+    let disposed = session.client.dispose_savepoint(request).await?;
+
+    let name = if disposed.id.is_empty() { id_or_path } else { &disposed.id };
+    session.report(&disposed, format_args!("savepoint {name} disposed{}", wait::dry(dry_run)))
 }

@@ -3,9 +3,12 @@
 
 use super::connection::{CliEnvironment, ConnectionArgs, CoordinatorTarget};
 use super::exit::Exit;
+use super::format::{DescribeFormat, shown};
 use ef_client::contexts::Store;
 use ef_client::output;
 use ef_client::remote::Client;
+use ef_client::show::table::Table;
+use serde::Serialize;
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, IsTerminal, Write};
 use std::sync::Arc;
@@ -30,6 +33,9 @@ pub struct CliSession {
     pub interrupt: InterruptSource,
     /// Input for interactive prompts. None if stdin or stderr is not a terminal.
     pub person: Option<Box<dyn BufRead>>,
+    /// The output format of a command that changes something. With JSON or YAML, stdout gets only the result, and the
+    /// lines for users go to stderr.
+    pub format: DescribeFormat,
     out: Box<dyn Write>,
     err: Box<dyn Write>,
 }
@@ -47,6 +53,11 @@ impl CliSession {
         let CoordinatorTarget { urls, options, context, login } = connection.target(CliEnvironment::of_process())?;
         let context = context.filter(|_| std::io::stderr().is_terminal());
         Ok(CliSession { context, login, ..CliSession::of(client(&urls, options)?) })
+    }
+
+    /// A session for a command that sends no request, and so must work even if the saved login is broken.
+    pub fn without_login() -> Result<CliSession, Exit> {
+        Ok(CliSession::of(Client::connect(ef_client::remote::URL_DEFAULT, false)?))
     }
 
     #[cfg(feature = "embedded")]
@@ -73,6 +84,7 @@ impl CliSession {
             refresh: REFRESH,
             interrupt: InterruptSource::Keyboard,
             person: asks_person().then(|| Box::new(BufReader::new(std::io::stdin())) as Box<dyn BufRead>),
+            format: DescribeFormat::Text,
             out: Box::new(std::io::stdout()),
             err: Box::new(std::io::stderr()),
         }
@@ -117,8 +129,37 @@ impl CliSession {
         (self.now)()
     }
 
-    /// Writes to stdout. If the reader has closed the pipe, returns `Err(Exit::Done)`, which ends the command successfully.
+    /// Prints to stdout, unless that is reserved for the result.
     pub fn print(&mut self, text: &str) -> Result<(), Exit> {
+        if self.format == DescribeFormat::Text {
+            return self.write_stdout(text);
+        }
+        let _ = self.err.write_all(text.as_bytes());
+        Ok(())
+    }
+
+    /// Prints the result of a change, if JSON or YAML was asked for.
+    pub fn print_result(&mut self, result: &impl Serialize) -> Result<(), Exit> {
+        self.write_stdout(&shown(result, self.format, |_| String::new()))
+    }
+
+    /// Prints a change as a line for users, and as a result for scripts.
+    pub fn report(&mut self, result: &impl Serialize, line: impl Display) -> Result<(), Exit> {
+        self.line(line)?;
+        self.print_result(result)
+    }
+
+    pub fn print_table(&mut self, noun: &str, table: &Table) -> Result<(), Exit> {
+        if table.rows.is_empty() {
+            // On stderr, so that a script does not mistake the notice for a row.
+            self.tell(format_args!("no {noun}s found"));
+            return Ok(());
+        }
+        self.print(&table.to_string())
+    }
+
+    /// If the reader has closed the pipe, returns `Err(Exit::Done)`, which ends the command successfully.
+    fn write_stdout(&mut self, text: &str) -> Result<(), Exit> {
         match output::write(&mut *self.out, text) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Exit::Done),

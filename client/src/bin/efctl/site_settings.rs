@@ -1,6 +1,7 @@
 //! `efctl label site` and `efctl set site`: settings that override a site's flags. An offline site gets them when it reconnects.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
 use super::session::CliSession;
 use super::wait::dry;
 use ef_client::show::human;
@@ -16,6 +17,8 @@ struct SiteTarget {
     /// Show the resulting settings without changing them
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 #[derive(clap::Args)]
@@ -77,9 +80,14 @@ pub async fn set(args: SetArgs, session: &mut CliSession) -> Result<(), Exit> {
 }
 
 async fn configure(target: SiteTarget, request: ConfigureSiteRequest, session: &mut CliSession) -> Result<(), Exit> {
-    let SiteTarget { site, dry_run, .. } = target;
+    let SiteTarget { site, dry_run, output, .. } = target;
+    session.format = output.format;
+
     let request = ConfigureSiteRequest { site: site.clone(), dry_run, ..request };
-    let SiteSettings { labels, removed_labels, log_level, disk } = session.client.configure_site(request).await?;
+    let settings = session.client.configure_site(request).await?;
+    session.print_result(&settings)?;
+
+    let SiteSettings { labels, removed_labels, log_level, disk } = settings;
     let mut shown: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     shown.extend(removed_labels.iter().map(|key| format!("{key}-")));
     shown.extend(

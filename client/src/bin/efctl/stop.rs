@@ -1,17 +1,21 @@
 //! `efctl stop JOB`: stops the sources, processes the rows in flight, takes a final checkpoint, and lets the sinks publish.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
+use super::location::absolute_directory;
+use super::namesakes::warn_of_namesakes;
 use super::savepoint;
 use super::session::CliSession;
-use super::submit::absolute_directory;
 use super::wait::{self, WaitArgs};
 use ef_proto::status::JobStatus;
-use ef_proto::wire::generated::control::{ListJobsRequest, StopJobRequest, StopJobResponse};
+use ef_proto::wire::generated::control::{StopJobRequest, StopJobResponse};
 
 #[derive(clap::Args)]
+#[command(override_usage = "efctl stop [OPTIONS] <JOB>")]
 pub struct StopArgs {
     /// Job id or name
-    job: String,
+    #[arg(required_unless_present = "savepoint")]
+    job: Option<String>,
     /// Take a savepoint, in DIR or next to the cluster's state. Sites retain their parts for the first job that starts from it
     #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = "")]
     savepoint: Option<String>,
@@ -27,18 +31,34 @@ pub struct StopArgs {
     force: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let StopArgs { job: named, savepoint, drain, dry_run, force, wait } = args;
+    let StopArgs { job, mut savepoint, drain, dry_run, force, wait, output } = args;
+    session.format = output.format;
+
+    // In `stop --savepoint JOB`, the parser takes the job for the optional directory.
+    let job = job.or_else(|| savepoint.as_mut().map(std::mem::take)).unwrap_or_default();
+    if job.is_empty() {
+        return Err(Exit::Usage("no job is given; use `efctl stop JOB`, with the job's id or name".into()));
+    }
+
     let savepoint = savepoint.as_deref().map(absolute_directory);
-    let events = if wait.is_wanted() { Some(wait::future_events(session, &named).await?) } else { None };
-    let request = StopJobRequest { job: named.clone(), savepoint, drain, dry_run, force };
-    let StopJobResponse { job, savepoint } = session.client.stop_job(request).await?;
-    warn_of_namesakes(&named, &job, session).await;
+    stop_job(StopJobRequest { job, savepoint, drain, dry_run, force }, wait, session).await
+}
+
+pub async fn stop_job(request: StopJobRequest, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let events = if wait.is_wanted() { Some(wait::future_events(session, &request.job).await?) } else { None };
+    let response = session.client.stop_job(request.clone()).await?;
+    session.print_result(&response)?;
+
+    let StopJobResponse { job, savepoint } = response;
+    warn_of_namesakes(&request.job, &job, session).await;
 
     let with = if savepoint.is_empty() { String::new() } else { format!(" with savepoint {savepoint}") };
-    session.line(format_args!("job {job} stopping{with}{}", wait::dry(dry_run)))?;
+    session.line(format_args!("job {job} stopping{with}{}", wait::dry(request.dry_run)))?;
     let Some(events) = events else { return Ok(()) };
     let ended = wait::job_end(session, &job, wait, events).await?;
     if ended.status() != JobStatus::Finished {
@@ -48,15 +68,4 @@ pub async fn run(args: StopArgs, session: &mut CliSession) -> Result<(), Exit> {
         savepoint::complete(&savepoint, wait, session).await?;
     }
     session.line(format_args!("job {} stopped", wait::named(&ended)))
-}
-
-/// Warns if other active jobs have the name by which `chosen` was found.
-pub async fn warn_of_namesakes(name: &str, chosen: &str, session: &mut CliSession) {
-    if name == chosen {
-        return;
-    }
-    let jobs = session.client.list_jobs(ListJobsRequest::default()).await.unwrap_or_default().jobs;
-    for job in jobs.iter().filter(|job| job.name == name && job.id != chosen && job.ended_at_ms == 0) {
-        session.tell(format_args!("warning: the older job {} has the same name, and is not affected", job.id));
-    }
 }

@@ -1,16 +1,17 @@
 //! `efctl submit FILE`: plans the file locally first, so that errors have a line and column and model files can be
 //! inspected. The coordinator then plans it again and runs it.
 
-use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
+use super::format::OutputArgs;
 use super::job::{JobArgs, SqlFile};
+use super::location::absolute;
 use super::replace;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
-use ef_client::show::views;
+use ef_client::show::{human, views};
 use ef_proto::state_loss::{StateLoss, left};
-use ef_proto::status::JobStatus;
-use ef_proto::wire::generated::control::{SubmitRequest, SubmitResponse};
+use ef_proto::status::{JobStatus, SavepointStatus};
+use ef_proto::wire::generated::control::{ListSavepointsRequest, SubmitRequest, SubmitResponse};
 use std::collections::BTreeMap;
 
 #[derive(clap::Args)]
@@ -24,10 +25,11 @@ pub struct SubmitArgs {
     /// Replace the SQL of this job (id or name): it resumes with its state, and rolls back if the new revision does not start
     #[arg(long, value_name = "JOB")]
     replace: Option<String>,
-    /// Do not wait until the new revision has completed its first checkpoint
-    #[arg(long, requires = "replace", conflicts_with_all = ["wait", "dry_run"])]
+    /// The same as --wait=false
+    #[arg(long, hide = true, requires = "replace", conflicts_with_all = ["wait", "dry_run"])]
     detach: bool,
-    /// Start with the state of this savepoint, or of a checkpoint by its path
+    /// Start with the state of this savepoint, or of a checkpoint by its path. `latest` is the newest savepoint of
+    /// a job with the same name
     #[arg(long, value_name = "ID|PATH")]
     from_savepoint: Option<String>,
     /// Discard state that no operator of the new job can restore
@@ -36,31 +38,43 @@ pub struct SubmitArgs {
     /// Show the plan, which state would be restored and which would be lost, without running the job
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Output format of a dry run
-    #[arg(short, long, value_enum, default_value = "text", requires = "dry_run")]
-    output: DescribeFormat,
     /// Do not ask for confirmation on a terminal before state is lost
     #[arg(short, long)]
     yes: bool,
+    /// Wait until the new job is in this state. --wait alone waits until it has finished, which a streaming job never does
+    #[arg(long, value_name = "STATE", value_enum, ignore_case = true, conflicts_with_all = ["replace", "dry_run"])]
+    until: Option<AwaitedState>,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum AwaitedState {
+    Running,
+    Finished,
 }
 
 pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit> {
+    session.format = args.output.format;
+
     let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let replaced = match &args.replace {
         Some(job) => Some(replace::find(job, session).await?),
         None => None,
     };
     let given = args.name.clone().or_else(|| Some(replaced.as_ref()?.name.clone()));
-    let PreparedSubmission { sql, name, models, printed_notices } = plan(sql, name, given, &args.job)?;
+    let PreparedSubmission { sql, name, models, printed_notices, shape } = plan(sql, name, given, &args.job)?;
+    warn_of_unused_variables(&sql, &args.job.vars(), session);
+    let from_savepoint = resolve_savepoint(args.from_savepoint.as_deref(), &name, session).await?;
 
     let request = SubmitRequest {
         sql,
         name,
         vars: args.job.vars(),
         parallelism: args.job.parallelism,
-        from_savepoint: args.from_savepoint.as_deref().map_or_else(String::new, absolute),
+        from_savepoint,
         allow_non_restored_state: args.allow_non_restored_state,
         dry_run: args.dry_run,
         models,
@@ -84,26 +98,106 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
 
     let response = submit(request, session).await?;
     response.notices.iter().filter(|notice| !printed_notices.contains(notice)).for_each(ef_client::output::tell);
+    if !replaces && args.job.parallelism.is_none() {
+        warn_of_lower_parallelism(&response, session);
+    }
+    if shape.has_bare_select {
+        let job = if args.dry_run { "JOB" } else { &response.job };
+        session.tell(format_args!(
+            "warning: a SELECT without INSERT INTO prints its rows on the worker, and stores none. `efctl tail {job}` \
+             shows them while the job runs; `efctl run` prints them here"
+        ));
+    }
+
+    session.print_result(&response)?;
     if args.dry_run && !response.unchanged {
-        return session.print(&shown(&response, args.output, |found| dry_run(found, args.from_savepoint.as_deref())));
+        return session.print(&dry_run(&response, args.from_savepoint.as_deref()));
     }
     if !asks {
         let StateLoss { lost, changed } = state_loss_of(&response);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
     }
     if replaces {
-        let wait = Some(args.wait).filter(|_| !args.detach && !args.dry_run);
+        let wait = Some(args.wait.or_unlimited()).filter(|wait| wait.is_wanted() && !args.detach && !args.dry_run);
         return replace::outcome(&response, wait, session).await;
     }
 
     session.line(format_args!("job {} ({}) submitted", response.job, response.name))?;
-    if !args.wait.is_wanted() {
+    let wait = if args.until.is_some() { args.wait.or_unlimited() } else { args.wait };
+    if !wait.is_wanted() {
         return Ok(());
     }
+    if args.until == Some(AwaitedState::Running) {
+        return wait::await_running(&response.job, wait, session).await;
+    }
 
+    if args.until.is_none() && shape.is_unbounded {
+        session.tell(
+            "warning: --wait waits for the job's end, but its input is unbounded. Ctrl-C leaves the job running; \
+             `--until running` waits only for its start",
+        );
+    }
+    await_end(&response.job, wait, session).await
+}
+
+/// Returns the id or the absolute path of the savepoint to start from, or an empty string for none.
+async fn resolve_savepoint(given: Option<&str>, job_name: &str, session: &mut CliSession) -> Result<String, Exit> {
+    if given == Some("") {
+        session.tell("warning: --from-savepoint is empty, so it is ignored");
+    }
+    if given != Some("latest") {
+        return Ok(given.map(absolute).unwrap_or_default());
+    }
+
+    let savepoints = session.client.list_savepoints(ListSavepointsRequest::default()).await?.savepoints;
+    // A savepoint in progress counts, so that a submission right after `stop --savepoint` does not take an older one.
+    let latest = savepoints
+        .into_iter()
+        .filter(|savepoint| savepoint.job_name == job_name)
+        .filter(|savepoint| matches!(savepoint.status(), SavepointStatus::Completed | SavepointStatus::InProgress))
+        .max_by_key(|savepoint| savepoint.created_at_ms);
+    let Some(latest) = latest else {
+        return Err(Exit::NotFound(format!(
+            "no job named `{job_name}` has a savepoint; give that job's --name, or an id from `efctl get savepoints`"
+        )));
+    };
+
+    let age = human::since(session.now_ms(), latest.created_at_ms);
+    session.tell(format_args!("the latest savepoint is {} of job {}, taken {age} ago", latest.id, latest.job));
+    if latest.status() == SavepointStatus::InProgress {
+        session.tell("waiting until it is complete");
+        session.client.wait_savepoint(&latest.id, None).await?;
+    }
+    Ok(latest.id)
+}
+
+fn warn_of_unused_variables(sql: &str, variables: &BTreeMap<String, String>, session: &mut CliSession) {
+    for name in variables.keys().filter(|name| !sql.contains(&format!("${{{name}}}"))) {
+        let remedy = if name.contains('.') { "; set an option in the file, with SET 'key' = 'value'" } else { "" };
+        let name = human::line(name);
+        session.tell(format_args!("warning: -D {name} has no effect, because the SQL has no ${{{name}}}{remedy}"));
+    }
+}
+
+/// A savepoint does not set the parallelism of the job that starts from it.
+fn warn_of_lower_parallelism(response: &SubmitResponse, session: &mut CliSession) {
+    let restored = response.mapping.iter().filter(|operator| operator.new_parallelism > 0);
+    let old = restored.clone().map(|operator| operator.old_parallelism).max().unwrap_or(0);
+    let new = restored.map(|operator| operator.new_parallelism).max().unwrap_or(0);
+
+    if new < old {
+        let job = if response.job.is_empty() { "JOB" } else { &response.job };
+        session.tell(format_args!(
+            "warning: the parallelism falls from {old} in the savepoint to {new}; `efctl rescale {job} -p {old}` \
+             restores it"
+        ));
+    }
+}
+
+async fn await_end(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
     // The job was just submitted, so show all of its events, from the first one.
-    let events = session.client.watch_events(&response.job, true);
-    let job = wait::job_end(session, &response.job, args.wait, events).await?;
+    let events = session.client.watch_events(id, true);
+    let job = wait::job_end(session, id, wait, events).await?;
     match job.status() {
         JobStatus::Finished => session.line(format_args!("job {} finished", wait::named(&job))),
         _ => Err(wait::not_as_wanted(&job)),
@@ -134,6 +228,29 @@ pub struct PreparedSubmission {
     pub models: BTreeMap<String, Vec<u8>>,
     /// The planner's warnings that have already been printed.
     printed_notices: Vec<String>,
+    shape: JobShape,
+}
+
+/// The properties of a plan that `efctl submit` warns about.
+#[derive(Default)]
+struct JobShape {
+    has_bare_select: bool,
+    is_unbounded: bool,
+}
+
+#[cfg(feature = "small")]
+fn inspect_plan(plan: &ef_proto::plan::Plan) -> JobShape {
+    use ef_proto::connector::SinkConnector;
+    use ef_proto::plan::OperatorKind;
+
+    let mut shape = JobShape::default();
+    for operator in &plan.operators {
+        if let OperatorKind::Sink(sink) = &operator.kind {
+            shape.has_bare_select |= sink.connector == SinkConnector::Stdout;
+            shape.is_unbounded |= !plan.is_bounded(operator.id);
+        }
+    }
+    shape
 }
 
 #[cfg(feature = "small")]
@@ -155,6 +272,7 @@ pub fn prepare(
     let is_named = named.is_some();
     let given = named.unwrap_or(file);
     let (plan, files) = ef_client::embedded::plan_with_models(&sql, vars, &given, parallelism)?;
+    let shape = inspect_plan(&plan);
     let mut name = plan.name;
     if is_named && name != given {
         // Apply `--name` by appending a SET statement: the last SET of 'pipeline.name' wins, and appending does not
@@ -163,32 +281,20 @@ pub fn prepare(
         name = given;
     }
     let models = files.for_submission()?;
-    Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices })
+    Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices, shape })
 }
 
 /// Prepares a submission in an `efctl` built without the planner: leaves all SQL checks to the coordinator, and cannot
 /// submit model files.
 #[cfg(not(feature = "small"))]
 fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<PreparedSubmission, Exit> {
-    Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), printed_notices: Vec::new() })
-}
-
-/// Makes a savepoint's path absolute, because the coordinator has another working directory. A savepoint id (which has
-/// no slash) or a URL is returned unchanged.
-pub fn absolute(place: &str) -> String {
-    if !place.contains('/') || place.contains("://") {
-        return place.to_string();
-    }
-    std::path::absolute(place).map_or_else(|_| place.to_string(), |path| path.display().to_string())
-}
-
-/// Makes a directory path absolute, because the coordinator has another working directory. A URL is returned unchanged.
-pub fn absolute_directory(place: &str) -> String {
-    match place {
-        "" => String::new(),
-        place if place.contains('/') => absolute(place),
-        place => absolute(&format!("./{place}")),
-    }
+    Ok(PreparedSubmission {
+        sql,
+        name: named.unwrap_or(file),
+        models: BTreeMap::new(),
+        printed_notices: Vec::new(),
+        shape: JobShape::default(),
+    })
 }
 
 /// The state that the job's new revision drops or changes, in this cluster and at its child sites.
@@ -218,27 +324,5 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         format!("{replaced} ({name}) not replaced (dry run)\n")
     } else {
         format!("job {name} not submitted (dry run)\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn relative_paths_are_made_absolute_for_the_coordinator() {
-        let here = std::env::current_dir().expect("a directory");
-        let below = |path: &str| here.join(path).display().to_string();
-        let cases = [
-            ("sp-1", "sp-1".to_string(), below("sp-1")),
-            ("./sp-1", below("sp-1"), below("sp-1")),
-            ("a/b", below("a/b"), below("a/b")),
-            ("/a/b", "/a/b".into(), "/a/b".into()),
-            ("s3://bucket/a", "s3://bucket/a".into(), "s3://bucket/a".into()),
-            ("", String::new(), String::new()),
-        ];
-        for (given, either, directory) in cases {
-            assert_eq!((absolute(given), absolute_directory(given)), (either, directory), "{given}");
-        }
     }
 }

@@ -1,12 +1,14 @@
-//! `efctl token create|list|revoke`: manages join tokens for machines and login tokens for users and tools.
+//! `efctl token create`: creates join tokens for machines and login tokens for users and tools.
 
 use super::exit::Exit;
-use super::get::{self, ListFormat};
+use super::format::{DescribeFormat, ListFormat, OutputArgs};
+use super::get;
+use super::resources::ResourceQuery;
+use super::revoke::revoke_token;
 use super::session::CliSession;
-use super::wait::{self, dry};
+use super::wait;
 use clap::{Subcommand, ValueEnum};
-use ef_client::show::{access, human};
-use ef_proto::error::{Error, ErrorCode};
+use ef_client::show::human;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::*;
 use std::time::Duration;
@@ -24,13 +26,15 @@ pub struct TokenArgs {
 enum TokenCommand {
     /// Create a token and print it; it cannot be shown again
     Create(CreateTokenArgs),
-    /// List tokens, without their secrets
-    #[command(visible_alias = "ls")]
+    /// The same as `efctl get tokens`
+    #[command(hide = true, alias = "ls")]
     List {
-        #[arg(short, long, value_enum, default_value = "table")]
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
         output: ListFormat,
     },
-    /// Revoke a token; machines that have already joined with it remain members
+    /// The same as `efctl delete token`
+    #[command(hide = true)]
     Revoke {
         id: String,
         /// Check that the token exists without revoking it
@@ -46,7 +50,7 @@ struct CreateTokenArgs {
     #[arg(long, value_enum)]
     role: Role,
     /// The tier that the machine will be in
-    #[arg(long, value_name = "T", value_parser = tier)]
+    #[arg(long, value_name = "TIER", value_parser = tier)]
     tier: Option<String>,
     /// Pattern of the sites that the machine may be in, such as hall-*
     #[arg(long, value_name = "PATTERN")]
@@ -59,7 +63,7 @@ struct CreateTokenArgs {
     #[arg(long, value_name = "N")]
     uses: Option<u32>,
     /// Lifetime of the token, such as 24h or 30d, or `never` to never expire [default: 24h for machines, never for users]
-    #[arg(long, value_name = "D", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     expires: Option<Duration>,
     /// Name of the user or tool that gets the token; it is recorded with each change
     #[arg(long, value_name = "WHO")]
@@ -70,6 +74,8 @@ struct CreateTokenArgs {
     /// Check permissions without creating a token
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -109,25 +115,16 @@ pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> 
     match args.what {
         TokenCommand::Create(args) => create(args, session).await,
         TokenCommand::List { output } => {
-            let tokens = session.client.list_tokens(ListTokensRequest {}).await?.tokens;
-            let now_ms = session.now_ms();
-            get::list("tokens", &tokens, output, |wide| access::tokens(&tokens, now_ms, wide), session)
+            get::print_resources(&ResourceQuery::Tokens { id: None }, output, session).await
         }
-        TokenCommand::Revoke { id, dry_run } => {
-            let token = if dry_run {
-                let tokens = session.client.list_tokens(ListTokensRequest {}).await?.tokens;
-                let none = || Error::new(ErrorCode::NotFound, format!("there is no token `{id}`"));
-                tokens.into_iter().find(|token| token.id == id).ok_or_else(none)?
-            } else {
-                session.client.revoke_token(RevokeTokenRequest { id }).await?
-            };
-            session.line(format_args!("token {} revoked{}", human::line(&token.id), dry(dry_run)))
-        }
+        TokenCommand::Revoke { id, dry_run } => revoke_token(id, dry_run, session).await,
     }
 }
 
 async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CreateTokenArgs { role, tier, site, takeover, uses, expires, name, jobs, dry_run } = args;
+    let CreateTokenArgs { role, tier, site, takeover, uses, expires, name, jobs, dry_run, output } = args;
+    session.format = output.format;
+
     let machine = matches!(role, Role::Worker | Role::Site | Role::Coordinator);
     if role == Role::Coordinator && (tier.is_some() || site.is_some() || takeover || name.is_some() || !jobs.is_empty())
     {
@@ -152,7 +149,8 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     if dry_run {
         // A dry run checks permissions by listing the tokens, which needs the same permission as creating one.
         session.client.list_tokens(ListTokensRequest {}).await?;
-        return session.line(format_args!("token of role {role_name} not created (dry run)"));
+        return session
+            .report(&CreateTokenResponse::default(), format_args!("token of role {role_name} not created (dry run)"));
     }
 
     let request = CreateTokenRequest {
@@ -166,8 +164,13 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         takeover,
     };
 
-    let text = session.client.create_token(request).await?.text;
-    session.line(&text)?;
+    let response = session.client.create_token(request).await?;
+    // The secret must not be repeated on stderr, as other results are.
+    match output.format {
+        DescribeFormat::Text => session.line(&response.text)?,
+        DescribeFormat::Json | DescribeFormat::Yaml => session.print_result(&response)?,
+    }
+
     let uses = match uses {
         0 => "any number of times".into(),
         1 => "once".into(),
@@ -177,7 +180,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         if lifetime.is_zero() { String::new() } else { format!(" within {}", human::age(lifetime.as_millis() as u64)) };
 
     // If the token is redirected to a file or variable, stderr may end up in a log, so do not repeat the token there.
-    let shown = if session.terminal { text.as_str() } else { "TOKEN" };
+    let shown = if session.terminal { response.text.as_str() } else { "TOKEN" };
     let elsewhere = session.client.for_others();
     session.tell(match role {
         Role::Worker => format!(

@@ -1,6 +1,7 @@
 //! `efctl top`: shows cluster activity. Refreshes every second on a terminal, and prints once otherwise.
 
 use super::exit::Exit;
+use super::format::{DescribeFormat, OutputArgs, document, value};
 use super::session::CliSession;
 use clap::ValueEnum;
 use ef_client::show::human::{count, cpu, or_nothing, since, size};
@@ -25,6 +26,8 @@ pub struct TopArgs {
     /// Print once and exit
     #[arg(long)]
     once: bool,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,6 +39,10 @@ enum TopView {
 }
 
 pub async fn run(args: TopArgs, session: &mut CliSession) -> Result<(), Exit> {
+    if args.output.format != DescribeFormat::Text {
+        let activity = fetch_activity(args.what, session).await?;
+        return session.print(&document(&activity, args.output.format.into()));
+    }
     if args.once || !session.terminal {
         let text = page(args.what, session).await?;
         return session.print(&text);
@@ -60,6 +67,20 @@ fn fit(text: &str, size: Option<(usize, usize)>) -> String {
     let Some((columns, rows)) = size else { return text.into() };
     let lines = text.lines().take(rows.saturating_sub(1));
     lines.map(|line| line.chars().take(columns).chain(['\n']).collect::<String>()).collect()
+}
+
+async fn fetch_activity(what: Option<TopView>, session: &CliSession) -> Result<serde_json::Value, Error> {
+    let client = &session.client;
+    let cluster = client.cluster(ClusterRequest {}).await?;
+
+    let mut activity = serde_json::json!({ "cluster": cluster });
+    if what != Some(TopView::Workers) {
+        activity["jobs"] = value(&client.list_jobs(ListJobsRequest {}).await?.jobs);
+    }
+    if what != Some(TopView::Jobs) {
+        activity["workers"] = value(&client.list_workers(ListWorkersRequest {}).await?.workers);
+    }
+    Ok(activity)
 }
 
 async fn page(what: Option<TopView>, session: &CliSession) -> Result<String, Error> {

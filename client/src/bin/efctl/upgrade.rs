@@ -1,7 +1,7 @@
 //! `efctl upgrade sites|status|cancel`: upgrades sites to a release, wave by wave.
 
-use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
+use super::format::{DescribeFormat, OutputArgs, shown};
 use super::session::CliSession;
 use super::wait::{WaitArgs, dry};
 use clap::Subcommand;
@@ -38,17 +38,19 @@ enum UpgradeCommand {
         dry_run: bool,
         #[command(flatten)]
         wait: WaitArgs,
+        #[command(flatten)]
+        output: OutputArgs,
     },
     /// Show the latest upgrade
     Status {
         /// Output format
-        #[arg(short, long, value_enum, default_value = "text", conflicts_with = "wait")]
+        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
         output: DescribeFormat,
         #[command(flatten)]
         wait: WaitArgs,
     },
     /// Upgrade no further sites. Those that have the release keep it
-    Cancel,
+    Cancel(OutputArgs),
 }
 
 impl UpgradeArgs {
@@ -59,7 +61,9 @@ impl UpgradeArgs {
 
 pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.command {
-        UpgradeCommand::Sites { to, selector, wave, dry_run, wait } => {
+        UpgradeCommand::Sites { to, selector, wave, dry_run, wait, output } => {
+            session.format = output.format;
+
             let request =
                 UpgradeSitesRequest { version: to, selector: selector.unwrap_or_default(), waves: wave, dry_run };
             let upgrade = session.client.upgrade_sites(request).await?;
@@ -67,20 +71,22 @@ pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit
             let sites = upgrade.sites.len();
             let waves = waves.join(", then ");
             session.line(format_args!("upgrading to {}: {waves} of {sites} sites{}", upgrade.version, dry(dry_run)))?;
-            match (dry_run, wait.is_wanted()) {
-                (true, _) => upgrade.sites.keys().try_for_each(|site| session.line(human::line(site))),
-                (false, true) => follow(wait, session).await,
-                (false, false) => Ok(()),
+            if dry_run {
+                upgrade.sites.keys().try_for_each(|site| session.line(human::line(site)))?;
             }
+            if wait.is_wanted() { follow(wait, session).await } else { session.print_result(&upgrade) }
         }
-        UpgradeCommand::Status { wait, .. } if wait.is_wanted() => follow(wait, session).await,
+        UpgradeCommand::Status { wait, output } if wait.is_wanted() => {
+            session.format = output;
+            follow(wait, session).await
+        }
         UpgradeCommand::Status { output, .. } => {
             let upgrade = session.client.get_upgrade(GetUpgradeRequest {}).await?;
             session.print(&shown(&upgrade, output, summary))
         }
-        UpgradeCommand::Cancel => {
+        UpgradeCommand::Cancel(output) => {
             let upgrade = session.client.cancel_upgrade(CancelUpgradeRequest {}).await?;
-            session.print(&summary(&upgrade))
+            session.print(&shown(&upgrade, output.format, summary))
         }
     }
 }
@@ -94,7 +100,7 @@ async fn follow(wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
             session.print(&printed)?;
         }
         match upgrade.status() {
-            UpgradeStatus::Done => return Ok(()),
+            UpgradeStatus::Done => return session.print_result(&upgrade),
             UpgradeStatus::Running if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
                 return Err(Exit::GoesOn("the upgrade continues; see `efctl upgrade status`".into()));
             }

@@ -1,13 +1,14 @@
 //! `efctl version`: prints the version and the features of this build.
 
 use super::exit::{self, Exit};
+use super::format::{OutputArgs, shown};
 
 /// Whether this binary was compiled for a short build, as by `make demo`, and not for speed.
 pub fn is_slow_build() -> bool {
     env!("EDGEFLOW_OPT_LEVEL") == "0"
 }
 
-pub fn run() -> Result<(), Exit> {
+pub fn run(output: OutputArgs) -> Result<(), Exit> {
     let build = if cfg!(feature = "embedded") {
         if cfg!(feature = "remote-stores") {
             "full build: embedded worker with rocksdb, onnx, functions, object stores"
@@ -23,9 +24,9 @@ pub fn run() -> Result<(), Exit> {
     let failpoints = if cfg!(feature = "failpoints") { "; with failpoints, for tests only" } else { "" };
     let speed = if is_slow_build() { "; not the fast build, so do not benchmark or deploy it" } else { "" };
 
-    exit::print(&format!(
-        "efctl {} ({build}{failpoints}{speed}), commit {}\n",
-        env!("CARGO_PKG_VERSION"),
-        env!("EDGEFLOW_COMMIT")
-    ))
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = env!("EDGEFLOW_COMMIT");
+    let build = format!("{build}{failpoints}{speed}");
+    let fields = serde_json::json!({ "version": version, "commit": commit, "build": build });
+    exit::print(&shown(&fields, output.format, |_| format!("efctl {version} ({build}), commit {commit}\n")))
 }

@@ -16,9 +16,25 @@ const LAST_EVENTS: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Copy, Default)]
 pub struct WaitArgs {
-    /// Wait for completion, for at most LIMIT, such as 30s or 5min
-    #[arg(long, value_name = "LIMIT", num_args = 0..=1, require_equals = true, value_parser = limit)]
-    wait: Option<Option<Duration>>,
+    /// Wait for completion, for at most LIMIT, such as --wait=5min; --wait=false does not wait
+    #[arg(long, value_name = "LIMIT", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = parse_wait)]
+    wait: Option<WaitLimit>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitLimit {
+    NoWait,
+    AtMost(Duration),
+    Unlimited,
+}
+
+fn parse_wait(text: &str) -> Result<WaitLimit, String> {
+    match text {
+        "true" => Ok(WaitLimit::Unlimited),
+        "false" => Ok(WaitLimit::NoWait),
+        duration => limit(duration).map(WaitLimit::AtMost),
+    }
 }
 
 pub fn limit(text: &str) -> Result<Duration, String> {
@@ -30,12 +46,25 @@ pub fn limit(text: &str) -> Result<Duration, String> {
 
 impl WaitArgs {
     pub fn is_wanted(self) -> bool {
+        self.wait.is_some_and(|limit| limit != WaitLimit::NoWait)
+    }
+
+    pub fn is_given(self) -> bool {
         self.wait.is_some()
+    }
+
+    /// For a command that waits by default.
+    pub fn or_unlimited(self) -> WaitArgs {
+        WaitArgs { wait: self.wait.or(Some(WaitLimit::Unlimited)) }
     }
 
     /// The time limit; None if unlimited.
     pub fn limit(self) -> Option<Duration> {
-        self.wait.flatten()
+        match self.wait? {
+            WaitLimit::NoWait => Some(Duration::ZERO),
+            WaitLimit::AtMost(limit) => Some(limit),
+            WaitLimit::Unlimited => None,
+        }
     }
 }
 
@@ -91,6 +120,23 @@ pub async fn job_end(
     };
     let _ = tokio::time::timeout(LAST_EVENTS, rest).await;
     Ok(job)
+}
+
+/// Waits until a new job runs. A failure ends the wait, because the job may restart forever.
+pub async fn await_running(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let client = session.client.clone();
+    let states = [JobStatus::Running.name(), JobStatus::Restarting.name()];
+    let started = client.wait_for(id, &states, wait.limit());
+    let waited = session.unless_interrupted(format!("job {id} keeps starting; see `efctl why {id}`"), started).await?;
+
+    let describe_state = |job: &Job| format!("job {} is {} ({})", named(job), job.state, human::line(views::why(job)));
+    let job = reached(waited, wait, describe_state)?;
+    match job.status() {
+        JobStatus::Running => session.line(format_args!("job {} is running", named(&job))),
+        JobStatus::Finished => session.line(format_args!("job {} finished", named(&job))),
+        JobStatus::Restarting => Err(Exit::Failed(format!("{}; see `efctl why {id}`", describe_state(&job)))),
+        _ => Err(not_as_wanted(&job)),
+    }
 }
 
 /// The next event, or None at the end of the stream. Events are only informational, so an error just ends the stream.

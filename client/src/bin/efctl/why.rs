@@ -1,8 +1,8 @@
 //! `efctl why [JOB]`: prints the problems diagnosed in the cluster or in one job, each with its fix. The web UI shows
 //! the same problems first.
 
-use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;
+use super::format::{DescribeFormat, shown};
 use super::session::CliSession;
 use ef_client::show::human::line;
 use ef_proto::wire::generated::control::{Finding, Findings, WhyRequest};
@@ -11,7 +11,8 @@ use ef_proto::wire::generated::control::{Finding, Findings, WhyRequest};
 pub struct WhyArgs {
     /// Id or name of a job (default: the whole cluster)
     job: Option<String>,
-    #[arg(short, long, value_enum, default_value = "text")]
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
     output: DescribeFormat,
 }
 

@@ -1,6 +1,7 @@
 //! `efctl cordon|uncordon|drain WORKER`: prepares a worker for removal, or returns it to service.
 
 use super::exit::Exit;
+use super::format::OutputArgs;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
 use ef_proto::status::JobStatus;
@@ -13,6 +14,8 @@ pub struct CordonArgs {
     /// Check whether the change is possible without making it
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 #[derive(clap::Args)]
@@ -23,18 +26,26 @@ pub struct DrainArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn cordon(args: CordonArgs, cordoned: bool, session: &mut CliSession) -> Result<(), Exit> {
-    let CordonArgs { worker, dry_run } = args;
+    let CordonArgs { worker, dry_run, output } = args;
+    session.format = output.format;
+
     let worker = session.client.cordon_worker(CordonWorkerRequest { worker, cordoned, dry_run }).await?;
     let verb = if cordoned { "cordoned" } else { "uncordoned" };
-    session.line(format_args!("worker {} {verb}{}", worker.id, wait::dry(dry_run)))
+    session.report(&worker, format_args!("worker {} {verb}{}", worker.id, wait::dry(dry_run)))
 }
 
 pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let DrainArgs { worker, dry_run, wait } = args;
+    let DrainArgs { worker, dry_run, wait, output } = args;
+    session.format = output.format;
+
     let response = session.client.drain_worker(DrainWorkerRequest { worker: worker.clone(), dry_run }).await?;
+    session.print_result(&response)?;
+
     let id = response.worker.map_or(worker, |worker| worker.id);
     let moved = match response.jobs.len() {
         0 => "the worker has no tasks".to_string(),

@@ -1,7 +1,7 @@
 //! `efctl model promote|rollout|rollback`, and waiting for these changes to take effect.
 
-use crate::describe::{DescribeFormat, shown};
 use crate::exit::Exit;
+use crate::format::{DescribeFormat, shown};
 use crate::session::CliSession;
 use crate::wait::{self, WaitArgs};
 use ef_client::remote::{Client, Models};
@@ -23,7 +23,8 @@ pub struct ModelChangeArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
-    #[arg(short, long, value_enum, default_value = "text")]
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
     output: DescribeFormat,
 }
 

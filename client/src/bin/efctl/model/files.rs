@@ -2,8 +2,8 @@
 
 use super::images::{self, StepsArgs};
 use super::samples::{self, NumericCsvRows};
-use crate::describe::{DescribeFormat, shown};
 use crate::exit::Exit;
+use crate::format::{DescribeFormat, OutputArgs, format_stream_item, shown};
 use crate::session::CliSession;
 use crate::wait;
 use ef_client::remote::Models;
@@ -40,7 +40,8 @@ pub struct RegisterModelArgs {
     /// Check the file without registering it
     #[arg(long)]
     dry_run: bool,
-    #[arg(short, long, value_enum, default_value = "text")]
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
     output: DescribeFormat,
 }
 
@@ -54,6 +55,8 @@ pub struct TestModelArgs {
     /// The columns that are the model's inputs, in input order (default: the columns of the version's profile)
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     columns: Vec<String>,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
@@ -148,7 +151,7 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
 }
 
 pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
-    let TestModelArgs { model, version, rows, mut columns } = args;
+    let TestModelArgs { model, version, rows, mut columns, output } = args;
     let version = registry.version(&model, &version).await?;
     if version.signature.starts_with("image") {
         return Err(Exit::Usage(
@@ -175,7 +178,7 @@ pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSessi
             (name, if values.len() == 1 { values.remove(0) } else { values.into() })
         };
         let fields = [("row".to_string(), number.into())].into_iter().chain(outputs.into_iter().flatten().map(value));
-        session.line(Value::Object(fields.collect()))?;
+        session.print(&format_stream_item(&Value::Object(fields.collect()), output.format, Value::to_string))?;
     }
     Ok(())
 }
