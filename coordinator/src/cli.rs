@@ -48,10 +48,10 @@ struct Args {
     // An alias would not be read from EDGEFLOW_STATE.
     #[arg(long, hide = true, group = "store")]
     state: Option<PathBuf>,
-    /// Start with a new data directory although --state has checkpoints of jobs
+    /// Start with a new data directory although --state-dir has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
-    /// Fill an empty data directory from the copy of the cluster's metadata in --state; FILE is a copy of `cluster.key`
+    /// Fill an empty data directory from the copy of the metadata in --state-dir; FILE is a copy of `cluster.key`
     #[arg(long, value_name = "FILE", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
     /// Restore even if the cluster is still running; its coordinators then stop
@@ -62,7 +62,7 @@ struct Args {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "new_cluster")]
     peer: Vec<String>,
     /// Lets all coordinators start with the same flags: the one with this --id starts the cluster instead of joining it,
-    /// unless --state has one already
+    /// unless --state-dir has one already
     #[arg(long, value_name = "NAME", requires_all = ["peer", "id"])]
     founder: Option<String>,
     /// This coordinator's name in the cluster (default: the machine's name). Joining with the name of a lost coordinator

@@ -72,7 +72,7 @@ groups:
           look: >-
             `efctl why` shows which case applies; `du` on that machine shows what fills the disk.
           mend: >-
-            Free some space: remove files that are not EdgeFlow's, or run `efctl savepoint dispose ID`. The job resumes
+            Free some space: remove files that are not EdgeFlow's, or run `efctl delete savepoint ID`. The job resumes
             automatically.
 
       - alert: JobWaitsForServer
@@ -137,7 +137,7 @@ groups:
           description: >-
             The job keeps scoring with its current version of the model.
           look: >-
-            `efctl why` and `efctl model describe MODEL` show the version and the error.
+            `efctl why` and `efctl describe model MODEL` show the version and the error.
           mend: >-
             Promote a version that fits the job's columns, or restore the previous one: `efctl model rollback MODEL`.
 
@@ -251,7 +251,7 @@ groups:
           look: >-
             Run `efctl why`, and `df` on that machine.
           mend: >-
-            Free some space. Remove unneeded savepoints with `efctl savepoint dispose ID`; delete nothing else in the data
+            Free some space. Remove unneeded savepoints with `efctl delete savepoint ID`; delete nothing else in the data
             directory.
 
       - alert: CertificateEnds
@@ -277,7 +277,7 @@ groups:
           description: >-
             A user, script or machine keeps sending a token that is invalid, expired or revoked.
           look: >-
-            `efctl why` shows the client's address and the reason; `efctl token list` shows the valid tokens.
+            `efctl why` shows the client's address and the reason; `efctl get tokens` shows the valid tokens.
           mend: >-
             Give the client a new token with its previous role, such as `efctl token create --role viewer`. Block unknown
             addresses.

@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     }
 
     program::main().unwrap_or_else(|| {
-        let message = "this executable contains an EdgeFlow runtime but no job: `efctl build job.sql -o PROGRAM` builds a \
+        let message = "this executable contains an EdgeFlow runtime but no job: `efctl build job.sql` builds a \
          binary with a job. A standalone binary loses its job when it is stripped or only partly copied";
         Exit::Usage(message.into()).report()
     })

@@ -37,7 +37,7 @@ pub const FORMAT: u32 = 1;
 pub struct MetadataCopy {
     pub format: u32,
     pub written_at_ms: u64,
-    /// The cluster's `--state`.
+    /// The cluster's `--state-dir`.
     pub state: String,
     pub metadata: ClusterMetadata,
     pub authority: Option<CertificateAuthority>,

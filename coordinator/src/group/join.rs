@@ -193,7 +193,7 @@ async fn check_store(state: &str, cluster: &str) -> Result<(), Error> {
         sleep(PAUSE).await;
     }
     Err(Error::invalid(format!(
-        "`{state}` has no copy of the cluster's metadata; --state must be an object store or a shared directory that all \
-         coordinators can write, outside their data directories"
+        "`{state}` has no copy of the cluster's metadata; --state-dir must be an object store or a shared \
+         directory that all coordinators can write, outside their data directories"
     )))
 }

@@ -150,7 +150,7 @@ impl GroupMember {
         let own = parts.settings.state.trim_end_matches('/');
         let shared = &group.state;
         if group.members.len() > 1 && own != shared {
-            self.fail(Error::invalid(format!("--state is `{own}`, but the cluster's coordinators use `{shared}`")));
+            self.fail(Error::invalid(format!("--state-dir is `{own}`, but the cluster's coordinators use `{shared}`")));
         }
         if *stage != MemberStage::Member && group.members.contains_key(&self.node()) {
             MemberFile { stage: MemberStage::Member, ..parts.identity.file.clone() }.save(&parts.data_dir)?;

@@ -115,8 +115,10 @@ pub fn diagnose_certificate_expiry(
 
     let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \
      check its clock. If it is gone for good, revoke it.";
-    let commands =
-        ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quote_for_shell(holder.name))];
+    let commands = [
+        "efctl get members".into(),
+        format!("efctl delete member --role {} {}", holder.about, quote_for_shell(holder.name)),
+    ];
     Some(holder.build_finding(severity, "certificate", text, remedy, &commands))
 }
 
@@ -134,7 +136,7 @@ pub fn diagnose_refused_calls(refused: &RefusedCalls, now_ms: u64) -> Option<Fin
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);
     let remedy = "Give that person, script or machine a valid token. If the address is unknown, block it.";
-    let commands = ["efctl token list".to_string(), "efctl token create --role ROLE".into()];
+    let commands = ["efctl get tokens".to_string(), "efctl token create --role ROLE".into()];
     Some(FindingSubject::COORDINATOR.build_finding(FindingSeverity::Warning, "refused", text, remedy, &commands))
 }
 
@@ -147,7 +149,7 @@ pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> 
             format_byte_size(free)
         );
         let remedy = DISK_REMEDY;
-        let commands = ["efctl savepoint list".to_string(), "efctl savepoint dispose ID".into()];
+        let commands = ["efctl get savepoints".to_string(), "efctl delete savepoint ID".into()];
         FindingSubject::COORDINATOR.build_finding(FindingSeverity::Warning, "disk", text, remedy, &commands)
     })
 }

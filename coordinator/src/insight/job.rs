@@ -153,7 +153,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         StallKind::Disk => (
             "waits for free space on a disk",
             super::cluster::DISK_REMEDY,
-            &["efctl savepoint list", "efctl savepoint dispose ID"],
+            &["efctl get savepoints", "efctl delete savepoint ID"],
         ),
         StallKind::Server if is_of_store(cause) => ("waits for a server", store_remedy(cause), &["efctl logs JOB"]),
         StallKind::Server => (
@@ -216,7 +216,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         StallKind::Model => (
             "does not use the champion version of its model",
             "Promote a version that fits the job's CREATE MODEL, roll the model back, or change the declared columns.",
-            &["efctl model describe MODEL", "efctl model rollback MODEL"],
+            &["efctl describe model MODEL", "efctl model rollback MODEL"],
         ),
         StallKind::Camera => (
             "misses frames",
@@ -255,7 +255,7 @@ fn describe_input(job: FindingSubject<'_>, table: &str, warning: &InputWarning) 
 
 fn describe_learner(job: FindingSubject<'_>, warning: &str) -> Finding {
     let (text, remedy) = warning.rsplit_once('\n').unwrap_or((warning, ""));
-    job.build_finding(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl model list".into()])
+    job.build_finding(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl get models".into()])
 }
 
 /// Whether the growth of a counter is a finding.

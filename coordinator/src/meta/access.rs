@@ -270,7 +270,8 @@ impl AccessState {
             let role = member.role.name();
             let name = &member.name;
             let message = format!(
-                "there is a {role} `{name}` already; `efctl revoke {role} {name}` frees the name, or use a token that was created with --takeover"
+                "there is a {role} `{name}` already; `efctl delete member --role {role} {name}` frees the name, or \
+                 use a token that was created with --takeover"
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }

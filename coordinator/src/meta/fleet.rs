@@ -73,7 +73,7 @@ impl FleetState {
             } else {
                 Err(Error::new(
                     ErrorCode::NotFound,
-                    format!("there is no release `{version}`; see `efctl release list`"),
+                    format!("there is no release `{version}`; see `efctl get releases`"),
                 ))
             }
         };
@@ -87,7 +87,7 @@ impl FleetState {
                         file.version, file.architecture
                     )),
                     None if self.releases.len() >= RELEASES_MAX => conflict(format!(
-                        "there are {RELEASES_MAX} releases already; delete one with `efctl release delete`"
+                        "there are {RELEASES_MAX} releases already; delete one with `efctl delete release`"
                     )),
                     _ => Ok(()),
                 }

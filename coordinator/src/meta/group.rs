@@ -28,7 +28,7 @@ pub struct CoordinatorGroup {
     pub members: BTreeMap<u64, CoordinatorRecord>,
     /// The node ids of removed coordinators, whose data directories are refused.
     pub retired: BTreeSet<u64>,
-    /// The `--state` of all coordinators.
+    /// The `--state-dir` of all coordinators.
     pub state: String,
     /// If the cluster is a site: its identity and the jobs from its parent, sealed with the cluster key.
     pub parent: String,

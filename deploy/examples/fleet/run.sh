@@ -170,7 +170,7 @@ wait_for "line-2 to be connected" connected
 sites
 
 say "three devices below line-1, each the same program: efctl build motors.sql"
-"$efctl" build "$here/motors.sql" -o "$work/motors" --tier device 2>&1
+"$efctl" build "$here/motors.sql" --output-file "$work/motors" --tier device 2>&1
 for number in 1 2 3; do
 	mkdir "$work/motor-$number"
 	(cd "$work/motor-$number" && exec "$work/motors" --state-dir data -D seed="$number" --site "plant-a/line-1/motor-$number" \

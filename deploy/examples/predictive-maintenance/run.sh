@@ -140,7 +140,7 @@ try() { model rollout failure "$1" --steps 50%,100% --every 1s --min-rows 500 --
 # Exit code 1: the guards have taken it back.
 try 2 || [ $? -eq 1 ]
 "$efctl" run "$here/mistake.sql" --quiet --registry "$work/laptop" >/dev/null
-"$efctl" model --registry "$work/laptop" pull mistake -o "$work/mistake.onnx" >/dev/null
+"$efctl" model --registry "$work/laptop" pull mistake --output-file "$work/mistake.onnx" >/dev/null
 bad=$(model register failure "$work/mistake.onnx" | cut -d ' ' -f 2)
 try "$bad" 2>&1 || [ $? -eq 1 ]
 model history failure

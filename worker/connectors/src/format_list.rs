@@ -1,4 +1,4 @@
-//! The descriptions of the formats, for `efctl connectors` and the manual.
+//! The descriptions of the formats, for `efctl get connectors` and the manual.
 
 use crate::connector::TableUse::{LookedUp, Read, Written};
 use crate::connector::{ConnectorInfo, TableUse};

@@ -65,7 +65,7 @@ enum ReleaseCommand {
     /// The same as `efctl delete release`
     #[command(hide = true)]
     Delete {
-        /// The version, from `efctl release list`
+        /// The version, from `efctl get releases`
         version: String,
         /// Check that the version can be deleted without deleting it
         #[arg(long)]

@@ -127,7 +127,7 @@ async fn create(args: CreateSavepointArgs, session: &mut CliSession) -> Result<(
 /// Waits until the savepoint is complete and prints its path.
 pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Result<Savepoint, Exit> {
     let client = session.client.clone();
-    let pending_message = format!("savepoint {id} continues; `efctl savepoint describe {id}` shows its progress");
+    let pending_message = format!("savepoint {id} continues; `efctl describe savepoint {id}` shows its progress");
     let waited = session.unless_interrupted(pending_message, client.wait_savepoint(id, wait.limit())).await?;
     let done = wait::reached(waited, wait, |savepoint| format!("savepoint {id} is {}", savepoint.state))?;
     match done.status() {

@@ -43,10 +43,10 @@ pub struct ServeArgs {
     // An alias would not be read from EDGEFLOW_STATE.
     #[arg(long, hide = true, group = "store")]
     state: Option<String>,
-    /// Start with a new data directory although --state has checkpoints of jobs
+    /// Start with a new data directory although --state-dir has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
-    /// Fill an empty data directory from the copy of the metadata in --state; FILE is a copy of `cluster.key`
+    /// Fill an empty data directory from the copy of the metadata in --state-dir; FILE is a copy of `cluster.key`
     #[arg(long, value_name = "FILE", requires = "store", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
     /// Restore even if the cluster is still running; its coordinators then stop

@@ -189,7 +189,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         ),
         Role::Coordinator => format!(
             "a coordinator joins the cluster with this token and receives all its keys, {uses}{until}:\n  ef-coordinator \
-             --data-dir DIR --state STATE --listen 0.0.0.0:7070 --peer {} --join {shown}",
+             --data-dir DIR --state-dir STATE --listen 0.0.0.0:7070 --peer {} --join {shown}",
             elsewhere.as_deref().unwrap_or("HOST:PORT")
         ),
         Role::Site => format!(

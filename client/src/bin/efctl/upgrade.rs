@@ -24,7 +24,7 @@ pub struct UpgradeArgs {
 enum UpgradeCommand {
     /// Start an upgrade. It halts when a site rolls back
     Sites {
-        /// The version, from `efctl release list`
+        /// The version, from `efctl get releases`
         #[arg(long, value_name = "VERSION")]
         to: String,
         /// Upgrade only the sites with these labels, such as 'site=plant-a/*,line=3'

@@ -1,7 +1,7 @@
 //! Finds each job's checkpoint directory, notices when it has moved, and cleans it when a single-job process exits.
 //!
 //! A state root is the directory or URL under which jobs keep their checkpoints. Each job records its own, which may
-//! differ from the coordinator's current `--state` flag.
+//! differ from the coordinator's current `--state-dir` flag.
 
 use super::LeaderLoop;
 use crate::leader::stores::CheckpointLocation;
@@ -29,11 +29,11 @@ impl LeaderLoop {
         }
     }
 
-    /// Detects jobs whose checkpoints are now in the directory given by `--state`, because they were moved or the whole
+    /// Detects jobs whose checkpoints are now in `--state-dir`, because they were moved or the whole
     /// data directory was copied. All other jobs keep their old checkpoint location.
     pub(super) fn detect_moved_checkpoints(&mut self) {
         self.moved_state_roots.clear();
-        // The coordinators of a cluster share one state root. A different `--state` on one of them must not move jobs.
+        // The coordinators share one state root. A different `--state-dir` on one of them must not move jobs.
         if self.core.meta().group.members.len() > 1 {
             return;
         }

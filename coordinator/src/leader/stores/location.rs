@@ -67,7 +67,7 @@ impl CheckpointLocation {
             ErrorCode::NotFound,
             format!(
                 "`{location}` has no checkpoints of job `{job}`; if they have been moved, start the coordinator \
-                 with --state DIR, such that the checkpoints are in DIR/jobs/{job}"
+                 with --state-dir DIR, such that the checkpoints are in DIR/jobs/{job}"
             ),
         ))
     }

@@ -102,7 +102,7 @@ fn full_disk_fires_alerts_until_space_is_freed() {
     disk.fill();
     watch.fires("CoordinatorDiskFills", "");
     watch.fires("JobWaitsForDisk", "pumps");
-    apply_fix(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "savepoint list", "");
+    apply_fix(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "get savepoints", "");
     disk.free();
     ["pumps", ""].iter().for_each(|name| await_fixed(&place.ctl, name, &[]));
 }

@@ -142,7 +142,7 @@ async fn until(
         Ok(if is_done(&model) { Break(model) } else { Continue(model) })
     };
     let interrupted =
-        format!("the model change is still being applied; `efctl model describe {}` shows its progress", args.model);
+        format!("the model change is still being applied; `efctl describe model {}` shows its progress", args.model);
     let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
     wait::reached(waited, args.wait, pending_message).map(Some)
 }

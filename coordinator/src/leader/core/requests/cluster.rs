@@ -89,7 +89,7 @@ impl RequestHandler<'_> {
         if site.state != SiteLinkState::Offline.name() {
             let message = format!(
                 "site `{name}` is connected; stop EdgeFlow there first. If you cannot reach the site and it \
-                 has joined with a token, `efctl revoke site {name}` locks it out"
+                 has joined with a token, `efctl delete member --role site {name}` locks it out"
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }

@@ -103,7 +103,10 @@ fn delete(cluster: &mut ScriptedCluster, site: &str, dry_run: bool) -> Result<Si
 fn offline_site_can_be_deleted_and_reconnects_as_new() {
     let (mut cluster, mut gateway, job) = divided();
     let refused = delete(&mut cluster, "plant-a", false).expect_err("it is connected");
-    assert!(refused.code == ErrorCode::Conflict && refused.message.contains("efctl revoke site plant-a"), "{refused}");
+    assert!(
+        refused.code == ErrorCode::Conflict && refused.message.contains("efctl delete member --role site plant-a"),
+        "{refused}"
+    );
     assert_eq!(delete(&mut cluster, "plant-b", false).expect_err("unknown").code, ErrorCode::NotFound);
     gateway.hang_up(&mut cluster);
     assert_eq!(delete(&mut cluster, "plant-a", true).expect("it is away").name, "plant-a");
