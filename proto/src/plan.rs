@@ -18,6 +18,7 @@ mod calc;
 mod calendar;
 mod describe;
 mod explain;
+mod generated_names;
 mod group_aggregate;
 mod identity;
 mod images;
@@ -34,6 +35,7 @@ mod resample;
 mod score;
 mod set_event_time;
 mod sink;
+mod sort;
 mod source;
 mod tasks;
 mod temporal_join;
@@ -57,6 +59,7 @@ pub use describe::{
     OutputColumn,
 };
 pub use explain::{describe, dot, edge_text, text, with_column_names};
+pub use generated_names::reword_generated_names;
 pub use group_aggregate::GroupAggregate;
 pub use inheritance::StateInheritance;
 pub use join::{Join, JoinInterval, JoinKind};
@@ -74,6 +77,7 @@ pub use resample::Resample;
 pub use score::{Bins, Guard, Score};
 pub use set_event_time::SetEventTime;
 pub use sink::Sink;
+pub use sort::Sort;
 pub use source::{Source, WatermarkProgress, WatermarkSpec};
 pub use tasks::{PlanTask, TaskGraph};
 pub use temporal_join::TemporalJoin;
@@ -214,7 +218,7 @@ macro_rules! operators {
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
     Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
-    Recommend, ArrayAggregate,
+    Recommend, ArrayAggregate, Sort,
 }
 
 impl OperatorKind {

@@ -3,6 +3,7 @@
 //!
 //! An operator that feeds several others is printed once, with a number, and referred to by that number afterwards.
 
+use super::generated_names::reword_generated_names;
 use super::*;
 use crate::compact::CompactSort;
 use std::fmt::Write;
@@ -103,7 +104,7 @@ pub fn edge_text(plan: &Plan, edge: &PlanEdge) -> String {
         plan.operator(edge.from).and_then(|from| plan.output_schema(from, edge.output).ok()).unwrap_or_default();
     let mut text = match &edge.exchange {
         ExchangeStrategy::Forward => "forward".to_string(),
-        ExchangeStrategy::Hash(columns) => format!("hash({})", column_names(&schema, columns)),
+        ExchangeStrategy::Hash(columns) => format!("hash({})", reword_generated_names(&column_names(&schema, columns))),
         ExchangeStrategy::Rebalance => "rebalance".to_string(),
         ExchangeStrategy::Gather => "gather".to_string(),
         ExchangeStrategy::Broadcast => "broadcast".to_string(),
@@ -136,7 +137,7 @@ pub fn describe(plan: &Plan, op: &PlanOperator) -> String {
     let about = op.kind.about();
     let inputs: Vec<Schema> = (0..about.facts().inputs.len()).map(input).collect();
     let given = plan.given.iter().find(|given| given.operator == op.id).map(DeferredOptions::describe);
-    about.text(&inputs, &op.schema, given)
+    reword_generated_names(&about.text(&inputs, &op.schema, given))
 }
 
 /// Formats aggregate calls. Their result columns start at index `first` of `output`.

@@ -62,7 +62,7 @@ pub struct SortColumn {
 }
 
 impl SortColumn {
-    fn text(&self, input: &Schema) -> String {
+    pub(super) fn text(&self, input: &Schema) -> String {
         let direction = if self.descending { "DESC" } else { "ASC" };
         // By default, NULL sorts as the smallest value.
         let nulls = match (self.descending, self.nulls_first) {

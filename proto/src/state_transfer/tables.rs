@@ -127,6 +127,7 @@ fn needs_all_rows(operator: &PlanOperator, edge: &PlanEdge) -> bool {
     match &operator.kind {
         // The source of a site's copy sends all of it at each start.
         OperatorKind::TemporalJoin(join) => edge.input == 1 && !join.copied,
+        OperatorKind::Sort(_) => true,
         kind => kind.published_stream().is_some(),
     }
 }

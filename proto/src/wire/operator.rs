@@ -10,8 +10,8 @@ use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use crate::plan::{
     ArrayAggregate, Calc, FrameUnit, FramedAggregate, Join, JoinInterval, JoinKind, LagCall, Match, MatchSkipStrategy,
     ModelSpec, NavigationColumn, OperatorKind, Over, OverCall, OverFrame, PatternItem, PatternItemKind,
-    PatternVariable, PlanOperator, Predict, Sink, SortColumn, Source, TemporalJoin, TopN, Unnest, WatermarkProgress,
-    WatermarkSpec, WindowJoin,
+    PatternVariable, PlanOperator, Predict, Sink, Sort, SortColumn, Source, TemporalJoin, TopN, Unnest,
+    WatermarkProgress, WatermarkSpec, WindowJoin,
 };
 
 enumeration!(FrameUnit: Rows, Range);
@@ -31,7 +31,7 @@ message!(PlanOperator as Operator {
 oneof!(OperatorKind in operator {
     source: Source, calc: Calc, window_assign: WindowAssign, window_aggregate: WindowAggregate,
     group_aggregate: GroupAggregate, window_join: WindowJoin, predict: Predict, sink: Sink, lookup_join: LookupJoin,
-    join: Join, top_n: TopN, over: Over, unnest: Unnest, array_aggregate: ArrayAggregate, r#match: Match,
+    join: Join, top_n: TopN, sort: Sort, over: Over, unnest: Unnest, array_aggregate: ArrayAggregate, r#match: Match,
     temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
     figures: Figures, resample: Resample, set_event_time: SetEventTime, track: Track, crossings: Crossings,
     recommend: Recommend,
@@ -133,6 +133,7 @@ message!(TopN {
     materializes,
     volatile: columns,
 });
+message!(Sort { order: list, retracting, offset, limit });
 message!(SortColumn as Order { column: narrow, descending, nulls_first });
 message!(Over { keys: columns, time: required, calls: list, ttl_ms, ties: list, sorts });
 message!(Match {

@@ -137,7 +137,9 @@ pub(super) fn choose_watermark_overtaking(
 
 fn ignores_event_time(kind: &OperatorKind) -> bool {
     match kind {
-        OperatorKind::Calc(_) | OperatorKind::GroupAggregate(_) | OperatorKind::Unnest(_) => true,
+        OperatorKind::Calc(_) | OperatorKind::GroupAggregate(_) | OperatorKind::Unnest(_) | OperatorKind::Sort(_) => {
+            true
+        }
         OperatorKind::Join(join) => join.interval.is_none(),
         OperatorKind::TopN(top) => top.window_end.is_none() && !matches!(top.time, Some(TimeDomain::Event { .. })),
         OperatorKind::Sink(_) => !kind.is_bridge(),

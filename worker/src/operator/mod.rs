@@ -51,6 +51,7 @@ mod search_from_end;
 pub mod session;
 mod set_event_time;
 mod slice_boundaries;
+mod sort;
 mod state;
 mod state_migration;
 mod store_keys;
@@ -135,7 +136,7 @@ pub fn build(
         {
             return Err(Feature::Joins.missing());
         }
-        OperatorKind::Over(_) | OperatorKind::TopN(_) if !Feature::Ranks.is_built() => {
+        OperatorKind::Over(_) | OperatorKind::TopN(_) | OperatorKind::Sort(_) if !Feature::Ranks.is_built() => {
             return Err(Feature::Ranks.missing());
         }
         OperatorKind::Match(_) if !Feature::Patterns.is_built() => return Err(Feature::Patterns.missing()),
@@ -152,6 +153,7 @@ pub fn build(
         OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator::new(spec)),
+        OperatorKind::Sort(spec) => Box::new(sort::SortOperator::new(spec, input(0)?, output)?),
         OperatorKind::Calc(spec) => Box::new(CalcOperator::new(spec, input(0)?, output)?),
         OperatorKind::WindowAssign(spec) => Box::new(WindowAssignOperator::new(spec, input(0)?, output)?),
         OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => {

@@ -50,7 +50,7 @@ variants! {
     saw_scalar: LiteralValue { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
-        ArrayAggregate,
+        ArrayAggregate, Sort,
         Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
         Recommend,
     }
@@ -395,6 +395,12 @@ impl RandomPlanGenerator {
                 ttl_ms: self.option(RandomPlanGenerator::number),
                 shared: self.option(|g| g.list(3, RandomPlanGenerator::index)),
                 copied: false,
+            }),
+            9 if self.flag() => OperatorKind::Sort(crate::plan::Sort {
+                order: self.list(2, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+                retracting: self.flag(),
+                offset: self.number(),
+                limit: self.option(RandomPlanGenerator::number),
             }),
             9 => OperatorKind::TopN(TopN {
                 normalizes: self.flag(),

@@ -499,11 +499,13 @@ pub fn with_models() -> Plan {
             changelog: false,
         }),
         OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(0, Int64); 3] }),
+        OperatorKind::Sort(crate::plan::Sort::default()),
         OperatorKind::Guard(Guard { reference, guards: vec!["wrong".into()], changelog: false, late_labels: false }),
         sink(SinkConnector::Blackhole, None, false),
     ];
     for (id, kind) in (100..).zip(chain) {
-        let exchange = if kind.has_state() { ExchangeStrategy::Hash(keys()) } else { ExchangeStrategy::Forward };
+        let is_keyed = kind.has_state() && !matches!(kind, OperatorKind::Sort(_));
+        let exchange = if is_keyed { ExchangeStrategy::Hash(keys()) } else { ExchangeStrategy::Forward };
         plan.edges.push(PlanEdge { exchange, ..edge(if id == 100 { 2 } else { id - 1 }, id, 0) });
         let columns = kind.about().output(&[input]).expect("it fits its input");
         input = schema(&columns.into_iter().map(|column| column.ty).collect::<Vec<_>>());

@@ -98,7 +98,7 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
             vec![Feature::Joins.name()]
         }
         OperatorKind::TopN(top) if top.normalizes || top.materializes => vec![],
-        OperatorKind::Over(_) | OperatorKind::TopN(_) => vec![Feature::Ranks.name()],
+        OperatorKind::Over(_) | OperatorKind::TopN(_) | OperatorKind::Sort(_) => vec![Feature::Ranks.name()],
         OperatorKind::Figures(_) | OperatorKind::Resample(_) => vec![Feature::Readings.name()],
         OperatorKind::Match(_) => vec![Feature::Patterns.name()],
         _ => Vec::new(),

@@ -11,7 +11,9 @@ use crate::leader::core::views::check_job_not_owned_by_parent;
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::{JobRecord, JobState, MetaCommand, SitePartsMode, StopParameters};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::Feature;
 use ef_proto::ids::JobId;
+use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{CancelJobRequest, CancelJobResponse, StopJobRequest, StopJobResponse};
 
 impl<'a> RequestHandler<'a> {
@@ -19,6 +21,9 @@ impl<'a> RequestHandler<'a> {
     pub fn stop_job(&mut self, request: StopJobRequest) -> Result<(), Error> {
         let job = self.find_stoppable_job(&request)?;
         self.check_caller_may_end_job(job, "stop")?;
+        if Feature::Ranks.is_built() && request.drain {
+            check_job_can_drain(job)?;
+        }
         if request.savepoint.is_some() {
             self.view.check_job_has_local_operators(job, "take a savepoint of")?;
         }
@@ -133,6 +138,18 @@ impl<'a> RequestHandler<'a> {
             self.outbox.propose_job_event(job_id, event_kind::SITE, message, self.now);
         }
     }
+}
+
+/// Operators cannot distinguish a drain from the end of their input.
+fn check_job_can_drain(job: &JobRecord) -> Result<(), Error> {
+    if !Plan::decode(&job.plan).is_ok_and(|plan| plan.has_final_answer()) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "job `{}` writes a final answer, and --drain would write that of only a part of its input; let the job \
+         finish, or stop it without --drain",
+        job.id
+    )))
 }
 
 /// Such a job cannot take a final checkpoint, so it is suspended at its last one.
