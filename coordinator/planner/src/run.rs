@@ -51,7 +51,7 @@ pub fn plan_part(
     limits::run_on_large_stack(|| {
         // The edition (version of the planning rules) is thread-local, so it must be set on the planner's thread.
         edition::set_current_edition(options.edition);
-        let bound = bind(sql, vars, inspector)?;
+        let bound = bind(sql, vars, &options.file_tables, inspector)?;
 
         let mut notices = config::list_unknown_key_notices(&bound.config);
         notices.extend(bound.notices.iter().cloned());

@@ -9,7 +9,7 @@ use crate::logical::{lookup, opaque, udf, using, window_functions};
 use crate::optimize::OPTIONS;
 use crate::rewrite::name_spans::NameSpans;
 use crate::rewrite::table_call::TableCall;
-use crate::text::error::{PlannerError, suggest_similar_name};
+use crate::text::error::missing_table_error;
 use crate::text::types::FlinkTypes;
 use arrow_schema::{DataType as Arrow, SchemaRef};
 use datafusion_common::config::ConfigOptions;
@@ -42,7 +42,9 @@ impl<'a> StatementContext<'a> {
 impl ContextProvider for StatementContext<'_> {
     fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
         let TableReference::Bare { table } = &name else {
-            return plan_err!("`{name}` is not a plain name: there are no catalogs and databases");
+            return plan_err!(
+                "`{name}` is not a plain name: there are no catalogs and databases; a file needs quotes: '{name}'"
+            );
         };
         if let Some(table) = self.catalog.tables.get(table.as_ref()) {
             return Ok(Arc::new(PlannerTable::new(table.clone())));
@@ -51,8 +53,7 @@ impl ContextProvider for StatementContext<'_> {
             return Ok(Arc::new(ViewSource { plan: view.plan.clone() }));
         }
         let known = self.catalog.tables.keys().chain(self.catalog.views.keys()).map(String::as_str);
-        let error = PlannerError::new(format!("table `{table}` does not exist"), self.name_spans.table_span(table));
-        Err(error.hint(suggest_similar_name(table, known)).into())
+        Err(missing_table_error(table, self.name_spans.table_span(table), known).into())
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {

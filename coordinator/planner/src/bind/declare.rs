@@ -240,12 +240,25 @@ fn watermark_column_type<'a>(columns: &'a [CatalogColumn], name: &SpannedName) -
     if matches!(column.kind, ColumnKind::Proctime) || !ty.is_timestamp() {
         let actual_type = if ty.is_timestamp() { "PROCTIME()".to_string() } else { ty.to_string() };
         let message = format!("cannot define a watermark on `{}`, which is {actual_type}", name.text);
-        return Err(
-            PlannerError::new(message, name.span).hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)")
-        );
+        return Err(PlannerError::new(message, name.span).hint(suggest_time_column(&name.text, ty)));
     }
 
     Ok(ty)
+}
+
+fn suggest_time_column(name: &str, ty: &DataType) -> String {
+    let accepted = "accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)";
+    let (conversion, note) = match ty {
+        DataType::String => (format!("TO_TIMESTAMP(`{name}`)"), ""),
+        _ if ty.is_numeric() => {
+            (format!("TO_TIMESTAMP_LTZ(`{name}`, 3)"), " (3 for epoch milliseconds, 0 for seconds)")
+        }
+        _ => return accepted.into(),
+    };
+    format!(
+        "{accepted}; compute one{note}: event_time AS {conversion}, WATERMARK FOR event_time AS event_time - \
+         INTERVAL '5' SECOND"
+    )
 }
 
 fn cast_if_needed(expr: Expr, actual_type: &arrow_schema::DataType, ty: &DataType) -> Expr {

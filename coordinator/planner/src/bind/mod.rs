@@ -48,7 +48,7 @@ use ef_proto::schema::{DataType, Field};
 use ef_proto::zone::ZoneRules;
 use model::sharing::ModelCallSharing;
 use output_names::{rename_duplicate_columns, rename_view_columns};
-use query::plan_query;
+use query::{check_order_by_is_streamable, plan_query};
 use sink_casts::cast_to_sink_schema;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,14 +57,17 @@ use std::sync::Arc;
 pub fn bind(
     sql: &str,
     vars: &BTreeMap<String, String>,
+    file_tables: &BTreeMap<String, String>,
     inspector: &dyn ModelInspector,
 ) -> Result<BoundScript, PlannerError> {
-    parse_and_bind_script(sql, vars, inspector).map_err(|error| opaque::prepare_error_for_display(error, sql))
+    parse_and_bind_script(sql, vars, file_tables, inspector)
+        .map_err(|error| opaque::prepare_error_for_display(error, sql))
 }
 
 fn parse_and_bind_script(
     sql: &str,
     vars: &BTreeMap<String, String>,
+    file_tables: &BTreeMap<String, String>,
     inspector: &dyn ModelInspector,
 ) -> Result<BoundScript, PlannerError> {
     let source = vars::substitute_variables(sql, vars)?;
@@ -76,6 +79,12 @@ fn parse_and_bind_script(
     let script = BoundScript { catalog, notices, ..BoundScript::default() };
     let mut binder =
         Binder { inspector, script, table_declarations: BTreeMap::new(), sharing: ModelCallSharing::default() };
+
+    for (path, declaration) in file_tables {
+        binder.declare_file_table(path, declaration).map_err(|error| {
+            PlannerError::new(format!("cannot declare a table for '{path}': {}", error.message), SqlSpan::UNKNOWN)
+        })?;
+    }
 
     let count = statements.len();
     for (index, statement) in statements.into_iter().enumerate() {
@@ -114,6 +123,7 @@ struct Binder<'a> {
 impl Binder<'_> {
     fn bind_statement(&mut self, statement: ParsedStatement, is_last: bool) -> Result<(), PlannerError> {
         let span = statement.span;
+        let is_only_result = is_last && self.script.inserts.is_empty();
         let catalog = &mut self.script.catalog;
         match statement.kind {
             StatementKind::CreateTable(table) => self.declare_table(*table, span)?,
@@ -131,6 +141,14 @@ impl Binder<'_> {
                 if target == DropTarget::Table {
                     self.table_declarations.remove(&name.text);
                 }
+            }
+            StatementKind::Describe(name) if is_only_result => {
+                let query = describe::build_describe_query(catalog, &name)?;
+                self.bind_final_select(query, span)?;
+            }
+            StatementKind::Show(target) if is_only_result => {
+                let query = describe::build_show_query(catalog, target)?;
+                self.bind_final_select(query, span)?;
             }
             StatementKind::Describe(name) => {
                 let text = describe_table_or_view(catalog, &name)?;
@@ -154,6 +172,18 @@ impl Binder<'_> {
                         .hint("accepted: INSERT INTO table SELECT …, and one bare SELECT at the end of the file"));
                 }
                 self.bind_final_select(*query, span)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Declares a file's table under the file's path.
+    fn declare_file_table(&mut self, path: &str, declaration: &str) -> Result<(), PlannerError> {
+        let (statements, ..) = statement::parse_script(&vars::SubstitutedSql::verbatim(declaration))?;
+        for statement in statements {
+            if let StatementKind::CreateTable(mut table) = statement.kind {
+                table.name.text = path.to_owned();
+                self.declare_table(*table, SqlSpan::UNKNOWN)?;
             }
         }
         Ok(())
@@ -197,6 +227,7 @@ impl Binder<'_> {
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
         let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
+        check_order_by_is_streamable(&plan, &name_spans)?;
         let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.with_fallback_span(name.span))?;
 
         // Analyse the view now, so that its errors point to this statement. It is planned again with each query that
@@ -313,6 +344,7 @@ impl Binder<'_> {
         let plan = precision::truncate_timestamp_strings_to_precision(plan)
             .and_then(analyze)
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+        self.script.notices.extend(sink_casts::warn_of_misplaced_column(&plan, &table, &name, &columns));
         let plan = cast_to_sink_schema(plan, &table, &name, &columns)?;
         let plan = analyze(plan)
             .and_then(|plan| self.optimize_insert_plan(plan))

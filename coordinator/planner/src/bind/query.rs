@@ -57,7 +57,6 @@ fn plan_query_once(
 
     let plan = resolve_joins_and_subqueries(plan, &name_spans, span)?;
     let plan = name_values_columns(plan).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-    check_order_by_is_streamable(&plan, &name_spans)?;
     Ok((plan, name_spans))
 }
 
@@ -77,7 +76,7 @@ fn resolve_joins_and_subqueries(
 }
 
 /// Rejects an ORDER BY that a stream cannot support: its rows can only be sorted by their time attribute.
-fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
+pub(super) fn check_order_by_is_streamable(plan: &LogicalPlan, name_spans: &NameSpans) -> Result<(), PlannerError> {
     match plan {
         LogicalPlan::Projection(projection) => check_order_by_is_streamable(&projection.input, name_spans),
         LogicalPlan::Sort(sort) if time::sort_time_attribute(sort).is_none() => {

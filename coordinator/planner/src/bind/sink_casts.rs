@@ -79,6 +79,29 @@ pub fn cast_to_sink_schema(
         .map_err(|error| convert_datafusion_error(error, table_name.span))
 }
 
+/// Warns if the query has a column with the name of one table column, but at the position of another.
+pub fn warn_of_misplaced_column(
+    plan: &LogicalPlan,
+    table: &CatalogTable,
+    table_name: &SpannedName,
+    listed_columns: &[SpannedName],
+) -> Option<String> {
+    let sink = table.sink_schema();
+    let targets = resolve_target_indices(&sink, listed_columns).ok()?;
+    let filled: Vec<&str> = targets.iter().map(|target| sink.fields[*target].name.as_str()).collect();
+    let selected = plan.schema().fields().iter().map(|field| field.name().as_str());
+
+    let renamed: Vec<(&str, &str)> = selected.zip(filled.iter().copied()).filter(|(from, to)| from != to).collect();
+    let (from, to) = renamed.iter().find(|(from, _)| renamed.iter().any(|(_, to)| to == from))?;
+    Some(format!(
+        "line {}: the query's column `{from}` is written to column `{to}` of table `{}`, because INSERT matches \
+         columns by position; select them in the order {}, or write `{from} AS {to}` if this is intended",
+        table_name.span.line,
+        table_name.text,
+        filled.join(", ")
+    ))
+}
+
 /// For each column of the query, the index of the sink column that it fills.
 fn resolve_target_indices(sink: &Schema, listed_columns: &[SpannedName]) -> Result<Vec<usize>, PlannerError> {
     if listed_columns.is_empty() {

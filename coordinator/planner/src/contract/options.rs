@@ -29,6 +29,12 @@ pub struct PlanOptions {
     /// Whether a coordinator plans the job for its workers. Otherwise it runs in one process, or is only checked.
     #[serde(skip)]
     pub is_for_cluster: bool,
+    /// Whether a bare SELECT over bounded tables emits only its final rows, instead of their changes.
+    #[serde(skip)]
+    pub wants_final_answer: bool,
+    /// A `CREATE TABLE` for each file that the SQL names in place of a table, by its path.
+    #[serde(skip)]
+    pub file_tables: BTreeMap<String, String>,
 }
 
 impl PlanOptions {

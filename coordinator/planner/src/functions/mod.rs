@@ -8,6 +8,7 @@ pub mod bounded_replace;
 pub mod builtin;
 pub mod date_patterns;
 pub mod names;
+pub mod other_dialects;
 pub mod static_results;
 pub mod time_series;
 

@@ -24,6 +24,7 @@ use datafusion_expr::{
     Signature, Volatility,
 };
 use datafusion_sql::sqlparser::ast::{self, Ident};
+use ef_proto::plan::reword_generated_names;
 use ef_proto::schema::DataType;
 use serde_json::{Value, json};
 use std::hash::{Hash, Hasher};
@@ -333,6 +334,7 @@ impl ScalarUDFImpl for OpaqueUdf {
 /// Adds the SQL source line to an error, and replaces the planner's internal `__opaque` function names in its message
 /// by the SQL that they stand for.
 pub fn prepare_error_for_display(mut error: PlannerError, sql: &str) -> PlannerError {
-    error.message = replace_encoded_names_with_sql(&error.message);
+    error.message = reword_generated_names(&replace_encoded_names_with_sql(&error.message));
+    error.hint = error.hint.map(|hint| reword_generated_names(&replace_encoded_names_with_sql(&hint)));
     error.with_source_line(sql)
 }

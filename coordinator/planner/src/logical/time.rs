@@ -163,9 +163,10 @@ pub fn sort_time_attribute(sort: &Sort) -> Option<(usize, TimeAttributeKind)> {
 
 /// The error for an ORDER BY that does not start with a time attribute.
 pub fn unsupported_order_by_error(span: SqlSpan) -> PlannerError {
-    let hint = "accepted: ORDER BY the column of a WATERMARK, ascending, optionally followed by other columns; ORDER \
-                BY … LIMIT n; otherwise a stream emits rows as they arrive: sort the output afterwards";
-    PlannerError::new("ORDER BY without LIMIT is not supported", span).hint(hint)
+    let hint = "accepted: any ORDER BY in the outermost query over bounded tables, such as files; ORDER BY the column \
+                of a WATERMARK, ascending, optionally followed by other columns; ORDER BY … LIMIT n";
+    PlannerError::new("ORDER BY without LIMIT is not supported on an unbounded table, or in a view or subquery", span)
+        .hint(hint)
 }
 
 /// For a node that forwards input columns, returns its input and the number of forwarded columns.

@@ -26,7 +26,7 @@ use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator};
+use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator, reword_generated_names};
 use graph::{NodeId, OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
 use place::images::adapt;
@@ -75,11 +75,15 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
     // Row samples and error messages must not show images that have to stay in their tier.
     let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
     let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
+    relation::final_answer::check_sorted_inputs_end(&part.graph)?;
     narrow::prune_unread_row_fields(&mut part.graph);
 
     let overrides = collect_parallelism_overrides(options, table_parallelisms, &ids, &part.ids);
-    let (operators, edges) =
+    let (mut operators, edges) =
         spread::parallelize_graph(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
+    for operator in &mut operators {
+        operator.name = reword_generated_names(&operator.name);
+    }
 
     // Workers parse these table options again, after filling in site labels and secrets.
     let deferred_options = deferred_by_node
@@ -155,7 +159,9 @@ fn build_job_graph(
         // A model guard judges predictions by their true labels, so it needs rows whose labels are final.
         lowering.needs_labels = is_model_guard(&insert.target, script);
 
-        let relation = lowering.lower_plan(&insert.plan).map_err(|error| error.with_fallback_span(insert.span))?;
+        let answer = relation::sink::choose_final_answer(&insert.target, catalog, options);
+        let relation =
+            lowering.lower_query(&insert.plan, answer).map_err(|error| error.with_fallback_span(insert.span))?;
         sinks
             .add_insert(insert, relation, &mut lowering.graph)
             .map_err(|error| error.with_fallback_span(insert.span))?;

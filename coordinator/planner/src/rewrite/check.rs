@@ -3,15 +3,15 @@
 
 use super::named_windows::unknown_window_error;
 use crate::functions::LIBRARY;
-use crate::functions::names::is_aggregate;
+use crate::functions::names::{can_be_shadowed_by_udf, is_aggregate};
 use crate::logical::time::unsupported_order_by_error;
 use crate::statement::table_functions::TABLE_FUNCTIONS;
 use crate::text::build::number_literal;
 use crate::text::error::PlannerError;
 use crate::text::token::{to_sql_span, unsupported};
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, OrderBy, OrderByKind,
-    Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
+    Distinct, Expr, Fetch, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, Query, Select,
+    SelectItem, SetExpr, SetOperator, SetQuantifier, Spanned, WindowSpec, WindowType,
 };
 
 /// Checks a query. `is_top_level` is true for a top-level query, false for a subquery.
@@ -23,17 +23,18 @@ pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), Pl
         return Err(unsupported("WITH RECURSIVE", with.span(), "accepted: WITH name AS (SELECT …)"));
     }
 
-    // Without a LIMIT, only the top-level query can be sorted, and only by a time attribute, ascending. Whether the
-    // column is one is checked after planning.
+    // Without a LIMIT, only the top-level query can be sorted. Whether its input allows that is checked after planning.
     if let Some(order) = &query.order_by
         && query.limit_clause.is_none()
-        && !(is_top_level && starts_with_ascending_column(order))
+        && !is_top_level
     {
         return Err(unsupported_order_by_error(to_sql_span(order.span())));
     }
 
+    let is_limit_optional = is_top_level && query.order_by.is_some();
     if let Some(limit) = &query.limit_clause
-        && !matches!(limit, LimitClause::LimitOffset { limit: Some(_), limit_by, .. } if limit_by.is_empty())
+        && !matches!(limit, LimitClause::LimitOffset { limit, limit_by, .. }
+            if limit_by.is_empty() && (limit.is_some() || is_limit_optional))
     {
         return Err(unsupported("this LIMIT", limit.span(), "accepted: LIMIT n, LIMIT n OFFSET m"));
     }
@@ -51,12 +52,6 @@ pub fn check_query_supported(query: &Query, is_top_level: bool) -> Result<(), Pl
         return Err(unsupported("a trailing clause of this query (such as FOR UPDATE or SETTINGS)", span, ""));
     }
     check_query_body_supported(&query.body)
-}
-
-fn starts_with_ascending_column(order: &OrderBy) -> bool {
-    let OrderByKind::Expressions(keys) = &order.kind else { return false };
-    let Some(first) = keys.first() else { return false };
-    matches!(first.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) && first.options.asc != Some(false)
 }
 
 /// Replaces `FETCH FIRST n ROWS ONLY` by `LIMIT n`.
@@ -90,7 +85,11 @@ fn check_query_body_supported(body: &SetExpr) -> Result<(), PlannerError> {
 pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
     let span = select.select_token.0.span;
     if let Some(Distinct::On(_)) = &select.distinct {
-        return Err(unsupported("DISTINCT ON", span, "accepted: SELECT DISTINCT"));
+        return Err(unsupported(
+            "DISTINCT ON",
+            span,
+            "accepted: SELECT DISTINCT, or QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) = 1",
+        ));
     }
     if let GroupByExpr::All(_) = &select.group_by {
         return Err(unsupported("GROUP BY ALL", span, "accepted: GROUP BY column, …"));
@@ -102,18 +101,31 @@ pub fn check_select_supported(select: &mut Select) -> Result<(), PlannerError> {
         return Err(unsupported("a modifier of GROUP BY", select.group_by.span(), "accepted: GROUP BY column, …"));
     }
 
-    if let Some(qualify) = &select.qualify {
-        return Err(unsupported("QUALIFY", qualify.span(), OVER_HINT));
+    if let GroupByExpr::Expressions(keys, _) = &select.group_by
+        && let Some(key) = keys.iter().find(|key| is_standard_aggregate(key))
+    {
+        let hint = "accepted: GROUP BY the other columns, or a subquery that computes the aggregate";
+        return Err(unsupported("an aggregate in GROUP BY", key.span(), hint));
     }
 
     reject_clauses_of_other_dialects(select)?;
     check_from_supported(select)
 }
 
+/// Whether this calls an aggregate that no user-defined function can shadow.
+fn is_standard_aggregate(expr: &Expr) -> bool {
+    let Expr::Function(call) = expr else { return false };
+    let name = call.name.to_string().to_uppercase();
+    is_aggregate(&name) && !can_be_shadowed_by_udf(&name)
+}
+
 fn reject_clauses_of_other_dialects(select: &Select) -> Result<(), PlannerError> {
     let span = select.select_token.0.span;
+    if select.top.is_some() {
+        return Err(unsupported("TOP", span, "accepted: LIMIT n at the end of the query"));
+    }
+
     let foreign_clauses = [
-        ("TOP", select.top.is_some()),
         ("SELECT INTO", select.into.is_some()),
         ("LATERAL VIEW", !select.lateral_views.is_empty()),
         ("PREWHERE", select.prewhere.is_some()),

@@ -63,8 +63,10 @@ impl QueryRewriter<'_> {
                 ))
             }
             Expr::RLike { .. } => Err(unsupported("RLIKE", span, "accepted: LIKE, REGEXP(string, pattern)")),
-            Expr::AtTimeZone { .. } => Err(unsupported("AT TIME ZONE", span, "")),
-            Expr::Collate { .. } => Err(unsupported("COLLATE", span, "")),
+            Expr::AtTimeZone { .. } => {
+                Err(unsupported("AT TIME ZONE", span, "accepted: CONVERT_TZ(string, 'UTC', 'Europe/Oslo')"))
+            }
+            Expr::Collate { .. } => Err(unsupported("COLLATE", span, "accepted: LOWER(s), to ignore case")),
             Expr::Lambda(_) => Err(unsupported("a lambda", span, "")),
             Expr::JsonAccess { .. } => Err(unsupported("`:`", span, "accepted: JSON_VALUE(string, path)")),
             Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }

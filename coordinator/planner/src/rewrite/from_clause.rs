@@ -173,6 +173,10 @@ impl QueryRewriter<'_> {
 }
 
 fn build_table_function_call(name: &ObjectName, args: Vec<FunctionArg>, span: TokenSpan) -> Result<Expr, PlannerError> {
+    if name.to_string().to_lowercase().starts_with("read_") {
+        let hint = "accepted: FROM 'readings.csv' in `efctl run -e`; for a job, `efctl sample FILE` declares the table";
+        return Err(unsupported(format!("`{name}(…)`"), span, hint));
+    }
     if !TABLE_FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known)) {
         let accepted = format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
         return Err(PlannerError::new(format!("`{name}(…)` in FROM"), to_sql_span(span)).hint(accepted));

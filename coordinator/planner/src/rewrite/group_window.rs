@@ -58,6 +58,7 @@ pub fn move_group_window_to_from(select: &mut Select) -> Result<(), PlannerError
 
     let _ = visit_expressions_mut(&mut select.projection, |expr| replace_window_bound_call(name, expr));
     let _ = visit_expressions_mut(&mut select.having, |expr| replace_window_bound_call(name, expr));
+    let _ = visit_expressions_mut(&mut select.qualify, |expr| replace_window_bound_call(name, expr));
     Ok(())
 }
 

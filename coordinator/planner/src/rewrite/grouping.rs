@@ -37,6 +37,11 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
     if !items.iter().any(is_grouping_set_syntax) {
         return Ok(());
     }
+    // Each set becomes a SELECT of its own, whose windows would not see the rows of the others.
+    if let Some(qualify) = &select.qualify {
+        let accepted = "accepted: the GROUP BY in a subquery, and QUALIFY in the query around it";
+        return Err(unsupported("QUALIFY with GROUPING SETS, ROLLUP or CUBE", qualify.span(), accepted));
+    }
     let Some(sets) = combine_grouping_sets(items) else {
         let construct = format!("a GROUP BY with more than {SETS_MAX} sets of columns");
         let accepted = "accepted: at most 64 grouping sets, as many as a CUBE of six columns has";

@@ -36,6 +36,7 @@ pub fn inline_named_windows(select: &mut Select) -> Result<(), PlannerError> {
 
     if !windows.by_name.is_empty() {
         let _ = VisitMut::visit(&mut select.projection, &mut windows);
+        let _ = VisitMut::visit(&mut select.qualify, &mut windows);
     }
     Ok(())
 }

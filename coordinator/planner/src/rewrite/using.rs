@@ -95,6 +95,7 @@ impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
         let _ = VisitMut::visit(&mut select.selection, self);
         let _ = VisitMut::visit(&mut select.group_by, self);
         let _ = VisitMut::visit(&mut select.having, self);
+        let _ = VisitMut::visit(&mut select.qualify, self);
     }
 
     /// Applies `change` to the column names in the join conditions.

@@ -58,6 +58,7 @@ impl VisitorMut for QueryRewriter<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
+        self.name_spans.record_clauses(select);
         break_on_error(check_and_desugar_select(select))?;
         // The names depend on the expressions as written. `post_visit_select` applies them to the rewritten ones.
         self.output_names.push(output_column_names(&select.projection));
@@ -78,6 +79,7 @@ impl VisitorMut for QueryRewriter<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        self.name_spans.record_expression(expr);
         self.aggregate_depth += usize::from(is_aggregate_call(expr));
         if self.aggregate_depth > AGGREGATE_DEPTH_MAX {
             let message = format!("aggregate functions are nested more than {AGGREGATE_DEPTH_MAX} levels deep");

@@ -299,7 +299,8 @@ impl Visitor for Estimator {
             }
         }
 
-        // GROUP BY and HAVING may name an alias, which repeats its expression.
+        // GROUP BY, HAVING and QUALIFY may name an alias, which repeats its expression.
+        let qualify_parts = count_expanded_nodes(&select.qualify, &aliases);
         let grouping_parts = if is_grouped {
             count_expanded_nodes(&select.group_by, &aliases)
                 .saturating_add(count_expanded_nodes(&select.having, &aliases))
@@ -308,7 +309,9 @@ impl Visitor for Estimator {
         };
 
         let copied_window_parts = count_copied_window_parts(select, over_calls);
-        size.parts = [columns, grouping_parts, copied_window_parts].into_iter().fold(size.parts, usize::saturating_add);
+        size.parts = [columns, grouping_parts, qualify_parts, copied_window_parts]
+            .into_iter()
+            .fold(size.parts, usize::saturating_add);
         // One projection, a filter for WHERE, and an aggregation.
         size = size.with_operators_on_top(1 + usize::from(select.selection.is_some()) + usize::from(is_grouped));
 

@@ -42,6 +42,10 @@ pub fn tokenize(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints
                 return Err(PlannerError::new(message, to_sql_span(token.span))
                     .hint(format!("accepted: `{text}` for an identifier, '{text}' for a string")));
             }
+            // The path of a file may stand for a table in the arguments of a table function too.
+            Token::SingleQuotedString(path) if tokens.last().is_some_and(|last| is_word(last, "TABLE")) => {
+                tokens.push(TokenWithSpan { token: Token::make_word(&path, Some('`')), span: token.span });
+            }
             // Keep `|` after MATCH_RECOGNIZE, because the pattern parser rejects it with a better error message.
             Token::Pipe if tokens.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) => tokens.push(token),
             ref operator if let Some(accepted) = hint_for_foreign_operator(operator) => {
@@ -68,6 +72,7 @@ pub fn tokenize(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints
 fn hint_for_foreign_operator(token: &Token) -> Option<&'static str> {
     Some(match token {
         Token::DoubleEq => "accepted: a = b",
+        Token::Arrow | Token::LongArrow => "accepted: JSON_VALUE(json, '$.key'), or column.field for a ROW",
         Token::Spaceship => "accepted: a IS NOT DISTINCT FROM b",
         Token::DoubleColon => "accepted: CAST(x AS type)",
         Token::Pipe | Token::Ampersand | Token::Caret | Token::ShiftLeft => {

@@ -85,7 +85,7 @@ pub fn refused(sql: &str) -> PlannerError {
 
 #[track_caller]
 fn bound(sql: &str) -> BoundScript {
-    match bind(sql, &BTreeMap::new(), &AnyModel) {
+    match bind(sql, &BTreeMap::new(), &BTreeMap::new(), &AnyModel) {
         Ok(bound) => bound,
         Err(error) => panic!("{error}\n{sql}"),
     }

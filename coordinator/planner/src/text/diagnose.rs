@@ -1,12 +1,15 @@
 //! Converts errors of DataFusion and sqlparser to planner errors: one sentence in Flink's terms, with line and column
 //! where these are known.
 
+use super::arrow_names::reword_arrow_names;
 use super::error::{PlannerError, SqlSpan, suggest_similar_name};
 use super::limits;
-use datafusion_common::{DataFusionError, SchemaError};
+use super::rewordings::reword_known_mistake;
+use datafusion_common::{Column, DataFusionError, SchemaError};
 use datafusion_expr::Expr;
 use datafusion_sql::sqlparser::parser::ParserError;
 use ef_proto::function::Builtin;
+use std::collections::HashSet;
 
 fn convert_datafusion_span(span: &datafusion_common::Span) -> SqlSpan {
     SqlSpan { line: span.start.line, column: span.start.column, end_line: span.end.line, end_column: span.end.column }
@@ -39,10 +42,10 @@ fn translate_error(error: &DataFusionError) -> PlannerError {
         DataFusionError::Collection(errors) if !errors.is_empty() => translate_error(&errors[0]),
         DataFusionError::SchemaError(schema, _) => translate_schema_error(schema),
         DataFusionError::Plan(text) | DataFusionError::NotImplemented(text) | DataFusionError::Execution(text) => {
-            PlannerError::new(reword_datafusion_message(text), SqlSpan::UNKNOWN)
+            translate_message(text)
         }
         DataFusionError::SQL(error, _) => convert_parser_error((**error).clone(), SqlSpan::UNKNOWN),
-        other => PlannerError::new(reword_datafusion_message(&other.strip_backtrace()), SqlSpan::UNKNOWN),
+        other => translate_message(&other.strip_backtrace()),
     }
 }
 
@@ -50,20 +53,40 @@ fn translate_schema_error(error: &SchemaError) -> PlannerError {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } => {
             let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
-            let known: Vec<&str> = valid_fields.iter().map(|column| column.name.as_str()).collect();
             PlannerError::new(format!("column `{}` does not exist", field.flat_name()), field_span)
-                .hint(suggest_similar_name(&field.name, known))
+                .hint(suggest_column(field, valid_fields))
         }
         SchemaError::AmbiguousReference { field } => {
             let field_span = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| convert_datafusion_span(&span));
             PlannerError::new(format!("column `{}` is ambiguous", field.name), field_span)
                 .hint("accepted: the column name qualified with its table, as in a.id")
         }
-        SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
+        SchemaError::DuplicateQualifiedField { qualifier, name } => {
+            PlannerError::new(format!("column `{name}` appears twice in `{qualifier}`"), SqlSpan::UNKNOWN)
+                .hint("accepted: an alias for each use of a table, as in t AS a JOIN t AS b, or for the column")
+        }
+        SchemaError::DuplicateUnqualifiedField { name } => {
             PlannerError::new(format!("column `{name}` appears twice"), SqlSpan::UNKNOWN)
                 .hint("accepted: an alias, as in id AS id2")
         }
     }
+}
+
+fn suggest_column(missing: &Column, known: &[Column]) -> String {
+    if known.is_empty() {
+        return "no table is read here; accepted: a constant, or a column of a table after FROM".into();
+    }
+    if let Some(namesake) = known.iter().find(|column| column.name == missing.name) {
+        return format!("did you mean `{}`?", namesake.flat_name());
+    }
+    if matches!(missing.name.as_str(), "window_start" | "window_end" | "window_time") {
+        return "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)), which adds it".into();
+    }
+
+    // DataFusion lists a selected column twice, and also the names that it has generated.
+    let mut seen = HashSet::new();
+    let names = known.iter().map(|column| column.name.as_str());
+    suggest_similar_name(&missing.name, names.filter(|name| !name.starts_with("EXPR$") && seen.insert(*name)))
 }
 
 /// Rewords DataFusion's error about wrong argument types, using Flink's type names. It has one of two forms:
@@ -83,28 +106,7 @@ fn reword_argument_type_error(message: &str) -> Option<String> {
         (function, arrow_types)
     };
 
-    let flink_types: Vec<&str> = arrow_types.split(", ").map(flink_type_name).collect();
-    Some(format!("{} does not take ({})", flink_function_name(function), flink_types.join(", ")))
-}
-
-fn flink_type_name(arrow_name: &str) -> &str {
-    match arrow_name {
-        "Utf8" => "STRING",
-        "Boolean" => "BOOLEAN",
-        "Int8" => "TINYINT",
-        "Int16" => "SMALLINT",
-        "Int32" => "INT",
-        "Int64" => "BIGINT",
-        "Float32" => "FLOAT",
-        "Float64" => "DOUBLE",
-        "Binary" => "BYTES",
-        "Date32" => "DATE",
-        "Time32(ms)" => "TIME",
-        "Timestamp(ms)" => "TIMESTAMP(3)",
-        "Timestamp(µs)" => "TIMESTAMP(6)",
-        "Timestamp(ns)" => "TIMESTAMP(9)",
-        other => other,
-    }
+    Some(format!("{} does not take ({})", flink_function_name(function), reword_arrow_names(arrow_types)))
 }
 
 fn text_before_quote(text: &str) -> &str {
@@ -112,14 +114,22 @@ fn text_before_quote(text: &str) -> &str {
 }
 
 /// Reduces a DataFusion error message to its first line, without prefixes, and with Flink's function names.
-fn reword_datafusion_message(text: &str) -> String {
+fn translate_message(text: &str) -> PlannerError {
     let text = extract_innermost_message(text);
-    if let Some(reworded) = reword_argument_type_error(text).or_else(|| reword_query_error(text)) {
-        return reworded;
+    if let Some(error) = reword_known_mistake(text) {
+        return error;
+    }
+    if let Some(message) = reword_argument_type_error(text) {
+        return PlannerError::new(message, SqlSpan::UNKNOWN)
+            .hint("accepted: the arguments in docs/reference/sql-functions.md; CAST(… AS type) converts one");
+    }
+    if let Some(message) = reword_query_error(text) {
+        return PlannerError::new(message, SqlSpan::UNKNOWN);
     }
 
     let words: Vec<String> = text.split(' ').map(replace_internal_function_name).collect();
-    lowercase_first_letter(words.join(" ").trim_end_matches('.'))
+    let message = reword_arrow_names(words.join(" ").trim_end_matches('.'));
+    PlannerError::new(lowercase_first_letter(&message), SqlSpan::UNKNOWN)
 }
 
 fn extract_innermost_message(text: &str) -> &str {
@@ -137,6 +147,8 @@ fn extract_innermost_message(text: &str) -> &str {
         "Schema error: ",
         "Arrow error: ",
         "Cast error: ",
+        "Parser error: ",
+        "Invalid argument error: ",
     ] {
         text = text.strip_prefix(prefix).unwrap_or(text);
     }
@@ -192,6 +204,11 @@ pub fn convert_parser_error(error: ParserError, fallback_span: SqlSpan) -> Plann
     };
     let span = reported_span.filter(SqlSpan::is_known).unwrap_or(fallback_span);
 
+    if message == "Expected an expression, found: FROM" {
+        return PlannerError::new("a column is missing before FROM", span)
+            .hint("accepted: no comma after the last column");
+    }
+
     // Split sqlparser's "Expected: WHAT, found: TOKEN" into an error message and a hint on what is accepted.
     let Some((accepted, found)) = message.strip_prefix("Expected: ").and_then(|rest| rest.rsplit_once(", found: "))
     else {
@@ -223,7 +240,7 @@ fn flink_function_name(name: &str) -> String {
     Builtin::by_name(name).map_or_else(|| name.to_uppercase(), Builtin::shown)
 }
 
-/// Unlike [`convert_datafusion_error`], keeps DataFusion's wording and reports no position.
+/// Converts a DataFusion error where no position is at hand.
 pub fn to_planner_error(error: DataFusionError) -> PlannerError {
-    PlannerError::new(error.strip_backtrace(), SqlSpan::UNKNOWN)
+    convert_datafusion_error(error, SqlSpan::UNKNOWN)
 }

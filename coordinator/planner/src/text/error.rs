@@ -48,6 +48,8 @@ pub struct PlannerError {
     pub width: usize,
     /// A hint on what would be accepted, as one clause.
     pub hint: Option<String>,
+    /// The name, if the error is that a query reads an undeclared table.
+    pub missing_table: Option<Box<str>>,
 }
 
 impl PlannerError {
@@ -60,6 +62,7 @@ impl PlannerError {
             fragment: String::new(),
             width: width as usize,
             hint: None,
+            missing_table: None,
         }
     }
 
@@ -165,6 +168,20 @@ pub fn suggest_similar_name<'a>(name: &str, known: impl IntoIterator<Item = &'a 
     const LISTED_MAX: usize = 8;
     let listed: Vec<String> = known.iter().take(LISTED_MAX).map(|name| format!("`{name}`")).collect();
     format!("there are: {}{}", listed.join(", "), if known.len() > LISTED_MAX { ", …" } else { "" })
+}
+
+/// The error for reading a table that is not declared. Its name may be the path of a file.
+pub fn missing_table_error<'a>(name: &str, span: SqlSpan, known: impl IntoIterator<Item = &'a str>) -> PlannerError {
+    let hint = if name.contains(['.', '/']) {
+        format!(
+            "only `efctl run -e` infers the columns of a file; a job declares them: `efctl sample '{name}'` prints \
+             the CREATE TABLE"
+        )
+    } else {
+        suggest_similar_name(name, known)
+    };
+    let error = PlannerError::new(format!("table `{name}` does not exist"), span).hint(hint);
+    PlannerError { missing_table: Some(name.into()), ..error }
 }
 
 /// An internal error: the planner has produced an invalid plan.

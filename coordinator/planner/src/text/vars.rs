@@ -253,6 +253,12 @@ impl<'a> VariableScanner<'a> {
 }
 
 impl SubstitutedSql {
+    /// Generated SQL, in which `${…}` has no meaning.
+    pub fn verbatim(sql: &str) -> SubstitutedSql {
+        let line_starts = line_start_offsets(sql);
+        SubstitutedSql { text: sql.into(), edits: Vec::new(), original_line_starts: line_starts.clone(), line_starts }
+    }
+
     /// Maps a position in the substituted SQL to the original file, both counted from 1.
     pub fn original_position(&self, line: u64, column: u64) -> (u64, u64) {
         if self.edits.is_empty() || line == 0 {

@@ -67,6 +67,10 @@ impl MeaningBuilder<'_> {
             meaning.ends = sink_tables.iter().map(|table| table.to_string()).collect();
             meaning.version = MEANING_VERSION;
             meaning.settings = settings_hash;
+            // A final answer must not mix the rows of two revisions, and the id covers everything upstream.
+            if matches!(node.kind, OperatorKind::Sort(_)) {
+                meaning.what = format!("{} {}", meaning.what, self.ids[index]);
+            }
             if matches!(node.kind, OperatorKind::TemporalJoin(_)) {
                 meaning.table_sources = self.list_upstream_sources(&node.inputs[RIGHT_INPUT]);
             }

@@ -10,6 +10,7 @@ mod aggregate_call;
 pub mod changelog;
 pub mod expr;
 pub mod federated;
+pub mod final_answer;
 pub mod join;
 mod model_guard;
 pub mod numbering;
@@ -49,6 +50,7 @@ use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection};
 use ef_proto::expr::{ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
+use final_answer::FinalAnswer;
 use numbering::PendingRowNumber;
 use rel::PendingRelation;
 use roles::UpdatingWindow;
@@ -84,6 +86,8 @@ pub struct RelationLowering<'a> {
     pub uses_geometries: bool,
     /// Whether a window TVF may read a changelog here, which requires a GROUP BY directly after it.
     pub updating_window: UpdatingWindow,
+    /// Applies to the outermost ORDER BY or LIMIT of the current statement, which takes it.
+    pub final_answer: FinalAnswer,
 }
 
 impl<'a> RelationLowering<'a> {
@@ -102,6 +106,7 @@ impl<'a> RelationLowering<'a> {
             needs_labels: false,
             uses_geometries: false,
             updating_window: UpdatingWindow::default(),
+            final_answer: FinalAnswer::Never,
         }
     }
 
@@ -139,6 +144,10 @@ impl<'a> RelationLowering<'a> {
         } else {
             self.feeds_versioned_side = false;
             self.reads_omittable_values = false;
+        }
+
+        if !matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_)) {
+            self.final_answer = FinalAnswer::Never;
         }
 
         let is_window_tvf =

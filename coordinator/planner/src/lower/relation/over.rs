@@ -7,6 +7,7 @@
 //! operator yet; *materializing* it creates that operator.
 
 use super::aggregate_call::lower_aggregate_call;
+use super::final_answer::FinalAnswer;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::{RelationLowering, convert_fields, expr};
 use crate::functions::LIBRARY;
@@ -155,6 +156,7 @@ impl RelationLowering<'_> {
     /// Lowers `ORDER BY ts, …`: a row is emitted when the watermark reaches it. Rows of equal time are ordered by the
     /// other columns.
     pub fn lower_sort(&mut self, sort: &Sort) -> Result<PendingRelation, PlannerError> {
+        let answer = std::mem::take(&mut self.final_answer);
         let order = sort_time_attribute(sort);
         if matches!(order, Some((_, TimeAttributeKind::Processing))) {
             // Rows already arrive in this order.
@@ -162,18 +164,17 @@ impl RelationLowering<'_> {
         }
 
         let mut relation = self.lower_preferring_insert_only(&sort.input)?;
-        let time_column = match order {
-            Some((time_column, TimeAttributeKind::Event))
-                if !relation.is_changelog && relation.column_time_role(time_column).is_time_attribute() =>
-            {
-                time_column
-            }
-            _ => {
-                return Err(unsupported_order_by_error(
-                    sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| first_column_span(&key.expr)),
-                ));
-            }
-        };
+        let time_column = order
+            .map(|(column, _)| column)
+            .filter(|column| !relation.is_changelog && relation.column_time_role(*column).is_time_attribute());
+
+        let final_from = if time_column.is_some() { FinalAnswer::Requested } else { FinalAnswer::IfSorted };
+        if answer >= final_from && self.is_bounded(&relation) {
+            return self.add_final_sort(relation, sort.input.schema(), &sort.expr, plan::Sort::default());
+        }
+
+        let span = sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| first_column_span(&key.expr));
+        let time_column = time_column.ok_or_else(|| unsupported_order_by_error(span))?;
         relation.stop_forwarding_late_row_columns();
 
         let visible_count = relation.columns.len();

@@ -2,6 +2,9 @@
 //! rejected rows are one more input of its `'error.table'`.
 
 mod operator;
+mod updates;
+
+pub use operator::choose_final_answer;
 
 use super::rel::PendingRelation;
 use super::side_table;

@@ -8,19 +8,20 @@
 
 mod operator;
 
+use super::final_answer::FinalAnswer;
 use super::numbering::PendingRowNumber;
 use super::over;
 use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::{ColumnTimeRole, RelationWindowing};
 use super::{RelationLowering, convert_fields, expr};
-use crate::logical::time::{TimeAttributeKind, column_time_attribute};
+use crate::logical::time::{TimeAttributeKind, column_time_attribute, unsupported_order_by_error};
 use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::{Sort, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Limit, LogicalPlan, Window};
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
-use ef_proto::plan::{SortColumn, TimeDomain};
+use ef_proto::plan::{self, SortColumn, TimeDomain};
 use ef_proto::schema::{DataType, Field};
 
 impl RelationLowering<'_> {
@@ -74,12 +75,8 @@ impl RelationLowering<'_> {
 
     /// Lowers `ORDER BY … LIMIT n OFFSET m`. Without an order, keeps the rows that arrive first.
     pub fn lower_limit(&mut self, limit: &Limit) -> Result<PendingRelation, PlannerError> {
-        let offset = limit.skip.as_deref().map_or(Some(0), expr::as_unsigned_literal);
-        let row_count = limit.fetch.as_deref().and_then(expr::as_unsigned_literal);
-        let (Some(offset), Some(row_count)) = (offset, row_count) else {
-            return Err(PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
-                .hint("accepted: LIMIT and OFFSET with numbers"));
-        };
+        let offset = limit.skip.as_deref().map_or(Ok(0), parse_row_count)?;
+        let row_count = limit.fetch.as_deref().map(parse_row_count).transpose()?;
 
         // A projection after the sort drops sort columns that are not selected. Apply the limit before it.
         if let LogicalPlan::Projection(projection) = limit.input.as_ref()
@@ -93,7 +90,17 @@ impl RelationLowering<'_> {
             LogicalPlan::Sort(sort) => (sort.input.as_ref(), sort.expr.as_slice()),
             input => (input, &[][..]),
         };
+        let answer = std::mem::take(&mut self.final_answer);
         let relation = self.lower_plan(input)?;
+
+        // A Top-N updates its rows, and needs a limit.
+        let final_from = if row_count.is_some() { FinalAnswer::IfUpdating } else { FinalAnswer::IfSorted };
+        if answer >= final_from && !order.is_empty() && self.is_bounded(&relation) {
+            let range = plan::Sort { offset, limit: row_count, ..plan::Sort::default() };
+            return self.add_final_sort(relation, input.schema(), order, range);
+        }
+
+        let row_count = row_count.ok_or_else(|| unsupported_order_by_error(SqlSpan::UNKNOWN))?;
         let visible_count = relation.columns.len();
         let names = relation.names.clone();
         let mut relation = self.add_pending_row_number(relation, input.schema(), &[], order, SqlSpan::UNKNOWN)?;
@@ -150,6 +157,13 @@ impl RelationLowering<'_> {
         append_row_number(&mut relation, numbering);
         Ok(relation)
     }
+}
+
+fn parse_row_count(count: &DfExpr) -> Result<u64, PlannerError> {
+    expr::as_unsigned_literal(count).ok_or_else(|| {
+        PlannerError::new("this LIMIT is not supported", SqlSpan::UNKNOWN)
+            .hint("accepted: LIMIT and OFFSET with numbers that are not negative")
+    })
 }
 
 fn append_row_number(relation: &mut PendingRelation, numbering: PendingRowNumber) {

@@ -10,6 +10,7 @@ use super::over::{normalize_frame_bounds, rewrite_rank_as_counts};
 use super::{compose, time_series};
 use crate::functions::LIBRARY;
 use crate::functions::names::{datafusion_function_name, known_function_names};
+use crate::functions::other_dialects::suggest_equivalent;
 use crate::logical::udf::{self, UserFunctionMap};
 use crate::text::build::{
     binary_op, build_call, call_by_name, is_non_null_literal, parenthesize, string_literal, unnamed_arguments,
@@ -209,8 +210,9 @@ fn resolve_internal_name(
 
     let mut known = known_function_names();
     known.extend(user_functions.values().map(|function| function.name.to_uppercase()));
-    Err(PlannerError::new(format!("function `{written_name}` does not exist"), to_sql_span(span))
-        .hint(suggest_similar_name(&name, known.iter().map(String::as_str))))
+    let hint =
+        suggest_equivalent(&name).unwrap_or_else(|| suggest_similar_name(&name, known.iter().map(String::as_str)));
+    Err(PlannerError::new(format!("function `{written_name}` does not exist"), to_sql_span(span)).hint(hint))
 }
 
 fn rename_function(function: &mut Function, name: &str, span: TokenSpan) {

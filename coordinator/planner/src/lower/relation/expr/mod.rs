@@ -142,7 +142,8 @@ impl ExprLowering<'_> {
             return Ok(cast_to(input, &ty));
         }
         if !input.ty.casts_to(&ty) {
-            return Err(PlannerError::new(format!("there is no cast from {} to {ty}", input.ty), span));
+            let error = PlannerError::new(format!("there is no cast from {} to {ty}", input.ty), span);
+            return Err(PlannerError { hint: suggest_conversion(&input.ty, &ty).map(String::from), ..error });
         }
         Ok(Expr { kind: ExprKind::Cast { input: Box::new(input), safe }, ty })
     }
@@ -262,10 +263,14 @@ fn unsupported_expr_error(expr: &DfExpr) -> PlannerError {
         return PlannerError::new("this subquery is not supported", first_column_span(expr)).hint(hint);
     }
 
+    if matches!(expr, DfExpr::WindowFunction(_)) {
+        return PlannerError::new("an OVER window is not supported in this clause", first_column_span(expr))
+            .hint("accepted: OVER in SELECT; to filter by its result, QUALIFY in place of WHERE or HAVING");
+    }
+
     let feature = match expr {
         DfExpr::SimilarTo(_) => "SIMILAR TO",
         DfExpr::AggregateFunction(_) => "an aggregate function outside of SELECT, HAVING and ORDER BY of a GROUP BY",
-        DfExpr::WindowFunction(_) => "an OVER window",
         DfExpr::Exists(_) => "EXISTS in this place",
         DfExpr::InSubquery(_) => "IN (SELECT …) in this place",
         DfExpr::SetComparison(_) => "a comparison with a subquery",
@@ -302,7 +307,7 @@ fn cast_to_common_type(left: Expr, right: Expr, op: &Operator) -> Result<(Expr, 
 
     match find_common_type(&left.ty, op, &right.ty) {
         Some(common) => Ok((cast_to(left, &common), cast_to(right, &common))),
-        None => Err(format!("{} and {} cannot be compared (`{left} {op} {right}`)", left.ty, right.ty)),
+        None => Err(format!("{} and {} cannot be compared with `{op}`; CAST one of them", left.ty, right.ty)),
     }
 }
 
@@ -343,5 +348,15 @@ pub fn is_non_null_literal(expr: &DfExpr) -> bool {
         DfExpr::Alias(alias) => is_non_null_literal(&alias.expr),
         DfExpr::Literal(value, _) => !ScalarValue::is_null(value),
         _ => false,
+    }
+}
+
+fn suggest_conversion(from: &DataType, to: &DataType) -> Option<&'static str> {
+    if from.is_numeric() && to.is_timestamp() {
+        Some("accepted: TO_TIMESTAMP_LTZ(n, 3) for epoch milliseconds, TO_TIMESTAMP_LTZ(n, 0) for seconds")
+    } else if from.is_timestamp() && to.is_numeric() {
+        Some("accepted: EXTRACT(EPOCH FROM ts) for epoch seconds")
+    } else {
+        None
     }
 }

@@ -1,14 +1,17 @@
 //! Builds the sink operator of one target: resolves its connector and format, and adapts each input to them by adding
 //! or dropping the row kind, or by deduplicating it.
 
+use super::updates::explain_updates;
 use super::{PendingSink, PendingSinkInput};
 use crate::bind::bound::InsertTarget;
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::contract::options::PlanOptions;
 use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::config::PlannerSettings;
 use crate::lower::graph::columns::select_all_columns;
 use crate::lower::graph::materialize::{UpsertMaterialize, has_volatile_columns};
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
+use crate::lower::relation::final_answer::FinalAnswer;
 use crate::lower::relation::model_guard::build_model_guard;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
@@ -26,6 +29,32 @@ struct ResolvedSink {
     deduplicated_inputs: Vec<bool>,
     /// The table's options. None for the stdout sink, which has no table.
     deferred: Option<DeferredOptions>,
+}
+
+/// Decides in which cases a bounded query writes only its final answer to `target`.
+pub fn choose_final_answer(target: &InsertTarget, catalog: &SqlCatalog, options: &PlanOptions) -> FinalAnswer {
+    let InsertTarget::Table(name) = target else {
+        return if options.wants_final_answer { FinalAnswer::Requested } else { FinalAnswer::IfSorted };
+    };
+
+    match catalog.tables.get(name) {
+        // A bridge forwards watermarks, and the answer follows the last one.
+        Some(table) if table.connector_name() == "bridge" => FinalAnswer::Never,
+        Some(table) if !takes_updates(table, catalog) => FinalAnswer::IfUpdating,
+        _ => FinalAnswer::IfSorted,
+    }
+}
+
+fn takes_insertions(table: &CatalogTable, catalog: &SqlCatalog) -> bool {
+    collect_sink_options(&table.name, table, catalog).sample(ef_connectors::parse_sink).is_ok()
+}
+
+fn takes_updates(table: &CatalogTable, catalog: &SqlCatalog) -> bool {
+    let mut options = collect_sink_options(&table.name, table, catalog);
+    options.changelog = true;
+    options
+        .sample(ef_connectors::parse_sink)
+        .is_ok_and(|((connector, _), _)| !matches!(connector.takes_changelog(), SinkChangelogMode::Refused))
 }
 
 impl PendingSink {
@@ -122,8 +151,8 @@ impl PendingSink {
         // Only workers know site labels and secrets, so `sample` validates the options with stand-ins for them. A
         // format that cannot take a changelog is reported at the query, not at the table.
         let ((connector, format), mut options) = deferred.sample(ef_connectors::parse_sink).map_err(|error| {
-            if changelog && error.key == "format" {
-                PlannerError::new(error.message, self.span)
+            if changelog && error.key == "format" && takes_insertions(table, catalog) {
+                self.refused_updates_error(&error.message, graph)
             } else {
                 table.option_error(error)
             }
@@ -134,7 +163,7 @@ impl PendingSink {
         // A sink with a changelog format needs the row kind column even if its input is insert-only.
         let takes_row_kind = changelog || format.as_ref().is_some_and(TableFormat::writes_changelog);
         let keys = match connector.takes_changelog() {
-            SinkChangelogMode::Refused if changelog => return Err(self.append_only_table_error(name)),
+            SinkChangelogMode::Refused if changelog => return Err(self.append_only_table_error(name, graph)),
             SinkChangelogMode::Refused | SinkChangelogMode::Raw => Vec::new(),
             SinkChangelogMode::Upsert => table.primary_key.iter().filter_map(|key| schema.index_of(key)).collect(),
         };
@@ -147,12 +176,21 @@ impl PendingSink {
         Ok(ResolvedSink { sink, schema, takes_row_kind, common, deduplicated_inputs, deferred: Some(deferred) })
     }
 
-    fn append_only_table_error(&self, table: &str) -> PlannerError {
-        let message = format!("table `{table}` takes only inserted rows, but this query updates rows");
-        PlannerError::new(message, self.span).hint(
-            "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a \
-             table that is upserted by its PRIMARY KEY",
-        )
+    fn append_only_table_error(&self, table: &str, graph: &OperatorGraph) -> PlannerError {
+        let refusal = format!(
+            "table `{table}` takes only inserted rows, but this query updates rows; use a table that is upserted by \
+             its PRIMARY KEY"
+        );
+        self.refused_updates_error(&refusal, graph)
+    }
+
+    /// Names the cause of the updates first, because the mistake is more often in the query than in the table.
+    fn refused_updates_error(&self, refusal: &str, graph: &OperatorGraph) -> PlannerError {
+        let updating = self.inputs.iter().filter(|input| input.changelog && !input.is_insert_only_changelog);
+        match explain_updates(graph, updating.flat_map(|input| &input.ports)) {
+            Some(cause) => PlannerError::new(cause, self.span).hint(format!("if the updates are intended: {refusal}")),
+            None => PlannerError::new(refusal, self.span),
+        }
     }
 
     /// Checks that the sink's primary key identifies one row of the query. Returns, for each input, whether it must be
