@@ -21,6 +21,8 @@ mod directories;
 #[cfg(feature = "small")]
 mod planning;
 mod ports;
+mod row_limit;
+mod running;
 mod screen;
 mod settings;
 mod start;
@@ -28,20 +30,19 @@ mod start;
 mod tests;
 mod versions;
 
-use crate::output::{tell, tell_meanwhile};
+use crate::output::tell;
 use crate::summary::Summary;
-use ef_coordinator::leader::{self, JobProgress, single_job};
-use ef_coordinator::meta::{JobState, SubmittedJob};
+use ef_coordinator::leader::{self, single_job};
+use ef_coordinator::meta::SubmittedJob;
 use ef_coordinator::models::ModelCoordinator;
 use ef_coordinator::workers;
 pub use ef_proto::connector::MEMORY_BYTES_MIN;
 use ef_proto::error::Error;
-use ef_proto::features::Feature;
-use ef_proto::ids::{JobId, WorkerId};
+use ef_proto::features::{CLUSTER, Feature};
+use ef_proto::ids::WorkerId;
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::WorkerHello;
-use ef_proto::wire::generated::control::JobRequest;
 use ef_worker::agent::{
     CoordinatorEndpoint, InProcessSession, LogBufferLayer, SharedTaskMetrics, WorkerDataDir, WorkerHost,
 };
@@ -56,16 +57,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
 
 #[cfg(feature = "small")]
-pub use planning::{Files, cloud_operators, plan, plan_editions, plan_for_resumption, plan_with_models};
+pub use planning::{
+    Files, cloud_operators, plan, plan_editions, plan_for_resumption, plan_with_models, plan_with_options,
+};
 pub use ports::{Listen, Ports};
 pub(crate) use versions::Version;
 
 use directories::Directories;
+use row_limit::RowLimit;
+use running::{FinalCheckpoint, Outcome, RunningEmbeddedJob, interrupts};
 use screen::Screen;
 use start::Start;
 
@@ -74,9 +77,6 @@ const TRIES: usize = 500;
 /// While the worker waits for the leader to be ready, this many of its first retries yield to the async runtime instead
 /// of sleeping.
 const TURNS: usize = 8;
-
-/// Interval between progress updates of the running job.
-const VIEW: Duration = Duration::from_millis(500);
 
 /// The state that a job starts from: its last checkpoint, a given checkpoint, or empty state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -202,6 +202,7 @@ async fn run_async(
     let clock = Arc::new(ForwardOnlyClock::new());
     let directories = Directories::open(state_dir.as_deref()).map_err(Error::invalid)?;
     let nonce = directories::nonce();
+    let is_standalone = !CLUSTER || version.is_some();
     let version = version.filter(|_| state_dir.is_some());
     let start = Start::find(&directories, &mut plan, &resume, version, nonce, clock.now_ms()).await?;
     let name = plan.name.clone();
@@ -273,9 +274,18 @@ async fn run_async(
 
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
     let started = Instant::now();
+    // A service manager would start a standalone binary again if it ended.
+    let limit = if is_standalone { None } else { RowLimit::find(&plan, state_dir.is_some(), &seen) };
     let mut screen = Screen::new(plan, seen, clock);
-    let mut job =
-        RunningEmbeddedJob { id, handle, progress, leading, requests: requests_rx, last: FinalCheckpoint::default() };
+    let mut job = RunningEmbeddedJob {
+        id,
+        handle,
+        progress,
+        leading,
+        requests: requests_rx,
+        last: FinalCheckpoint::default(),
+        limit,
+    };
     let outcome = job.watch(&mut |progress| show(&screen.look(progress))).await;
     drop(leave);
     match working.await {
@@ -319,71 +329,7 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
         term: 0,
         deployments: Vec::new(),
         prefetches: false,
-        reads_packs: ef_proto::features::CLUSTER,
-    }
-}
-
-/// A job that is running in this process, with the channels to watch and stop it.
-struct RunningEmbeddedJob {
-    id: JobId,
-    handle: leader::LeaderHandle,
-    progress: watch::Receiver<JobProgress>,
-    leading: JoinHandle<Result<(), Error>>,
-    requests: mpsc::Receiver<StopRequest>,
-    last: FinalCheckpoint,
-}
-
-impl RunningEmbeddedJob {
-    /// Waits until the job has ended or is stopped, calling `look` periodically.
-    async fn watch(&mut self, look: &mut dyn FnMut(&JobProgress)) -> Outcome {
-        let mut tick = tokio::time::interval(VIEW);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut restarts = 0;
-        let mut failed = 0;
-        let mut waits = String::new();
-
-        loop {
-            let now = self.progress.borrow_and_update().clone();
-            if std::mem::replace(&mut failed, now.failed) < now.failed {
-                tracing::warn!(reason = now.failure, "checkpoint failed");
-            }
-            if std::mem::replace(&mut restarts, now.restarts) < now.restarts {
-                tell_meanwhile(format_args!("the job has failed and is restarting: {}", now.reason));
-            }
-
-            if waits != now.waits {
-                match now.waits.as_str() {
-                    "" if now.state == Some(JobState::Running) => tell_meanwhile("the job has resumed"),
-                    "" => {}
-                    reason => tell_meanwhile(format_args!("the job is stalled: {reason}")),
-                }
-                waits.clone_from(&now.waits);
-            }
-
-            if let Some(outcome) = self.last.outcome(&now) {
-                return outcome;
-            }
-
-            if self.last.is_to_be_asked_for(&now) {
-                let request = JobRequest { job: self.id.0.clone() };
-                // Ask the leader to stop the job with a final checkpoint. This fails if the job has just stopped
-                // running, and is then repeated once it runs again.
-                if self.handle.suspend_before_exit(request).await.is_ok() {
-                    self.last.asked = Some(now.failed);
-                }
-            }
-
-            tokio::select! {
-                changed = self.progress.changed() => if changed.is_err() {
-                    return Outcome::Failed("the embedded coordinator has stopped".into());
-                },
-                Some(request) = self.requests.recv() => match request {
-                    StopRequest::StopWithCheckpoint => self.last.wanted = true,
-                    StopRequest::Cancel => return Outcome::Stopped(Err("cancelled without a checkpoint".into())),
-                },
-                _ = tick.tick() => look(&now),
-            }
-        }
+        reads_packs: CLUSTER,
     }
 }
 
@@ -415,85 +361,4 @@ pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
 async fn until(mut stopped: watch::Receiver<bool>) {
     // Ignore the error: a closed channel, like a stop signal, means that the job has ended.
     let _ = stopped.wait_for(|stopped| *stopped).await;
-}
-
-/// How a job ended.
-enum Outcome {
-    /// All sources have ended, and the sinks have committed all output.
-    Finished,
-    /// Stopped on request. `Err` holds the reason why there is no final checkpoint.
-    Stopped(Result<(), String>),
-    Failed(String),
-}
-
-/// A user's request to stop the running job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StopRequest {
-    /// Take a final checkpoint, from which the job can be resumed, then exit. Sent on the first Ctrl-C.
-    StopWithCheckpoint,
-    /// Exit immediately, without a final checkpoint.
-    Cancel,
-}
-
-/// Tracks the final checkpoint of a job that is being stopped.
-#[derive(Default)]
-struct FinalCheckpoint {
-    wanted: bool,
-    /// The job's count of failed checkpoints at the time the final checkpoint was requested. None before the request.
-    asked: Option<u64>,
-}
-
-impl FinalCheckpoint {
-    /// Whether to request the final checkpoint now. This is possible only while the job is running.
-    fn is_to_be_asked_for(&self, now: &JobProgress) -> bool {
-        self.wanted && self.asked.is_none() && now.state == Some(JobState::Running)
-    }
-
-    fn outcome(&self, now: &JobProgress) -> Option<Outcome> {
-        match now.state? {
-            JobState::Finished => return Some(Outcome::Finished),
-            JobState::Failed => return Some(Outcome::Failed(now.reason.clone())),
-            JobState::Cancelled => return Some(Outcome::Stopped(Err("cancelled".into()))),
-            JobState::Restarting if self.wanted => {
-                return Some(Outcome::Stopped(Err(format!("the job was not running: {}", now.reason))));
-            }
-            _ => {}
-        }
-
-        if now.suspended {
-            return Some(Outcome::Stopped(Ok(())));
-        }
-        (now.failed > self.asked?).then(|| Outcome::Stopped(Err(now.failure.clone())))
-    }
-}
-
-/// The first Ctrl-C, SIGTERM or SIGHUP requests a final checkpoint; the second exits immediately. The signal handlers
-/// are installed when this returns.
-fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output = ()>, String> {
-    let handler = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
-    let mut interrupt = handler(SignalKind::interrupt())?;
-    let mut terminate = handler(SignalKind::terminate())?;
-
-    // If SIGHUP is ignored, as under `nohup`, the job outlives its terminal.
-    let mut hangup = if resources::ignores(libc::SIGHUP) { None } else { Some(handler(SignalKind::hangup())?) };
-    // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
-    drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
-
-    Ok(async move {
-        let mut request = StopRequest::StopWithCheckpoint;
-        loop {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-                Some(_) = async { hangup.as_mut()?.recv().await } => {}
-            }
-            if requests.send(request).await.is_err() {
-                return;
-            }
-            if request == StopRequest::StopWithCheckpoint {
-                tell("\nstopping after a last checkpoint; press Ctrl-C again to exit without a checkpoint");
-            }
-            request = StopRequest::Cancel;
-        }
-    })
 }

@@ -24,6 +24,9 @@ fn show(view: &View) {
         None => "-".into(),
     };
 
+    // The status line erases the line that it is written to, which must not hold half of a result row.
+    let _rows = std::io::stdout().is_terminal().then(|| std::io::stdout().lock());
+
     // Ignore write errors: a closed terminal must not stop the job.
     let _ = write!(
         std::io::stderr(),

@@ -1,7 +1,7 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
 use crate::includes::locate_message;
-use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob, PlannerEdition};
+use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob, PlannerEdition, PlannerError};
 use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
@@ -66,9 +66,23 @@ pub fn plan_with_models(
     parallelism: Option<u32>,
 ) -> Result<(Plan, Files), String> {
     let (editions, files) = plan_editions(sql, vars, name, parallelism)?;
+    Ok((combine_editions(editions), files))
+}
+
+/// Like [`plan_with_models`], for `efctl run`. The error's lines are those of `sql`, with its includes expanded.
+#[doc(hidden)]
+pub fn plan_with_options(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    options: &PlanOptions,
+) -> Result<(Plan, Files), PlannerError> {
+    plan_each_edition(sql, vars, options).map(|(editions, files)| (combine_editions(editions), files))
+}
+
+fn combine_editions(editions: Vec<PlannedJob>) -> Plan {
     let mut plans = editions.into_iter().map(|planned| planned.plan);
     let plan = plans.next().expect("the newest edition has a plan");
-    Ok((Plan { earlier: plans.collect(), ..plan }, files))
+    Plan { earlier: plans.collect(), ..plan }
 }
 
 /// Plans the SQL with the newest version (edition) of the planner's rules, then with each earlier one that may produce
@@ -80,9 +94,16 @@ pub fn plan_editions(
     parallelism: Option<u32>,
 ) -> Result<(Vec<PlannedJob>, Files), String> {
     let options = PlanOptions { name: name.to_string(), parallelism, ..PlanOptions::default() };
+    plan_each_edition(sql, vars, &options).map_err(|error| locate_message(sql, &error.to_string()))
+}
+
+fn plan_each_edition(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    options: &PlanOptions,
+) -> Result<(Vec<PlannedJob>, Files), PlannerError> {
     let models = RecordingInspector::default();
-    let newest = planner::plan_part(sql, vars, options.clone(), &models)
-        .map_err(|error| locate_message(sql, &error.to_string()))?;
+    let newest = planner::plan_part(sql, vars, options.clone(), &models)?;
     let is_corrected = newest.is_corrected;
     let notices = newest.notices.iter().map(|notice| locate_message(sql, notice)).collect();
     let in_edition = |edition| {

@@ -4,7 +4,7 @@ use super::*;
 use crate::remote::Client;
 use crate::show::{counters, describe, top};
 use ef_proto::counters::{Counter, CounterKind};
-use ef_proto::wire::generated::control::{CancelJobRequest, JobDescription, ListJobsRequest};
+use ef_proto::wire::generated::control::{CancelJobRequest, JobDescription, JobRequest, ListJobsRequest};
 use ef_worker::metrics::OperatorRole;
 use std::net::{SocketAddr, TcpListener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -81,6 +81,7 @@ pub use registry::{all, describe_table, find_connector, find_rules, names, time_
 pub use rejected::RejectedRows;
 pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
 pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SourceSpan};
+pub use stdout::ResultFormat;
 pub use subtask_context::SubtaskContext;
 
 pub use ef_columns::expr::pattern as time_pattern;

@@ -1,21 +1,55 @@
-//! Standard output as a sink. The result of a final SELECT without INSERT is printed as NDJSON on a pipe, and as a
-//! growing table on a terminal (header once,
-//! columns padded by type); `print` has its own line format.
+//! Standard output as a sink. The result of a final SELECT is printed as NDJSON on a pipe and as a growing table on a
+//! terminal, unless the job sets a [`ResultFormat`]. `print` has its own line format.
+
+mod table;
 
 use super::Sink;
-use super::print::write_value;
 use crate::connector::{Connector, ConnectorInfo, SinkArguments};
 use crate::error::{Error, ErrorCode, Result};
-use crate::format::encode::view::TypedColumnView;
-use crate::format::encode::{RowEncoder, lines, row_kinds};
+use crate::format::encode::{RowEncoder, encoder, lines};
 use crate::guarantee::Guarantee;
 use arrow_array::RecordBatch;
-use ef_proto::connector::SinkGuarantee;
+use ef_proto::connector::{CsvOptions, SinkGuarantee, TableFormat};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
-use ef_proto::schema::{DataType, OP_COLUMN, Schema};
+use ef_proto::schema::Schema;
 use std::io::{self, IsTerminal, Write};
+use table::Table;
 
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// Erases the status line of `efctl run`, which ends without a line break.
+const ERASE_LINE: &[u8] = b"\r\x1b[K";
+
+/// How the result of a SELECT is printed, whether or not standard output is a terminal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResultFormat {
+    /// A table whose column widths follow from the types, for rows that arrive one by one.
+    Table,
+    /// A table whose column widths follow from the values.
+    FittedTable,
+    /// CSV with a header. It cannot show updates.
+    Csv,
+    Json,
+}
+
+impl ResultFormat {
+    /// The plan option with the format's name.
+    pub const KEY: &str = "job.result-format";
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            ResultFormat::Table => "table",
+            ResultFormat::FittedTable => "fitted-table",
+            ResultFormat::Csv => "csv",
+            ResultFormat::Json => "json",
+        }
+    }
+
+    pub(crate) fn parse(name: &str) -> Option<ResultFormat> {
+        [Self::Table, Self::FittedTable, Self::Csv, Self::Json].into_iter().find(|format| format.name() == name)
+    }
+}
 
 /// A sink to standard output. It writes whole lines, so that the lines of concurrent subtasks do not mix.
 pub struct StdoutSink {
@@ -23,6 +57,9 @@ pub struct StdoutSink {
     encoder: Box<dyn RowEncoder>,
     buffer: Vec<u8>,
     flushed: u64,
+    /// Until the header is written: a batch without rows, with which an empty result gets its header too.
+    empty_result: Option<RecordBatch>,
+    shares_terminal_with_status: bool,
 }
 
 const INFO: ConnectorInfo = ConnectorInfo {
@@ -46,11 +83,20 @@ impl Connector for StdoutConnector {
 
 impl StdoutSink {
     pub fn new(encoder: Box<dyn RowEncoder>) -> StdoutSink {
-        StdoutSink::to(Box::new(io::stdout()), encoder)
+        let mut sink = StdoutSink::to(Box::new(io::stdout()), encoder);
+        sink.shares_terminal_with_status = io::stdout().is_terminal() && io::stderr().is_terminal();
+        sink
     }
 
     pub fn to(out: Box<dyn Write + Send>, encoder: Box<dyn RowEncoder>) -> StdoutSink {
-        StdoutSink { out, encoder, buffer: Vec::new(), flushed: 0 }
+        StdoutSink {
+            out,
+            encoder,
+            buffer: Vec::new(),
+            flushed: 0,
+            empty_result: None,
+            shares_terminal_with_status: false,
+        }
     }
 
     pub fn of_select(schema: &Schema, changelog: bool) -> StdoutSink {
@@ -58,13 +104,33 @@ impl StdoutSink {
         StdoutSink::new(if is_terminal { Box::new(Table::new(schema, changelog)) } else { lines(schema, changelog) })
     }
 
+    pub fn with_format(format: ResultFormat, schema: &Schema, changelog: bool) -> Result<StdoutSink> {
+        let csv = TableFormat::Csv(CsvOptions { header: true, ..CsvOptions::default() });
+        let row_encoder: Box<dyn RowEncoder> = match format {
+            ResultFormat::Table => Box::new(Table::new(schema, changelog)),
+            ResultFormat::FittedTable => Box::new(Table::fitted(schema, changelog)),
+            ResultFormat::Csv => encoder(&csv, schema, changelog)?,
+            ResultFormat::Json => lines(schema, changelog),
+        };
+
+        let columns = if changelog { schema.with_op().to_arrow() } else { schema.to_arrow() };
+        let mut sink = StdoutSink::new(row_encoder);
+        sink.empty_result = Some(RecordBatch::new_empty(columns));
+        Ok(sink)
+    }
+
     fn flush(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
+
+        self.flushed += self.buffer.len() as u64;
+        if self.shares_terminal_with_status {
+            self.buffer = [ERASE_LINE, self.buffer.as_slice()].concat();
+        }
+
         // One call writes the whole buffer under the lock of standard output, so the lines of concurrent subtasks do not mix.
         let written = self.out.write_all(&self.buffer).and_then(|()| self.out.flush());
-        self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
         written.map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Error::new(ErrorCode::Unavailable, "standard output is closed"),
@@ -82,8 +148,18 @@ impl Drop for StdoutSink {
 
 impl Sink for StdoutSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        if CLUSTER && self.empty_result.take().is_some() {
+            self.encoder.header(&mut self.buffer);
+        }
         self.encoder.encode(batch, &mut self.buffer)?;
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn on_input_end(&mut self) -> Result<()> {
+        if CLUSTER && let Some(batch) = self.empty_result.clone() {
+            self.write(&batch)?;
+        }
+        Ok(())
     }
 
     fn prepare(&mut self, _epoch: Epoch) -> Result<Vec<u8>> {
@@ -100,104 +176,12 @@ impl Sink for StdoutSink {
     }
 }
 
-/// Formats rows as a table with padded columns, for a terminal.
-struct Table {
-    schema: Schema,
-    changelog: bool,
-    widths: Vec<usize>,
-    headed: bool,
-    cell: Vec<u8>,
-}
-
-impl Table {
-    fn new(schema: &Schema, changelog: bool) -> Table {
-        let widths = schema.fields.iter().map(|f| width(&f.ty).max(f.name.chars().count())).collect();
-        Table { schema: schema.clone(), changelog, widths, headed: false, cell: Vec::new() }
-    }
-
-    fn head(&mut self, out: &mut Vec<u8>) {
-        self.headed = true;
-        let mut rule = Vec::new();
-        if self.changelog {
-            out.extend_from_slice(format!(" {OP_COLUMN} |").as_bytes());
-            rule.extend_from_slice("-----+".as_bytes());
-        }
-
-        for (i, (field, width)) in self.schema.fields.iter().zip(&self.widths).enumerate() {
-            if i > 0 {
-                out.push(b'|');
-                rule.push(b'+');
-            }
-            pad(out, field.name.as_bytes(), *width, false);
-            rule.extend(std::iter::repeat_n(b'-', width + 2));
-        }
-
-        out.push(b'\n');
-        out.append(&mut rule);
-        out.push(b'\n');
-    }
-}
-
-impl RowEncoder for Table {
-    fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
-        if !self.headed {
-            self.head(out);
-        }
-
-        let views = TypedColumnView::all(batch.columns(), &self.schema.fields)?;
-        let kinds = if self.changelog { Some(row_kinds(batch)?) } else { None };
-        for row in 0..batch.num_rows() {
-            if let Some(kinds) = &kinds {
-                out.extend_from_slice(format!(" {}  |", kinds[row].short()).as_bytes());
-            }
-            for (i, view) in views.iter().enumerate() {
-                if i > 0 {
-                    out.push(b'|');
-                }
-                self.cell.clear();
-                write_value(view, row, &mut self.cell);
-                pad(out, &self.cell, self.widths[i], self.schema.fields[i].ty.is_numeric());
-            }
-            end(out);
-        }
-        Ok(())
-    }
-}
-
-/// Column width that fits most values of a type. Longer values shift the rest of their line.
-fn width(ty: &DataType) -> usize {
-    match ty {
-        DataType::Boolean => 5,
-        DataType::Int8 => 4,
-        DataType::Int16 => 6,
-        DataType::Int32 | DataType::Date => 10,
-        DataType::Int64 | DataType::Float32 | DataType::Time => 12,
-        DataType::Float64 => 18,
-        DataType::Decimal { precision, .. } => (*precision as usize + 2).min(20),
-        DataType::Timestamp(_) | DataType::TimestampLtz(_) => 23,
-        _ => 16,
-    }
-}
-
-fn pad(out: &mut Vec<u8>, text: &[u8], width: usize, right: bool) {
-    let characters = text.iter().filter(|b| (**b & 0xc0) != 0x80).count();
-    let spaces = std::iter::repeat_n(b' ', width.saturating_sub(characters));
-    out.push(b' ');
-    if right {
-        out.extend(spaces.clone());
-    }
-    out.extend_from_slice(text);
-    if !right {
-        out.extend(spaces);
-    }
-    out.push(b' ');
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::SubtaskContext;
     use arrow_array::{ArrayRef, Int8Array, Int32Array, StringArray};
+    use ef_proto::schema::DataType;
 
     use ef_proto::schema::Field;
     use std::sync::{Arc, Mutex};

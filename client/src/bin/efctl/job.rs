@@ -8,7 +8,8 @@ use std::path::PathBuf;
 #[derive(clap::Args)]
 pub struct JobArgs {
     /// SQL file; `-` reads standard input
-    file: PathBuf,
+    #[arg(required = true)]
+    file: Option<PathBuf>,
     /// Replaces ${KEY} in the file; may be given several times
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
@@ -25,20 +26,22 @@ pub struct SqlFile {
 
 impl JobArgs {
     pub fn read(&self) -> Result<SqlFile, String> {
-        if self.file.as_os_str() == "-" {
+        let file = self.file.as_ref().ok_or("no SQL file is given")?;
+        if file.as_os_str() == "-" {
             let sql =
                 std::io::read_to_string(std::io::stdin()).map_err(|e| format!("cannot read standard input: {e}"))?;
             return Ok(SqlFile { sql: expand_includes(&sql, None)?.sql, name: "stdin".into() });
         }
-        let sql = read_sql_file(&self.file)?.sql;
-        let name = self.file.file_stem().map_or_else(|| "job".into(), |stem| stem.to_string_lossy().into_owned());
+        let sql = read_sql_file(file)?.sql;
+        let name = file.file_stem().map_or_else(|| "job".into(), |stem| stem.to_string_lossy().into_owned());
         Ok(SqlFile { sql, name })
     }
 
     /// Whether `path` is the job's SQL file.
     #[cfg(feature = "small")]
     pub fn is_file(&self, path: &std::path::Path) -> bool {
-        path.canonicalize().is_ok_and(|path| self.file.canonicalize().is_ok_and(|file| file == path))
+        let file = self.file.as_ref().and_then(|file| file.canonicalize().ok());
+        file.is_some() && file == path.canonicalize().ok()
     }
 
     pub fn vars(&self) -> BTreeMap<String, String> {

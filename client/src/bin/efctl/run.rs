@@ -1,22 +1,37 @@
-//! `efctl run FILE`: plan, run, checkpoint, resume, in this process.
+//! `efctl run FILE` and `efctl run -e SQL`: plan, run, checkpoint, resume, in this process.
+
+mod output;
+mod planning;
 
 use super::Exit;
-use super::job::JobArgs;
+use super::job::{JobArgs, SqlFile};
 use ef_client::cli::live;
-use ef_client::cli::run::Flags;
-use ef_client::embedded::{self, Ports};
+use ef_client::cli::run::{Flags, finish};
+use ef_client::embedded::{self, Ended, Ports};
+use ef_client::includes::expand_includes;
 use ef_client::output::tell;
 use ef_client::service;
 use ef_logs::LogFlags;
 use ef_proto::plan::{IGNORE_UNCLAIMED_STATE, Plan};
+use output::{ResultOutput, set_result_format};
+use planning::{Answer, PlanRequest};
+use std::io::{IsTerminal, stdout};
 use std::net::{Ipv4Addr, SocketAddr};
 use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("ports").args(["listen", "http"]).multiple(true)))]
+#[command(mut_arg("file", |file| file.required(false).required_unless_present("execute")))]
 pub struct RunArgs {
     #[command(flatten)]
     job: JobArgs,
+    /// Run this SQL instead of a file; FROM 'readings.csv' reads a file without declaring its columns
+    #[arg(short = 'e', long, value_name = "SQL", conflicts_with = "file", allow_hyphen_values = true)]
+    execute: Option<String>,
+    /// Print the result of the SELECT in this format; over bounded tables, only its final rows (default: table on a
+    /// terminal; in a pipe, json with -e, and changelog for a file)
+    #[arg(short = 'o', long, value_enum, value_name = "FORMAT")]
+    output: Option<ResultOutput>,
     #[command(flatten)]
     run: Flags,
     /// Resume even if the changed SQL loses some of the saved state
@@ -36,11 +51,14 @@ pub struct RunArgs {
 }
 
 pub fn run(args: RunArgs) -> Result<(), Exit> {
-    let (sql, mut plan) = plan_job(&args)?;
+    let file = read_sql(&args).map_err(Exit::Usage)?;
+    let mut plan = plan_job(&args, &file).map_err(Exit::Usage)?;
+    set_result_format(&mut plan, args.output).map_err(Exit::Usage)?;
     if args.allow_non_restored_state {
         plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
     }
 
+    let has_final_answer = plan.has_final_answer();
     let (options, labels) = args.run.options(plan)?;
     start_log(args.log);
     service::prepare_process();
@@ -48,28 +66,58 @@ pub fn run(args: RunArgs) -> Result<(), Exit> {
     let insecure = args.insecure;
     let grpc = args.listen.or(http.map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, 0))));
     let ports = grpc.map(|grpc| Ports { grpc, http, insecure });
-    let ended = live::shown(!args.run.quiet, |watch| embedded::run_in(options, labels, ports, &sql, watch));
-    args.run.finish(ended)
+    let ended = live::shown(!args.run.quiet, |watch| embedded::run_in(options, labels, ports, &file.sql, watch));
+
+    let omits_summary = args.run.quiet || args.execute.is_some() && !ended.as_ref().is_ok_and(has_notices);
+    let outcome = finish(ended, args.run.summary_json.as_deref(), omits_summary);
+    if has_final_answer && outcome == Err(Exit::Interrupted) {
+        tell("the job was stopped; a query writes its final answer only once it has read all of its input");
+    }
+    outcome
+}
+
+fn read_sql(args: &RunArgs) -> Result<SqlFile, String> {
+    match &args.execute {
+        Some(sql) => Ok(SqlFile { sql: expand_includes(sql, None)?.sql, name: "query".into() }),
+        None => args.job.read(),
+    }
 }
 
 /// A job of an earlier release resumes even if its SQL is now refused.
-fn plan_job(args: &RunArgs) -> Result<(String, Plan), Exit> {
+fn plan_job(args: &RunArgs, file: &SqlFile) -> Result<Plan, String> {
     let job = &args.job;
-    let file = job.read().map_err(Exit::Usage)?;
-    let may_resume = args.run.state_dir.is_some() && !args.run.fresh || args.run.restore.is_some();
-
-    let plan = match embedded::plan_with_models(&file.sql, &job.vars(), &file.name, job.parallelism) {
-        Ok((plan, files)) => {
-            files.notices.iter().for_each(tell);
-            plan
-        }
-        Err(refusal) if may_resume => {
-            embedded::plan_for_resumption(&file.sql, &job.vars(), &file.name, job.parallelism, &refusal)
-                .ok_or(Exit::Usage(refusal))?
-        }
-        Err(refusal) => return Err(Exit::Usage(refusal)),
+    let request = PlanRequest {
+        file,
+        vars: job.vars(),
+        parallelism: job.parallelism,
+        infers_files: args.execute.is_some(),
+        answer: choose_answer(args),
     };
-    Ok((file.sql, plan))
+
+    let may_resume = args.run.state_dir.is_some() && !args.run.fresh || args.run.restore.is_some();
+    match request.plan_job() {
+        Err(refusal) if may_resume => {
+            embedded::plan_for_resumption(&file.sql, &request.vars, &file.name, job.parallelism, &refusal)
+                .ok_or(refusal)
+        }
+        planned => planned,
+    }
+}
+
+fn choose_answer(args: &RunArgs) -> Answer {
+    // The operators of a job with state must not depend on where its output goes.
+    let has_state = args.run.state_dir.is_some() || args.run.restore.is_some();
+    match args.output {
+        Some(ResultOutput::Changelog) => Answer::Changes,
+        Some(_) => Answer::Final,
+        None if args.execute.is_some() || stdout().is_terminal() && !has_state => Answer::FinalIfPossible,
+        None => Answer::Changes,
+    }
+}
+
+/// Whether the summary reports something about the answer, such as late rows.
+fn has_notices(ended: &Ended) -> bool {
+    ended.summary.counts.0.iter().any(|(counter, _)| counter.is_told())
 }
 
 /// Logs warnings to stderr. `RUST_LOG` overrides the level.

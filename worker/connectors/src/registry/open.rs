@@ -6,9 +6,11 @@ use crate::connector::{Connector, LookupArguments, OpenContext, SinkArguments, S
 use crate::error::{Error, Result};
 use crate::lookup::{LookupTable, start_lookup};
 use crate::not_null::{NotNullAction, enforced};
+use crate::stdout::{ResultFormat, StdoutSink};
 use crate::{ProcessingClock, Sink, SinkRestore, Source, SubtaskContext};
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{ConnectorSpec, SinkConnector, SourceConnector, TableOptions};
+use ef_proto::features::CLUSTER;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
@@ -24,6 +26,7 @@ pub struct SinkRequirements {
     nulls: NotNullAction,
     /// A sink starts only if its server answers. Otherwise it starts at once, and waits for the server while it runs.
     answers: bool,
+    result_format: Option<ResultFormat>,
 }
 
 impl SinkRequirements {
@@ -34,6 +37,7 @@ impl SinkRequirements {
         SinkRequirements {
             nulls: if drops { NotNullAction::Drop } else { NotNullAction::Fail },
             answers: config.contains_key(plan::ON_TRIAL),
+            result_format: config.get(ResultFormat::KEY).filter(|_| CLUSTER).and_then(|name| ResultFormat::parse(name)),
         }
     }
 }
@@ -47,6 +51,13 @@ pub fn sink(
     enforcer: SinkRequirements,
     bugs: &PlantedWorkerBugs,
 ) -> Result<Box<dyn Sink>> {
+    if CLUSTER
+        && matches!(spec.connector, SinkConnector::Stdout)
+        && let Some(format) = enforcer.result_format
+    {
+        return Ok(Box::new(StdoutSink::with_format(format, schema, spec.changelog)?));
+    }
+
     let described = if let SinkConnector::Described(sink) = &spec.connector { Some(&sink.connector) } else { None };
     let opening = build_context(&spec.table, described, spec.changelog, place);
     let trial_timeout = enforcer.answers.then_some(ANSWER);
