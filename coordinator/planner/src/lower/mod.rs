@@ -72,7 +72,7 @@ pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<Lowere
         inserts: &script.inserts,
         statement_spans: &statement_spans,
     };
-    // Row samples and error messages must not show images that have to stay in their tier.
+    // Row samples and error messages must not show values that have to stay in their tier.
     let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
     let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
     relation::final_answer::check_sorted_inputs_end(&part.graph)?;

@@ -13,7 +13,7 @@ use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
-use crate::lower::place::{PlacementRules, STREAM_INPUT, tiers};
+use crate::lower::place::{PlacementRules, STREAM_INPUT, residency, tiers};
 use crate::lower::relation::federated;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
@@ -114,24 +114,26 @@ pub fn list_withheld_reports(
     rules: &PlacementRules,
 ) -> Result<Vec<WithheldReports>, PlannerError> {
     let options = rules.options;
-    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(Vec::new()) };
-
     let mut reports = Vec::new();
-    for (index, node) in graph.nodes.iter().enumerate() {
+    for (index, columns) in residency::list_private_columns(graph, rules)?.into_iter().enumerate() {
+        let sampled_columns = if graph.nodes[index].kind.sampled().is_some() { columns } else { Vec::new() };
+        reports.push(WithheldReports { operator: ids[index], has_private_errors: false, sampled_columns });
+    }
+
+    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(reports) };
+    for (index, (node, report)) in graph.nodes.iter().zip(&mut reports).enumerate() {
         let quoted_tier = images.find_lowest_restricted_tier(&list_values_quoted_in_errors(&images, index));
-        let has_private_errors = quoted_tier.is_some_and(|tier| options.reports_errors_to_higher_tier(tier));
+        report.has_private_errors = quoted_tier.is_some_and(|tier| options.reports_errors_to_higher_tier(tier));
 
         // A site's samples go only to its own coordinator.
-        let mut sampled_columns = Vec::new();
         for (column, value) in images.lineage.outputs[index].columns.iter().enumerate() {
             let is_private = images
                 .find_lowest_restricted_tier(&value.dependencies)
                 .is_some_and(|tier| options.has_remote_workers(tier));
-            if is_private && node.kind.sampled().is_some() {
-                sampled_columns.push(column);
+            if is_private && node.kind.sampled().is_some() && !report.sampled_columns.contains(&column) {
+                report.sampled_columns.push(column);
             }
         }
-        reports.push(WithheldReports { operator: ids[index], has_private_errors, sampled_columns });
     }
     Ok(reports)
 }
