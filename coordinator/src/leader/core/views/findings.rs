@@ -50,7 +50,7 @@ impl ClusterView<'_> {
         let slow_clocks =
             execution.iter().flat_map(|execution| execution.metrics.list_sites_with_slow_clocks(&execution.plan));
 
-        insight::job::diagnose_job_problems(JobDiagnosisInput {
+        let mut findings = insight::job::diagnose_job_problems(JobDiagnosisInput {
             job: FindingSubject { about: "job", id: &job.id.0, name: &job.name },
             state: job.state,
             reason: if explanation.reason.is_empty() { &job.cause } else { &explanation.reason },
@@ -68,7 +68,12 @@ impl ClusterView<'_> {
             sites: site_findings,
             autoscale: execution.and_then(|execution| describe_autoscaler_advice(job, execution)),
             plan: execution.map(|execution| &*execution.plan),
-        })
+        });
+
+        if job.job_id_at_parent().is_some() {
+            findings.iter_mut().for_each(refer_changes_to_parent);
+        }
+        findings
     }
 
     fn classify_failure_or_stall(&self, job: &JobRecord) -> ErrorKind {
@@ -180,6 +185,17 @@ impl ClusterView<'_> {
             }
         }
         findings.into_values().collect()
+    }
+}
+
+/// A site refuses to change a job of its parent, so it must not suggest such commands.
+fn refer_changes_to_parent(finding: &mut Finding) {
+    const CHANGING_VERBS: [&str; 5] = ["submit", "resume", "rescale", "stop", "cancel"];
+
+    let command_count = finding.commands.len();
+    finding.commands.retain(|command| command.split(' ').nth(1).is_none_or(|verb| !CHANGING_VERBS.contains(&verb)));
+    if finding.commands.len() < command_count {
+        finding.mend += " Only the parent coordinator can change this job.";
     }
 }
 
