@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/insight.proto",
         "proto/models.proto",
         "proto/peers.proto",
+        "proto/results.proto",
         "proto/site.proto",
     ];
 
@@ -45,6 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // An edge site and its parent both store the message `Start`, which records a start of the site's job, so it needs serde.
         .type_attribute(".edgeflow.bridge.v1.Start", "#[derive(serde::Serialize, serde::Deserialize)]")
         .type_attribute(".edgeflow.access.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
+        .type_attribute(".edgeflow.results.v1", "#[derive(serde::Serialize)]")
         .compile_fds(services)?;
     Ok(())
 }

@@ -43,6 +43,7 @@ use ef_proto::wire::generated::control::coordinators_client::CoordinatorsClient;
 use ef_proto::wire::generated::control::insight_client::InsightClient;
 use ef_proto::wire::generated::control::job_specs_client::JobSpecsClient;
 use ef_proto::wire::generated::control::site_admin_client::SiteAdminClient;
+use ef_proto::wire::generated::results::{JobResults, ResultsRequest, results_client::ResultsClient};
 use ef_proto::wire::generated::{access, control::*};
 use ef_tls::member::CoordinatorList;
 use ef_tls::{Fingerprint, TokenSecret};
@@ -106,6 +107,10 @@ fn control(connection: Connection) -> ControlClient<Connection> {
 
 fn insight(connection: Connection) -> InsightClient<Connection> {
     InsightClient::new(connection)
+}
+
+fn results(connection: Connection) -> ResultsClient<Connection> {
+    ResultsClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 fn coordinators(connection: Connection) -> CoordinatorsClient<Connection> {
@@ -336,6 +341,12 @@ calls! { site_admin:
 calls! { insight:
     /// Returns the problems diagnosed in the cluster or in one job, each with its fix.
     Read why(WhyRequest) -> Findings;
+}
+
+calls! { results:
+    /// For `efctl tail`; not a stable part of this library.
+    #[doc(hidden)]
+    Read get_results(ResultsRequest) -> JobResults;
 }
 
 calls! { models:

@@ -16,6 +16,7 @@ mod array_aggregate;
 mod broadcast;
 mod calc;
 mod calendar;
+mod current_result;
 mod describe;
 mod explain;
 mod generated_names;
@@ -54,6 +55,7 @@ pub use aggregate::{AggregateCall, AggregateFunction};
 pub use array_aggregate::ArrayAggregate;
 pub use calc::Calc;
 pub use calendar::CalendarWindows;
+pub use current_result::ResultOrigin;
 pub use describe::{
     ColumnOrigin, DescribeOperator, InputDistribution, InputRequirement, OperatorProperties, OutputChangelogMode,
     OutputColumn,

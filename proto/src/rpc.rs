@@ -5,6 +5,10 @@
 //! worker lists its deployments in its [`WorkerHello`]. A worker rejects commands of an older term, and those for an older
 //! incarnation of a region that it runs.
 
+mod result_part;
+
+pub use result_part::{ResultGap, ResultPart};
+
 use crate::checkpoint::{Manifest, StateFile, SubtaskState};
 use crate::counters::{Counter, CounterValues};
 use crate::error::{Error, ErrorKind};
@@ -155,6 +159,8 @@ pub struct RowSample {
     pub rows: Vec<String>,
     /// Number of rows that the source or sink processed but did not include in the sample.
     pub skipped: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<ResultPart>>,
 }
 
 impl RowSample {

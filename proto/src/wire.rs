@@ -67,4 +67,7 @@ pub mod generated {
     pub mod plan {
         include!(concat!(env!("OUT_DIR"), "/edgeflow.plan.v1.rs"));
     }
+    pub mod results {
+        include!(concat!(env!("OUT_DIR"), "/edgeflow.results.v1.rs"));
+    }
 }

@@ -79,6 +79,8 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Control/DisposeSavepoint",
             "/edgeflow.control.v1.Models/Pull",
             "/edgeflow.control.v1.JobSpecs/Apply",
+            // A viewer may see metrics, but no data.
+            "/edgeflow.results.v1.Results/GetResults",
         ],
     ),
     (

@@ -9,6 +9,7 @@ use crate::insight::finding::{self, FindingSubject};
 use crate::leader::LeaderHandle;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, Overview, WhyRequest, insight_server};
+use ef_proto::wire::generated::results::{JobResults, ResultsRequest, results_server};
 use std::sync::Arc;
 
 /// The data that an API request handler can read directly, without a request to the coordinator's state machine.
@@ -70,6 +71,23 @@ impl ApiContext {
 
     pub fn read_disk_space(&self) -> Option<ef_store::DiskSpace> {
         ef_store::space(self.api_config.data_dir.as_deref()?)
+    }
+}
+
+/// The gRPC service for a job's rows, used by `efctl tail`.
+pub struct ResultsService {
+    pub handle: LeaderHandle,
+}
+
+#[tonic::async_trait]
+impl results_server::Results for ResultsService {
+    async fn get_results(
+        &self,
+        request: tonic::Request<ResultsRequest>,
+    ) -> Result<tonic::Response<JobResults>, tonic::Status> {
+        let handle = guard::by(&self.handle, request.extensions());
+        let ResultsRequest { job, table } = request.into_inner();
+        Ok(tonic::Response::new(handle.get_results(job, table).await?))
     }
 }
 

@@ -48,6 +48,7 @@ use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::job_specs_server::JobSpecsServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
+use ef_proto::wire::generated::results::results_server::ResultsServer;
 use ef_tls::{AcceptedStream, AlpnProtocol, ClusterKey, accept};
 use forward::LeaderForwarder;
 use guard::AuthGuard;
@@ -327,6 +328,7 @@ fn grpc(
     };
 
     let specs = JobSpecsServer::new(apply::JobSpecsService { handle: handle.clone(), calls: Arc::default() });
+    let results = insight::ResultsService { handle: handle.clone() };
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)
@@ -345,6 +347,7 @@ fn grpc(
         .add_service(CoordinatorsServer::new(coordinators))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(REPORT_BYTES_MAX))
         .add_service(InsightServer::new(insight))
+        .add_service(ResultsServer::new(results))
         .add_service(sites.service())
         .add_service(ModelsServer::new(models.clone()))
         .add_service(SiteModelsServer::new(models).max_decoding_message_size(models::REPORT_BYTES_MAX))

@@ -5,6 +5,7 @@
 pub mod bottleneck;
 pub mod cluster;
 pub mod coordinators;
+pub mod current_table;
 pub mod failures;
 pub mod finding;
 pub(crate) mod formatting;

@@ -200,7 +200,7 @@ fn history_keeps_an_hour_in_few_points_and_reads_back_what_it_wrote() {
 
 #[test]
 fn rows_of_all_jobs_share_a_budget() {
-    let sample = |length: usize| RowSample { rows: vec!["x".repeat(length); 1000], skipped: 0 };
+    let sample = |length: usize| RowSample { rows: vec!["x".repeat(length); 1000], ..RowSample::default() };
     for (length, jobs, kept) in [(10, 1, ROWS_MAX), (2048, 1, 128), (2048, 1024, 16)] {
         let mut rows = SampledRows::default();
         rows.store_row_sample(sample(length), jobs, false);

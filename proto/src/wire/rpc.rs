@@ -1,6 +1,6 @@
 //! Conversions of the control stream's messages between coordinator and worker.
 
-use super::enumeration::{enumeration, known};
+use super::enumeration::{WireEnum, enumeration, known};
 use super::fault::{WireError, chosen, list, nested, required};
 use super::generated::agent as wire;
 use super::generated::agent::{deployment_command, deployment_event, order, report};
@@ -12,6 +12,7 @@ use crate::rpc::*;
 
 enumeration!(ErrorCode as Code: Invalid, NotFound, Conflict, NotLeader, Denied, Unavailable, Corrupt, Internal);
 enumeration!(DeploymentPhase as Phase: Starting, Running, Leaving);
+enumeration!(ResultGap: TooLarge, Restored, Unreadable, Unmatched, TooFast);
 enumeration!(SubtaskStallKind as ObstacleKind: Disk, Server, Room, Camera);
 
 message!(InputWarning as InputWarning { subject, detail, remedy, is_urgent });
@@ -205,8 +206,24 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
     }
 }
 
+impl From<&Box<ResultPart>> for wire::ResultPart {
+    fn from(part: &Box<ResultPart>) -> wire::ResultPart {
+        wire::ResultPart { rows: part.rows.clone(), gap: part.gap.map(WireEnum::number), is_final: part.is_final }
+    }
+}
+
+impl TryFrom<wire::ResultPart> for Box<ResultPart> {
+    type Error = WireError;
+
+    fn try_from(part: wire::ResultPart) -> Result<Box<ResultPart>, WireError> {
+        // A newer worker's reason must not invalidate its heartbeat.
+        let gap = part.gap.map(|number| ResultGap::of_number(number).unwrap_or(ResultGap::Unreadable));
+        Ok(Box::new(ResultPart { rows: part.rows, gap, is_final: part.is_final }))
+    }
+}
+
 message!(CopyStatus { rows, checksum, changed_ms, current_until_ms });
-message!(RowSample as Sample { rows, skipped });
+message!(RowSample as Sample { rows, skipped, result: optional(nested) });
 message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
 message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms, age_ms });
 message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows, slow_clock, rewind: optional(nested) });

@@ -1,6 +1,7 @@
 //! Metrics of one operator's subtask, updated by its task once per batch and read by the heartbeat. The counters are
 //! listed in [`ef_proto::counters`].
 
+mod result_tap;
 mod stall_reasons;
 mod tap;
 mod task;
@@ -9,6 +10,7 @@ mod thumbnails;
 mod withheld;
 mod work;
 
+pub use result_tap::ResultTap;
 pub use stall_reasons::{StallReasons, StallReporter};
 pub use tap::SampleTap;
 pub use task::{TaskClock, TaskThreadGuard, end_checkpoint_phase, measure_wait, register_task_thread, steady_ms};
@@ -58,6 +60,7 @@ pub struct OperatorMetrics {
     pub time: TaskClock,
     pub work: WorkClock,
     pub tap: SampleTap,
+    pub result: ResultTap,
     /// Set if the operator's messages must not leave this machine.
     pub withheld: OnceLock<WithheldMessages>,
     /// The library and device that run the operator's model.

@@ -182,6 +182,18 @@ impl DeploymentAgent {
         }
     }
 
+    fn start_sampling(&self, operator: OperatorId, rows: u32) {
+        for labelled in lock(&self.subtask_metrics).iter().filter(|labelled| labelled.subtask.operator == operator) {
+            labelled.metrics.tap.start_sampling(rows);
+            labelled.metrics.result.start_watching();
+        }
+
+        // A task without input may be asleep, and reports its result only on a tick.
+        if let AgentStage::Deployed { job, .. } = &self.stage {
+            job.tasks.iter().for_each(|started| started.control.wake_task());
+        }
+    }
+
     fn handle_command(&mut self, command: AgentCommand) -> Vec<DeploymentReport> {
         match command {
             AgentCommand::Deploy(deploy) => self.start_deploying(*deploy),
@@ -198,12 +210,7 @@ impl DeploymentAgent {
                 self.send_to_all_tasks(&TaskControlMessage::Abort(epoch));
             }
             // A user wants to view sample rows. A standalone binary (`CLUSTER` is false) omits that feature.
-            AgentCommand::Sample { operator, rows } if CLUSTER => {
-                let metrics = lock(&self.subtask_metrics);
-                for labelled in metrics.iter().filter(|labelled| labelled.subtask.operator == operator) {
-                    labelled.metrics.tap.start_sampling(rows);
-                }
-            }
+            AgentCommand::Sample { operator, rows } if CLUSTER => self.start_sampling(operator, rows),
             AgentCommand::Sample { .. } => {}
             AgentCommand::Stop { drain } => self.send_to_all_tasks(&TaskControlMessage::Stop { drain }),
             AgentCommand::Cancel => self.cancel_tasks_and_uploads(),

@@ -70,6 +70,10 @@ impl TaskControlHandle {
         self.gate.send_control(message);
     }
 
+    pub fn wake_task(&self) {
+        self.gate.wake_receiver();
+    }
+
     /// Cancels the task at once. This unblocks its upstream senders, and the task itself if it is waiting for credit
     /// from another worker, which may be unreachable.
     pub fn cancel(&self) {

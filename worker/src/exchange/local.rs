@@ -332,6 +332,11 @@ impl<C> GateSender<C> {
         self.shared.unlock_and_wake_receiver(state);
     }
 
+    /// Ends the task's wait for input.
+    pub fn wake_receiver(&self) {
+        Wake::wake_by_ref(&self.shared);
+    }
+
     /// Makes the task fail with this error, unless it has an earlier one.
     pub fn fail(&self, error: Error) {
         let mut state = self.shared.lock();

@@ -292,6 +292,16 @@ pub trait StreamOperator: Send {
         None
     }
 
+    /// Passes the rows that the operator has emitted and not retracted to `visit`, until that returns false. Returns
+    /// whether these were all of them. It serves users who view a result, so it must not affect later output.
+    fn visit_current_rows(
+        &mut self,
+        _store: &mut dyn KeyedStateStore,
+        _visit: &mut dyn FnMut(RecordBatch) -> bool,
+    ) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Updates the metrics that are specific to this kind of operator.
     fn report_metrics(&self, _metrics: &OperatorMetrics) {}
 

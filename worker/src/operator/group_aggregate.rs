@@ -5,6 +5,7 @@
 //! the differences. A "group" is a key's index (its slot) in the in-memory state and the accumulators.
 
 mod changed;
+mod current_rows;
 mod sets;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use arrow_schema::SchemaRef;
 use changed::mark_changes;
 use ef_columns::select::{concat, take};
 use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use sets::StoredSets;
@@ -344,6 +346,14 @@ impl StreamOperator for GroupAggregateOperator {
         self.repeats_results = downstream.expires;
     }
 
+    fn visit_current_rows(
+        &mut self,
+        store: &mut dyn KeyedStateStore,
+        visit: &mut dyn FnMut(RecordBatch) -> bool,
+    ) -> Result<bool> {
+        if CLUSTER { self.visit_groups(store, visit) } else { Ok(false) }
+    }
+
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
@@ -411,6 +421,20 @@ impl StreamOperator for GroupAggregateOperator {
         self.state.memory_bytes() + self.last_batch_by_group.capacity() * size_of::<u32>()
     }
 }
+
+/// The blob to restore for a subtask that had finished, and so has dropped its groups.
+pub fn create_blob_after_finish() -> Vec<u8> {
+    [&[VERSION][..], &FIRST_SEQUENCE_AFTER_FINISH.to_le_bytes()].concat()
+}
+
+/// Whether a subtask had finished at the checkpoint of this blob, or at one from which it descends.
+pub fn has_dropped_groups(blob: &[u8]) -> bool {
+    blob.last_chunk::<8>().is_none_or(|sequence| u64::from_le_bytes(*sequence) >= FIRST_SEQUENCE_AFTER_FINISH)
+}
+
+/// Rows are numbered from here once groups have been dropped. Only the order of the numbers affects results, and a
+/// restore continues from the highest. So older releases read and keep this mark, but would refuse a new field.
+const FIRST_SEQUENCE_AFTER_FINISH: u64 = 1 << 62;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;

@@ -11,6 +11,7 @@ mod after_end;
 mod broadcast_preload;
 mod buffered_exchange;
 mod control;
+mod current_result;
 mod deferred_end;
 mod driver;
 mod event_time;
@@ -27,6 +28,7 @@ mod tick_pace;
 
 pub use broadcast_preload::{TableEnd, TableLoad};
 pub use buffered_exchange::{BufferedExchange, FlushingTask, SharedExchange};
+pub use current_result::create_result_reporter;
 #[cfg(test)]
 pub use driver::run_on_thread;
 pub use driver::{SteppedTask, TaskInput, run_on_thread_until, run_turn};

@@ -11,6 +11,7 @@ mod memory;
 mod tests;
 mod watermarks;
 
+use super::current_result::ReportResult;
 use super::deferred_end::DeferredEnd;
 use super::idle_release::IdleRelease;
 use super::outputs::{DownstreamCollector, OperatorOutputs};
@@ -23,6 +24,7 @@ use crate::operator::{BatchBudget, OperatorContext, StreamOperator, UntimelyRowC
 use crate::state::KeyedStateStore;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::EdgeOutput;
 use ef_proto::rpc::LateRow;
@@ -56,6 +58,8 @@ pub struct TaskNode {
     /// Whether to send the time of the newest result as a watermark just before the final one. An operator downstream
     /// fills gaps in a time series up to that time.
     pub announces_newest_result: bool,
+    /// Set if users can view an updating result through this node.
+    result_reporter: Option<Box<dyn ReportResult>>,
     state_memory: Option<StateMemory>,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     has_keyed_state: bool,
@@ -103,6 +107,7 @@ impl TaskNode {
             in_flight: Default::default(),
             idle_release: None,
             announces_newest_result: false,
+            result_reporter: None,
             state_memory: None,
             has_keyed_state: false,
             needs_start_call: true,
@@ -124,6 +129,27 @@ impl TaskNode {
     pub fn with_restored_epoch(mut self, epoch: Option<Epoch>) -> TaskNode {
         self.epoch_to_commit = epoch;
         self
+    }
+
+    pub fn attach_result_reporter(&mut self, reporter: Box<dyn ReportResult>) {
+        self.outputs.metrics.result.attach();
+        self.result_reporter = Some(reporter);
+    }
+
+    /// Reports the node's part of an updating result, if a user is watching it or it `is_final`.
+    #[inline]
+    fn report_current_result(&mut self, is_final: bool) -> TaskResult {
+        let is_wanted = CLUSTER && (is_final || self.outputs.metrics.result.is_watched());
+        let Some(reporter) = self.result_reporter.as_mut().filter(|_| is_wanted) else { return Ok(()) };
+        let operator = match &mut self.body {
+            OperatorOrSink::Operator(operator) => Some(operator),
+            OperatorOrSink::Sink(_) => None,
+        };
+
+        match reporter.publish_part(operator, self.store.as_mut(), &self.outputs.metrics, is_final) {
+            Err(_) if self.cancelled.load(Ordering::Relaxed) => Err(TaskExit::Cancelled),
+            published => published.map_err(|error| error_to_task_exit(self.subtask, &self.name, error)),
+        }
     }
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
@@ -204,6 +230,10 @@ impl TaskNode {
     fn write_batch_to_sink(&mut self, batch: &RecordBatch, now_ms: i64) -> TaskResult {
         let OperatorOrSink::Sink(sink) = &mut self.body else { return Ok(()) };
         self.outputs.metrics.tap.sample_batch(batch);
+        if CLUSTER && let Some(reporter) = &mut self.result_reporter {
+            reporter.record_sink_batch(batch, &self.outputs.metrics, now_ms);
+        }
+
         let written = sink.write(batch);
         update_sink_metrics(sink.as_ref(), &self.outputs.metrics);
         written.map_err(|e| self.exit_for_sink_error(e))?;
@@ -233,6 +263,7 @@ impl TaskNode {
     pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
         self.release_rows_while_idle(now_ms)?;
         self.check_memory_on_tick(now_ms)?;
+        self.report_current_result(false)?;
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let result = sink.on_clock(now_ms);

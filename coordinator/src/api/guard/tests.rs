@@ -139,7 +139,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Follow" | "Fetch" | "FetchRelease" | "Report" => "......x---",
             "CordonWorker" | "DrainWorker" | "Register" | "ChangeModel" | "Pull" | "Apply" => "..xx...---",
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
-            | "DisposeSavepoint" => "..xx...---",
+            | "DisposeSavepoint" | "GetResults" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
             | "DeleteSite" | "DeleteWorker" | "DeleteCoordinator" => "...x...---",
             "AddRelease" | "DeleteRelease" | "UpgradeSites" | "CancelUpgrade" | "ConfigureSite" => "...x...---",

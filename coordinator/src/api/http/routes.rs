@@ -35,6 +35,7 @@ pub fn shared() -> Vec<HttpRoute> {
             OPERATOR,
             get_by_path(|leader, (job, operator)| leader.sample_rows(job, operator)),
         ),
+        ("/jobs/{job}/results/{table}", OPERATOR, get_by_path(|leader, (job, table)| leader.get_results(job, table))),
         ("/savepoints", VIEWER, get(control::list_savepoints)),
         ("/workers", VIEWER, get_all(|leader| leader.list_workers(ListWorkersRequest {}))),
         ("/workers/{worker}", VIEWER, get_by_path(|leader, worker| leader.describe_worker(WorkerRequest { worker }))),

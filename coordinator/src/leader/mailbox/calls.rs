@@ -26,6 +26,7 @@ use ef_proto::ids::JobId;
 use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
+use ef_proto::wire::generated::results::JobResults;
 use ef_tls::MemberRole;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -541,6 +542,10 @@ typed_calls! {
         checks [check_required_name("job", &job), check_required_name("operator", &operator)],
         sends LeaderRequest::Look(InsightQuery::Rows { job, operator }),
         expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Rows);
+    fn get_results(job: String, table: String) -> JobResults,
+        checks [check_required_name("job", &job), check_name("table", &table)],
+        sends LeaderRequest::Look(InsightQuery::Results { job, table }),
+        expects LeaderResponse::Seen(boxed) => unbox!(boxed, InsightResponse::Results);
     fn list_failures(job: String) -> Failures,
         checks [check_required_name("job", &job)],
         sends LeaderRequest::Look(InsightQuery::Failures { job }),

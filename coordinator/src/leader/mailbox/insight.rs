@@ -2,6 +2,7 @@
 //! diagnoses slow or stalled jobs.
 
 use ef_proto::wire::generated::control::*;
+use ef_proto::wire::generated::results::JobResults;
 
 /// A read-only query from the web UI or `efctl why`. Jobs are identified by id or name, operators by id.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +19,11 @@ pub enum InsightQuery {
     Rows {
         job: String,
         operator: String,
+    },
+    /// Like `Rows`, with the current table of an updating result. An empty `table` selects all sinks.
+    Results {
+        job: String,
+        table: String,
     },
     Failures {
         job: String,
@@ -45,6 +51,7 @@ pub enum InsightResponse {
     Graph(JobGraph),
     Subtasks(Subtasks),
     Rows(TableRows),
+    Results(JobResults),
     Failures(Failures),
     Logs(LogLines),
     Traces(Traces),

@@ -154,7 +154,17 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
         counts: Counter::ALL.into_iter().map(|counter| (counter, g.number())).collect(),
         watermark_ms: g.option(RandomPlanGenerator::signed),
         work_us: g.number(),
-        sample: g.option(|g| RowSample { rows: g.list(3, RandomPlanGenerator::text), skipped: g.number() }),
+        sample: g.option(|g| RowSample {
+            rows: g.list(3, RandomPlanGenerator::text),
+            skipped: g.number(),
+            result: g.option(|g| {
+                Box::new(crate::rpc::ResultPart {
+                    rows: g.list(3, RandomPlanGenerator::text),
+                    gap: g.option(|_| crate::rpc::ResultGap::TooFast),
+                    is_final: g.flag(),
+                })
+            }),
+        }),
         first_bad: g.option(RandomPlanGenerator::text),
         warnings: Vec::from_iter(g.option(|g| crate::rpc::InputWarning {
             subject: g.text(),

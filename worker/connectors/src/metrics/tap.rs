@@ -43,7 +43,7 @@ struct Table {
     passed: u64,
     /// For a table with images: whether the sample shows them.
     shows_images: Option<bool>,
-    /// The columns that are NULL in the sample, because they depend on images that must stay on this machine.
+    /// The columns that are NULL in the sample, because their values must stay in this tier.
     withheld_columns: Vec<usize>,
 }
 
@@ -140,7 +140,7 @@ impl SampleTap {
             bytes_left -= text.len();
             rows.push(String::from_utf8_lossy(&text).into_owned());
         }
-        Some(RowSample { skipped: passed - rows.len() as u64, rows })
+        Some(RowSample { skipped: passed - rows.len() as u64, rows, result: None })
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     fn sample(numbers: impl Iterator<Item = i64>, skipped: u64) -> Option<RowSample> {
-        Some(RowSample { rows: numbers.map(|n| format!("{{\"n\":{n}}}")).collect(), skipped })
+        Some(RowSample { rows: numbers.map(|n| format!("{{\"n\":{n}}}")).collect(), skipped, result: None })
     }
 
     #[test]

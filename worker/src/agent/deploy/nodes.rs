@@ -12,13 +12,14 @@ use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
 use crate::operator::FailedRows;
+use crate::operator::group_aggregate::{create_blob_after_finish, has_dropped_groups};
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, StateMigration, StreamOperator, lookup_join::LookupJoinOperator};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite_entries};
-use crate::task::{OperatorOrSink, TaskNode};
+use crate::task::{OperatorOrSink, TaskNode, create_result_reporter};
 use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::keys::range_of;
 use ef_proto::plan::{EdgeOutput, LookupJoin, OperatorKind, PlanOperator, Sink};
@@ -69,9 +70,25 @@ impl<'a> TaskBuilder<'a> {
         node.in_flight = self.in_flight.clone();
         node.idle_release = idle_release;
         node.announces_newest_result = must_announce_newest_result_time(self.plan, op);
+        if CLUSTER
+            && self.context.stand_ins.is_none()
+            && let Some(reporter) = create_result_reporter(self.plan, op, self.lacks_earlier_results(op))
+        {
+            node.attach_result_reporter(reporter);
+        }
 
         let restored_epoch = self.request.restore.as_ref().map(|manifest| manifest.epoch);
         Ok(node.with_keyed_state(op.kind.has_state()).with_restored_epoch(restored_epoch))
+    }
+
+    /// A sink's checkpoint does not hold the rows that it has written, and a subtask that had finished has no state.
+    fn lacks_earlier_results(&self, op: &PlanOperator) -> bool {
+        if matches!(op.kind, OperatorKind::Sink(_)) {
+            return self.request.restore.is_some();
+        }
+        let Some(state) = self.find_restored_state(op.id) else { return false };
+        matches!(op.kind, OperatorKind::GroupAggregate(_))
+            && state.subtasks.iter().any(|old| has_dropped_groups(&old.blob))
     }
 
     fn open_sink(
@@ -209,6 +226,10 @@ impl<'a> TaskBuilder<'a> {
         store: &mut dyn KeyedStateStore,
         mut blobs: Vec<Vec<u8>>,
     ) -> Result<()> {
+        if CLUSTER && matches!(op.kind, OperatorKind::GroupAggregate(_)) && blobs.iter().any(Vec::is_empty) {
+            blobs.push(create_blob_after_finish());
+        }
+
         // Skip empty checkpoint blobs, which come from subtasks that had already finished.
         blobs.retain(|blob| !blob.is_empty());
         operator.restore(store, &blobs).map_err(|e| prefix_operator_name(op, e))?;

@@ -4,12 +4,14 @@ use super::activity::compute_fingerprint;
 use super::{HostLoop, RunningAgent};
 use crate::clock::ForwardOnlyClock;
 use crate::connector::sync::lock;
+use crate::metrics::OperatorMetrics;
 use crate::resources;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::DeploymentId;
-use ef_proto::rpc::{SubtaskLoad, WorkerLoad, WorkerMessage};
+use ef_proto::rpc::{RowSample, SubtaskLoad, WorkerLoad, WorkerMessage};
 
 /// Users can view sample rows of a running table, which travel in heartbeats. This is their total size in one.
+/// Current results may take as much again.
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 
 /// That size is divided equally among the sampled subtasks, but into at least this many shares.
@@ -122,14 +124,26 @@ fn collect_subtask_loads(agents: &[(&DeploymentId, &RunningAgent)], is_resumable
 
         for labelled in lock(&agent.subtask_metrics).iter() {
             // A standalone binary (`CLUSTER` is false) samples no rows.
-            let sample = if CLUSTER { labelled.metrics.tap.take_sample(sample_bytes) } else { None };
+            let sample = if CLUSTER { take_sample(&labelled.metrics, sample_bytes) } else { None };
             loads.push(SubtaskLoad { sample, clock_lead_ms, ..labelled.to_subtask_load(id) });
         }
     }
     loads
 }
 
+/// None shows the coordinator that the subtask has no rows to ask for.
+fn take_sample(metrics: &OperatorMetrics, bytes_max: usize) -> Option<RowSample> {
+    let mut sample = metrics.tap.take_sample(bytes_max);
+    if metrics.result.is_attached() {
+        sample.get_or_insert_default().result = metrics.result.take_part(bytes_max);
+    }
+    sample
+}
+
 /// The number of subtasks that are collecting sample rows for a user.
 fn count_sampled_subtasks(agent: &RunningAgent) -> usize {
-    lock(&agent.subtask_metrics).iter().filter(|labelled| labelled.metrics.tap.is_sampling()).count()
+    lock(&agent.subtask_metrics)
+        .iter()
+        .filter(|labelled| labelled.metrics.tap.is_sampling() || labelled.metrics.result.is_watched())
+        .count()
 }

@@ -324,6 +324,10 @@ impl<V: KeyedValues> KeyedState<V> {
         self.flags[slot as usize] & HAS_VALUE != 0
     }
 
+    pub fn iter_slots_with_values(&self) -> impl Iterator<Item = u32> {
+        (0..self.flags.len() as u32).filter(|slot| self.has_value(*slot))
+    }
+
     /// Whether the value has changed since it was last written to the store.
     pub fn is_dirty(&self, slot: u32) -> bool {
         self.flags[slot as usize] & DIRTY != 0
@@ -352,7 +356,7 @@ impl<V: KeyedValues> KeyedState<V> {
     fn write_all_values(&self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut key = Vec::new();
         let mut value = Vec::new();
-        for slot in (0..self.flags.len() as u32).filter(|slot| self.has_value(*slot)) {
+        for slot in self.iter_slots_with_values() {
             key.clear();
             value.clear();
             self.keys.encode_store_key(slot, &mut key);

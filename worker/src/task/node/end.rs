@@ -14,6 +14,7 @@ impl TaskNode {
     pub fn on_all_inputs_ended(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.now_ms = now_ms;
         self.is_input_complete = self.input_watermark() == END_OF_TIME;
+        self.report_current_result(true)?;
         match self.body {
             OperatorOrSink::Operator(_) => self.finish_operator(now_ms),
             OperatorOrSink::Sink(_) => self.finish_sink(now_ms),

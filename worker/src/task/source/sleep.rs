@@ -39,6 +39,7 @@ impl SourceTask {
         self.outputs.visit_downstream_nodes(&mut |node| {
             needs_ticks |= node.idle_release.is_some()
                 || node.is_borrowing_memory()
+                || node.outputs.metrics.result.is_watched()
                 || matches!(&node.body, OperatorOrSink::Operator(operator) if operator.needs_clock_ticks());
             Ok(())
         })?;

@@ -9,8 +9,9 @@ use crate::leader::core::job::{JobContext, JobExecution};
 use crate::leader::core::outbox::event_kind;
 use crate::leader::core::workers::WorkerDeployment;
 use crate::meta::{MetaCommand, RunTotals};
+use ef_proto::connector::SinkConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
-use ef_proto::plan::PlanOperator;
+use ef_proto::plan::{OperatorKind, PlanOperator};
 use ef_proto::rpc::{AgentCommand, RowSample};
 use std::collections::BTreeSet;
 
@@ -88,8 +89,16 @@ impl JobController<'_> {
         let JobContext { config, now, .. } = self.context;
         let request_lifetime_ms = config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS);
         let renewal_interval_ms = request_lifetime_ms / 4;
-        if now < self.execution.diagnostics.sampled_rows_mut(operator.id).asked_ms + renewal_interval_ms {
+        let sample = self.execution.diagnostics.sampled_rows_mut(operator.id);
+        if now < sample.asked_ms + renewal_interval_ms {
             return;
+        }
+
+        let is_query = matches!(&operator.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
+        let is_always_sampled = is_query || self.context.job.id.is_preview();
+        let has_expired = now > sample.asked_ms + request_lifetime_ms;
+        if has_expired && !is_always_sampled && !self.context.job.state.has_ended() {
+            sample.end_series();
         }
 
         let recipients = self.list_deployments_able_to_sample(operator.id);

@@ -7,7 +7,7 @@
 
 use crate::leader::core::requests::is_forced_stop_of_undeployed_job;
 use crate::leader::core::sites::find_sql_for_site;
-use crate::leader::core::views::{find_operator_by_id, savepoint_to_wire};
+use crate::leader::core::views::{find_operator_by_id, savepoint_to_wire, select_tables};
 use crate::leader::core::{LeaderCore, RequestId};
 use crate::leader::mailbox::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse, ManagementRequest};
 use crate::meta::access::AccessChange;
@@ -15,6 +15,7 @@ use crate::meta::{JobState, MetaCommand};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::WorkerId;
+use ef_proto::plan::ResultOrigin;
 use ef_proto::wire::generated::control::{
     StopJobRequest, StopJobResponse, TriggerCheckpointRequest, TriggerCheckpointResponse,
 };
@@ -270,7 +271,29 @@ impl LeaderCore {
         Ok(LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: job_id.0 }))
     }
 
+    fn request_results_from_workers(&mut self, job: &str, table: &str, now: u64) -> Result<(), Error> {
+        let job = self.view().find_job(job)?;
+        let plan = self.view().load_plan(job)?;
+        let operators = select_tables(job, &plan, table)?;
+        if job.state.has_ended() {
+            return Ok(());
+        }
+
+        let job_id = job.id.clone();
+        let Some(mut controller) = self.job_controller(&job_id, now) else { return Ok(()) };
+        for operator in operators {
+            controller.renew_row_sampling(operator);
+            if let Some(origin) = ResultOrigin::find(&plan, operator) {
+                controller.renew_row_sampling(origin.reporter);
+            }
+        }
+        Ok(())
+    }
+
     fn answer_insight_query(&mut self, query: &InsightQuery, now: u64) -> Result<InsightResponse, Error> {
+        if let InsightQuery::Results { job, table } = query {
+            self.request_results_from_workers(job, table, now)?;
+        }
         let response = self.view().answer_insight_query(query, now)?;
 
         // A query for an operator's rows also makes the workers keep sampling them.

@@ -1,14 +1,15 @@
 //! Diagnostics that the leader collects for users: subtask rates, sampled rows, and traces of checkpoints and changes.
 //! A standalone binary for a device has no web UI and collects none of them.
 
+use crate::insight::current_table::ReportedPart;
 use crate::insight::job::is_diagnosed as is_loss_counter;
-use crate::insight::rows::SampledRows;
+use crate::insight::rows::{SampledRows, compute_table_bytes_max};
 use crate::insight::subtask_rates::{RateTracker, RecentRates};
 use crate::insight::traces::{JobTraces, TraceStep};
 use ef_proto::counters::Counter;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::OperatorId;
-use ef_proto::rpc::SubtaskLoad;
+use ef_proto::rpc::{RowSample, SubtaskLoad};
 use std::collections::BTreeMap;
 
 /// `efctl why` warns that a job loses rows until this long after its count of lost rows last grew.
@@ -50,12 +51,21 @@ impl JobDiagnostics {
         if let Some(sample) = load.sample.as_mut().map(std::mem::take)
             && sample != Default::default()
         {
-            self.sampled_rows_mut(load.subtask.operator).store_row_sample(
-                sample,
-                job_count,
-                load.deployment.job.is_preview(),
-            );
+            self.store_sample(load, sample, job_count, now);
         }
+    }
+
+    fn store_sample(&mut self, load: &SubtaskLoad, mut sample: RowSample, job_count: usize, now: u64) {
+        let incarnation = load.deployment.incarnation;
+        let table = self.sampled_rows_mut(load.subtask.operator);
+        if let Some(part) = sample.result.take() {
+            let reported =
+                ReportedPart { subtask_index: load.subtask.index, incarnation, received_ms: now, part: *part };
+            table.result.store_part(reported, compute_table_bytes_max(job_count));
+        }
+
+        table.continue_series(incarnation, now);
+        table.store_row_sample(sample, job_count, load.deployment.job.is_preview());
     }
 
     pub fn record_loss_time(&mut self, counter: Counter, now: u64) {

@@ -22,6 +22,9 @@ impl<'a> ClusterView<'a> {
             InsightQuery::Rows { job, operator } => {
                 InsightResponse::Rows(self.list_sampled_rows(self.find_job(job)?, operator)?)
             }
+            InsightQuery::Results { job, table } => {
+                InsightResponse::Results(self.collect_results(self.find_job(job)?, table, now)?)
+            }
             InsightQuery::Failures { job } => InsightResponse::Failures(Failures {
                 failures: failures::list_failures_from_events(&self.find_job(job)?.events),
             }),

@@ -13,6 +13,7 @@ mod losses;
 mod management;
 mod overview;
 mod progress;
+mod results;
 mod saved_state;
 mod sites;
 mod workers;
@@ -20,6 +21,7 @@ mod workers;
 pub use access::{member_to_wire, token_to_wire};
 pub use job_lookup::{check_job_not_owned_by_parent, find_operator_by_id};
 pub use progress::JobProgress;
+pub use results::select_tables;
 pub use saved_state::savepoint_to_wire;
 
 use super::access::AccessControl;
