@@ -308,7 +308,9 @@ fn well(facts: &JobDiagnosisInput<'_>) -> Finding {
                 ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
             }
             Some((None, ..)) => ("unmeasured", "The job is running; no load is measured in this cluster.".into()),
-            None if facts.reason.is_empty() => ("state", format!("The job is {}.", facts.state.name().to_lowercase())),
+            None if facts.reason.is_empty() || facts.reason.eq_ignore_ascii_case(facts.state.name()) => {
+                ("state", format!("The job is {}.", facts.state.name().to_lowercase()))
+            }
             None => ("state", format!("The job is {}: {}.", facts.state.name().to_lowercase(), facts.reason)),
         };
     facts.job.build_finding(FindingSeverity::Ok, kind, text, "", &[])

@@ -10,4 +10,12 @@ export async function coordinators(stage: Stage): Promise<void> {
   await stage.sees(/unreachable/i);
   await stage.sees("1 of 1 ready");
   await stage.check("coordinators");
+
+  await stage.go("");
+  await stage.page
+    .locator(".findings li", { hasText: /Coordinator / })
+    .getByRole("link")
+    .first()
+    .click();
+  await stage.sees("Coordinators: no more may fail");
 }

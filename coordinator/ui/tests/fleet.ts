@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import type { Fleet, JobGraph } from "../src/api/types";
 import { conforms } from "./openapi";
 import { type Stage, timed } from "./stage";
+import { explainsChosenAlgorithm } from "./views";
 
 export async function fleet(stage: Stage): Promise<void> {
   const { page } = stage;
@@ -34,6 +35,7 @@ export async function fleet(stage: Stage): Promise<void> {
     await page.getByRole("region", { name }).getByText(markup).first().waitFor();
   await stage.check("job-failures");
 
+  await explainsChosenAlgorithm(stage, "wear");
   await stage.go("models");
   await stage.sees("wear");
   await stage.check("models");
@@ -77,6 +79,7 @@ export async function fleet(stage: Stage): Promise<void> {
   await conforms(stage, {
     job: "meters",
     operator: operators[0]?.id,
+    table: "stdout",
     worker: workers[0]?.id,
     site: "plant-a",
     model: "wear",

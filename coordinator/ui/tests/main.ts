@@ -8,12 +8,13 @@ import { fleet } from "./fleet";
 import { flink } from "./flink";
 import { frames } from "./frames";
 import { login } from "./login";
+import { results } from "./results";
 import { scale } from "./scale";
 import { Stage } from "./stage";
 import { tabs } from "./tabs";
 import { tiers } from "./tiers";
 
-const SCENES = { bottleneck, coordinators, editor, fleet, flink, frames, login, scale, tabs, tiers };
+const SCENES = { bottleneck, coordinators, editor, fleet, flink, frames, login, results, scale, tabs, tiers };
 
 const { scene, chromium, given } = JSON.parse(process.argv[2] ?? "");
 const stage = await Stage.open(chromium, given);

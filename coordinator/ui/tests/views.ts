@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { Locator } from "playwright-core";
+import type { ModelDescription } from "../src/api/types";
 import type { Stage } from "./stage";
 
 /** The number of operators that are not completely visible in a graph. */
@@ -67,6 +68,23 @@ export async function marksEventsInItsRange(stage: Stage): Promise<void> {
   await stage.until("only the recent mark", async () => (await marks.count()) === 1);
   await page.unrouteAll({ behavior: "wait" });
   await page.reload();
+}
+
+/** The comparison is mocked, because it depends on noise whether a real learner keeps its previous winner. */
+export async function explainsChosenAlgorithm(stage: Stage, name: string): Promise<void> {
+  const model = await stage.api<ModelDescription>(`models/${name}`);
+  const compared = [
+    { name: "boosted-trees", loss: 0.31, chosen: false },
+    { name: "naive-bayes", loss: 0.32, chosen: true },
+  ];
+  const value = { ...model, versions: model.versions.map((version) => ({ ...version, compared })) };
+  const data = JSON.stringify({ now_ms: Date.now(), topics: { [`models/${name}`]: { value } } });
+
+  const page = stage.watch(await stage.context.newPage());
+  await page.route(/api\/v1\/stream/, (route) => route.fulfill({ body: `data: ${data}\n\n` }));
+  await stage.go(`models/${name}`, page);
+  await stage.sees("The lowest loss was not chosen", page);
+  await page.close();
 }
 
 /** Editing a job shows its variables, and plans with them. */

@@ -5,7 +5,7 @@ import protobuf from "protobufjs";
 
 export type Schema = Record<string, unknown>;
 
-const FILES = ["control", "coordinators", "fleet", "insight", "models", "access"].map(
+const FILES = ["control", "coordinators", "fleet", "insight", "models", "results", "access"].map(
   (name) => `../../proto/proto/${name}.proto`,
 );
 

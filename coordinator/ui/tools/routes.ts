@@ -33,6 +33,7 @@ export const ROUTES: Route[] = [
   get("/jobs/{job}/charts", "Charts", "Job metrics for the last hour"),
   get("/jobs/{job}/operators/{operator}/subtasks", "Subtasks", "The load of each subtask of an operator"),
   get("/jobs/{job}/operators/{operator}/rows", "TableRows", "The newest rows of a table", "operator"),
+  get("/jobs/{job}/results/{table}", "JobResults", "A table's recent rows, or its updating result", "operator"),
   get("/jobs/{job}/checkpoints", "ListCheckpointsResponse", "The newest and the retained checkpoints"),
   post("/jobs/{job}/checkpoints", undefined, "TriggerCheckpointResponse", "Take a checkpoint now"),
   get("/jobs/{job}/traces", "Traces", "The steps of the newest checkpoints and changes"),

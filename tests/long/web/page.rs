@@ -38,6 +38,14 @@ fn user_writes_previews_submits_and_replaces_a_job_by_keyboard() {
 }
 
 #[test]
+fn user_reads_current_totals_and_resumes_their_job() {
+    let scenes = UiSceneRunner::find();
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = TestCluster::start(work.path(), workers(4));
+    scenes.play("results", json!({ "url": format!("http://{}/", cluster.http()) }), nothing_asked);
+}
+
+#[test]
 fn page_names_the_slow_operator_and_the_skewed_subtask() {
     let scenes = UiSceneRunner::find();
     let work = tempfile::tempdir().expect("a temporary directory");

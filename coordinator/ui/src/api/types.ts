@@ -115,6 +115,13 @@ export interface CreateSavepointRequest {
   dry_run: boolean;
 }
 
+export interface CurrentTable {
+  rows: string[];
+  complete: boolean;
+  pending: boolean;
+  notice: string;
+}
+
 export interface DrainWorkerResponse {
   worker: Worker | null;
   jobs: string[];
@@ -289,6 +296,14 @@ export interface JobGraph {
   refusals: Record<string, string>;
   checkpoint_interval_ms: number | null;
   max_parallelism: number;
+}
+
+export interface JobResults {
+  job: string;
+  state: string;
+  has_ended: boolean;
+  tables: TableResult[];
+  notice: string;
 }
 
 export interface JobRow {
@@ -479,6 +494,15 @@ export interface PathGuarantee {
   remedy: string;
 }
 
+export interface RecentRows {
+  rows: string[];
+  changelog: boolean;
+  series: string;
+  first: number;
+  skipped: number;
+  total: number;
+}
+
 export interface Replacement {
   revision: number;
   state: string;
@@ -504,6 +528,12 @@ export interface Rescaled {
   name: string;
   old_parallelism: number;
   new_parallelism: number;
+}
+
+export interface ResultColumn {
+  name: string;
+  sql_type: string;
+  withheld: boolean;
 }
 
 export interface Rollout {
@@ -715,6 +745,14 @@ export interface TableCopy {
   checksum: string;
   changed_ms: number;
   current_until_ms: number;
+}
+
+export interface TableResult {
+  operator: string;
+  table: string;
+  columns: ResultColumn[];
+  recent: RecentRows | null;
+  current: CurrentTable | null;
 }
 
 export interface TableRows {

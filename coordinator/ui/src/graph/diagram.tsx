@@ -26,9 +26,15 @@ interface Props {
   select: (id: string) => void;
 }
 
+/** Wide enough for the heading of a tier, with its connected sites and their backlog. */
+const BAND_WIDTH_MIN = 560;
+
+/** A phone lists that status below the graph. */
+const isPhone = (): boolean => window.innerWidth <= 700;
+
 /** Rows flow to the right if the graph then stays legible on a wide screen. */
 function draw({ shape, heading, isWide }: Props): Drawing {
-  if (heading) return banded(shape);
+  if (heading) return banded(shape, isPhone() ? 0 : BAND_WIDTH_MIN);
   const across = isWide && window.innerWidth > 1000 ? framed(shape, true) : undefined;
   return across && across.width < window.innerWidth * 1.35 ? across : framed(shape, false);
 }
@@ -39,7 +45,7 @@ export function Diagram(props: Props): JSX.Element {
 
 function Drawn(props: Props): JSX.Element {
   const { label, shape, heading, selected, select } = props;
-  const { width, height, nodes, frames, edges } = useMemo(() => draw(props), [JSON.stringify(shape)]);
+  const { width, height, nodes, frames, edges } = useMemo(() => draw(props), [JSON.stringify(shape), isPhone()]);
   return (
     <Viewport {...{ label, width, height }}>
       <svg width={width} height={height} aria-hidden="true">

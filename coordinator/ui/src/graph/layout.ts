@@ -75,7 +75,7 @@ export function framed(shape: Shape, isAcross: boolean): Drawing {
 }
 
 /** Draws each group as a horizontal band, in the order of their first operators. Operators are in topological order. */
-export function banded(shape: Shape): Drawing {
+export function banded(shape: Shape, widthMin: number): Drawing {
   const graph = start("TB", 22, false);
   const names = [...new Set(shape.groups.map(([, group]) => group))];
   const members = (name: string): string[] => shape.groups.flatMap(([id, group]) => (group === name ? [id] : []));
@@ -95,7 +95,13 @@ export function banded(shape: Shape): Drawing {
     const isFed = shape.edges.some(({ to }) => to === id);
     if (!isFed) graph.setEdge("root", id, { minlen: rank + 2 }, "root");
   }
-  const drawing = finish(graph, shape, (from, to) => Math.max((ranks.get(to) ?? 0) - (ranks.get(from) ?? 0), 1));
+  const length = (from: string, to: string): number => Math.max((ranks.get(to) ?? 0) - (ranks.get(from) ?? 0), 1);
+  let drawing = finish(graph, shape, length);
+  if (drawing.width < widthMin) {
+    const { marginx = 0 } = graph.graph();
+    graph.graph().marginx = marginx + (widthMin - drawing.width) / 2;
+    drawing = finish(graph, shape, length);
+  }
   const band = (name: string): [string, Box] => {
     const tops = members(name).map((id) => boxOf(graph, id).y);
     const y = Math.min(...tops) - 44;

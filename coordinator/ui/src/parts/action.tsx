@@ -11,16 +11,22 @@ interface Props {
   isDangerous?: boolean;
   /** The consequences, and the fields of the form. */
   children: ComponentChildren;
+  /** Runs when the dialog opens, to show a refusal before the user confirms. */
+  check?: () => Promise<unknown>;
   run: (form: FormData) => Promise<unknown>;
 }
 
-export function Action({ label, question, isDangerous, children, run }: Props): JSX.Element {
+export function Action({ label, question, isDangerous, children, check, run }: Props): JSX.Element {
   const dialog = useRef<HTMLDialogElement>(null);
   const [state, setState] = useState<{ isRunning?: boolean; error?: string }>({});
   const id = useId();
   const open = (): void => {
-    setState({});
+    setState({ isRunning: !!check });
     dialog.current?.showModal();
+    check?.().then(
+      () => setState({}),
+      (error) => setState({ error: refusalOf(error).message }),
+    );
   };
   const submit = async (event: JSX.TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
     event.preventDefault();

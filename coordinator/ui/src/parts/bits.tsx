@@ -39,6 +39,7 @@ const SEVERITIES: Record<string, string> = {
   AWAY: "warning",
   CLONED: "warning",
   WAITING: "warning",
+  STALLED: "warning",
   WARN: "warning",
   RESTARTING: "critical",
   FAILED: "critical",

@@ -2,11 +2,8 @@
 
 import type { JSX } from "preact";
 import { useRef, useState } from "preact/hooks";
-import { path } from "../api/client";
-import { useTopic } from "../api/stream";
-import type { TableColumn, TableRows } from "../api/types";
+import type { RecentRows, ResultColumn, TableResult } from "../api/types";
 import { count, type Known, NOTHING } from "../format";
-import { Waiting } from "./bits";
 import { Chart, LINES_MAX, type Line } from "./chart";
 import { type Column, Table } from "./table";
 
@@ -17,17 +14,17 @@ const ROWS_MAX = 3000;
 const IMAGE_ROWS_MAX = 200;
 const FRAMES_MAX = 12;
 
-interface Row {
+export interface Row {
   number: number;
   values: Map<string, unknown>;
 }
 
-const isNumber = ({ sql_type }: TableColumn): boolean =>
+const isNumber = ({ sql_type }: ResultColumn): boolean =>
   /^(TINYINT|SMALLINT|INT|BIGINT|FLOAT|DOUBLE|DECIMAL)/.test(sql_type);
-const isTime = ({ sql_type }: TableColumn): boolean => /^(TIMESTAMP|DATE)/.test(sql_type);
+const isTime = ({ sql_type }: ResultColumn): boolean => /^(TIMESTAMP|DATE)/.test(sql_type);
 
 /** Keeps a number that exceeds double precision as a string, if the browser exposes its source text. */
-function parse(row: string): Map<string, unknown> {
+export function parseRow(row: string): Map<string, unknown> {
   const exact = (_: string, value: unknown, context?: { source?: string }): unknown =>
     typeof value === "number" && (context?.source?.length ?? 0) > 15 ? context?.source : value;
   try {
@@ -45,11 +42,23 @@ function text(value: unknown): string {
       : String(value);
 }
 
-/** Appends new rows. Numbering restarts when the job's plan or the cluster's leader changes. */
-function gathered(known: Row[], { rows, first }: TableRows): Row[] {
-  const next = (known.at(-1)?.number ?? -1) + 1;
-  const [kept, from] = next > first + rows.length ? [[], 0] : [known, Math.max(next - first, 0)];
-  const added = rows.slice(from).map((row, index) => ({ number: first + from + index, values: parse(row) }));
+export function columnOf(of: ResultColumn): Column<Row> {
+  return {
+    name: of.name,
+    kind: isNumber(of) ? "number" : undefined,
+    value: ({ values }) => (isNumber(of) ? Number(values.get(of.name)) : text(values.get(of.name))),
+    show: ({ values }) => (
+      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>
+        {isJpeg(values.get(of.name)) ? "(image)" : text(values.get(of.name))}
+      </span>
+    ),
+  };
+}
+
+/** Appends the new rows of the same series. */
+function gathered(kept: Row[], { rows, first }: RecentRows): Row[] {
+  const from = Math.max((kept.at(-1)?.number ?? -1) + 1 - first, 0);
+  const added = rows.slice(from).map((row, index) => ({ number: first + from + index, values: parseRow(row) }));
   const most = added.some(({ values }) => [...values.values()].some(isJpeg)) ? IMAGE_ROWS_MAX : ROWS_MAX;
   return added.length > 0 ? [...kept, ...added].slice(-most) : kept;
 }
@@ -84,7 +93,7 @@ function lines(rows: Row[], value: string, time?: string, key?: string): Line[] 
 const isJpeg = (value: unknown): value is string => typeof value === "string" && /^\/9j\/[\w+/]+=*$/.test(value);
 
 /** The newest image of each camera, with the boxes that the worker has drawn. A camera is a row's string values. */
-function Frames({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): JSX.Element | null {
+function Frames({ rows, columns }: { rows: Row[]; columns: ResultColumn[] }): JSX.Element | null {
   const strings = columns.filter(({ sql_type }) => sql_type === "STRING");
   const time = columns.find(isTime)?.name;
   const newest = new Map<string, { image: string; at: string }>();
@@ -110,12 +119,12 @@ function Frames({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): JSX
   );
 }
 
-function RowChart({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): JSX.Element | null {
+function RowChart({ rows, columns }: { rows: Row[]; columns: ResultColumn[] }): JSX.Element | null {
   const [chosen, choose] = useState<{ value?: string; key?: string }>({});
   const [values, keys] = [columns.filter(isNumber), columns.filter((column) => !isTime(column))];
   const value = chosen.value ?? values.at(-1)?.name;
   if (value === undefined || rows.length === 0) return null;
-  const isFew = ({ name }: TableColumn): boolean => {
+  const isFew = ({ name }: ResultColumn): boolean => {
     const different = new Set(rows.map((row) => text(row.values.get(name)))).size;
     return name !== value && different <= LINES_MAX && different < rows.length;
   };
@@ -126,7 +135,7 @@ function RowChart({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): J
   const time = columns.find(isTime)?.name;
   const show = (number: Known): string =>
     number == null ? NOTHING : Math.abs(number) >= 1e6 ? count(number) : String(Number(number.toPrecision(6)));
-  const options = (among: TableColumn[]): JSX.Element[] =>
+  const options = (among: ResultColumn[]): JSX.Element[] =>
     among.map(({ name }) => (
       <option key={name} value={name}>
         {name}
@@ -160,39 +169,31 @@ function RowChart({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): J
   );
 }
 
-/** `isOver`: the job has ended. `oldestFirst`: for the first rows of a preview. */
-export function Rows({
-  job,
-  operator,
-  isOver,
-  oldestFirst,
-}: {
-  job: string;
-  operator: string;
+interface Props {
+  result: TableResult;
+  recent: RecentRows;
+  /** The job has ended. */
   isOver: boolean;
+  /** For the first rows of a preview. */
   oldestFirst?: boolean;
-}): JSX.Element {
-  const topic = useTopic<TableRows>(path`jobs/${job}/operators/${operator}/rows`);
-  const known = useRef<Row[]>([]);
+}
+
+export function Rows({ result: { columns, table }, recent, isOver, oldestFirst }: Props): JSX.Element {
+  const known = useRef({ series: "", rows: [] as Row[] });
   const [paused, setPaused] = useState<Row[] | null>(null);
-  if (!topic.value) return <Waiting topic={topic} />;
-  const { columns, changelog, skipped, table } = topic.value;
-  known.current = gathered(known.current, topic.value);
-  const rows = paused ?? known.current;
-  const column = (of: TableColumn): Column<Row> => ({
-    name: of.name,
-    kind: isNumber(of) ? "number" : undefined,
-    value: ({ values }) => (isNumber(of) ? Number(values.get(of.name)) : text(values.get(of.name))),
-    show: ({ values }) => (
-      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>
-        {isJpeg(values.get(of.name)) ? "(image)" : text(values.get(of.name))}
-      </span>
-    ),
-  });
-  const shown = [...(changelog ? [{ name: "_op", sql_type: "" }] : []), ...columns].map(column);
+  const earlier = known.current.series === recent.series ? known.current.rows : [];
+  known.current = { series: recent.series, rows: gathered(earlier, recent) };
+
+  const rows = paused ?? known.current.rows;
+  const skipped = Math.max(recent.total - rows.length, recent.skipped);
+  const shown = [...(recent.changelog ? [{ name: "_op", sql_type: "", withheld: false }] : []), ...columns].map(
+    columnOf,
+  );
   const empty = isOver
     ? "No rows of this table were retained."
-    : "No rows yet. A window emits its rows when the watermark passes its end.";
+    : skipped > 0
+      ? "No new rows since this view was opened."
+      : "No rows yet. A window emits its rows when the watermark passes its end.";
   return (
     <>
       <Frames rows={rows} columns={columns} />
@@ -200,7 +201,7 @@ export function Rows({
       <div class="fields">
         {!isOver && (
           <button type="button" onClick={() => setPaused(paused ? null : rows)}>
-            {paused ? "Resume" : "Pause"}
+            {paused ? "Continue" : "Pause"}
           </button>
         )}
         <span class="muted">

@@ -11,6 +11,8 @@ export interface Column<T> {
   show?: (row: T) => ComponentChildren;
   /** number: aligned right. text: it wraps. */
   kind?: "number" | "text";
+  /** A phone omits the column; the page of the row's object must show it. */
+  isMinor?: boolean;
 }
 
 interface Props<T> {
@@ -27,7 +29,7 @@ interface Props<T> {
 /** Created lazily, because the first use of Intl would delay the first paint. */
 let collator: Intl.Collator | undefined;
 
-function compare(a: string | number | null | undefined, b: string | number | null | undefined): number {
+export function compare(a: string | number | null | undefined, b: string | number | null | undefined): number {
   collator ??= new Intl.Collator("en", { numeric: true });
   return typeof a === "string" && typeof b === "string" ? collator.compare(a, b) : Number(a ?? -1) - Number(b ?? -1);
 }
@@ -65,6 +67,7 @@ export function Table<T>({ label, rows, columns, id, empty, isMarked, pageRows =
                   key={column.name}
                   scope="col"
                   class={column.kind}
+                  data-minor={column.isMinor}
                   aria-sort={column !== by ? undefined : order?.sign === 1 ? "ascending" : "descending"}
                 >
                   <button type="button" onClick={() => sort(column)}>
@@ -77,8 +80,8 @@ export function Table<T>({ label, rows, columns, id, empty, isMarked, pageRows =
           <tbody>
             {shown.map((row, index) => (
               <tr key={id?.(row) ?? index} class={isMarked?.(row) ? "marked" : undefined}>
-                {columns.map(({ name, value, show = value, kind }) => (
-                  <td key={name} class={kind} data-label={name}>
+                {columns.map(({ name, value, show = value, kind, isMinor }) => (
+                  <td key={name} class={kind} data-label={name} data-minor={isMinor}>
                     <div>{show(row)}</div>
                   </td>
                 ))}

@@ -13,6 +13,7 @@ import { Checkpoints } from "./job/checkpoints";
 import { Failures } from "./job/failures";
 import { Load } from "./job/load";
 import { Results } from "./job/results";
+import { Resume } from "./job/resume";
 import { Text } from "./job/text";
 import { Tiers } from "./job/tiers";
 
@@ -83,9 +84,10 @@ export function Job({ job: named, tab }: { job: string; tab: string }): JSX.Elem
       </>
     );
   const isOver = hasEnded(job.state);
+  const actions = isOver ? maySubmit() && <Resume job={job} /> : mayOperate() && <Actions job={job} />;
   return (
     <>
-      <Title text={job.name} actions={mayOperate() && !isOver && !isFromParent(job) && <Actions job={job} />}>
+      <Title text={job.name} actions={!isFromParent(job) && actions}>
         <Badge state={job.state} />
         <span class="muted">
           for {age(job.since_ms)} · {job.id}

@@ -30,15 +30,16 @@ const COLUMNS: Column<JobRow>[] = [
   },
   {
     name: "Busiest task",
+    isMinor: true,
     value: (job) => job.busy_ms,
     show: (job) => <Meter share={job.busy_ms === null ? null : job.busy_ms / 1000} />,
   },
   numbers("Rows in", (job) => job.rows_in_per_second, rate),
   numbers("Rows out", (job) => job.rows_out_per_second, rate),
-  numbers("Subtasks", (job) => job.subtasks || null, count),
-  numbers("Restarts", (job) => job.restarts, count),
-  numbers("Checkpoint", (job) => job.last_checkpoint_at_ms, ago),
-  numbers("Age", (job) => job.submitted_at_ms, age),
+  { ...numbers("Subtasks", (job) => job.subtasks || null, count), isMinor: true },
+  { ...numbers("Restarts", (job) => job.restarts, count), isMinor: true },
+  { ...numbers("Checkpoint", (job) => job.last_checkpoint_at_ms, ago), isMinor: true },
+  { ...numbers("Age", (job) => job.submitted_at_ms, age), isMinor: true },
 ];
 
 const FIGURES: Figure[] = [
@@ -53,6 +54,33 @@ function ordered(jobs: JobRow[]): JobRow[] {
   const rank = (job: JobRow): number =>
     hasEnded(job.state) ? 9 : ["critical", "warning", "notice", "ok"].indexOf(job.severity);
   return [...jobs].sort((a, b) => rank(a) - rank(b) || b.submitted_at_ms - a.submitted_at_ms);
+}
+
+/** Ended jobs are listed on request, unless there are no others. A failed job has a finding that links to it. */
+function Jobs({ jobs }: { jobs: JobRow[] }): JSX.Element {
+  const [showsEnded, setShowsEnded] = useState(false);
+  const active = jobs.filter((job) => !hasEnded(job.state));
+  const endedCount = jobs.length - active.length;
+  const toggle = endedCount > 0 && active.length > 0 && (
+    <button type="button" aria-expanded={showsEnded} onClick={() => setShowsEnded(!showsEnded)}>
+      {showsEnded ? "Hide" : "Show"} {endedCount} ended {endedCount === 1 ? "job" : "jobs"}
+    </button>
+  );
+  return (
+    <Card title="Jobs" actions={toggle}>
+      <Table
+        label="Jobs"
+        rows={toggle && !showsEnded ? active : jobs}
+        columns={COLUMNS}
+        id={(job) => job.id}
+        empty={
+          <>
+            No job yet. Write one under SQL, or run <code>efctl submit FILE</code>.
+          </>
+        }
+      />
+    </Card>
+  );
 }
 
 export function Overview(): JSX.Element {
@@ -91,11 +119,11 @@ export function Overview(): JSX.Element {
           <p class="lead">Nothing needs attention.</p>
         </Note>
       )}
-      {findings.length > 0 && <FindingList findings={shown} />}
-      {findings.length > FINDINGS_SHOWN && (
+      {findings.length > 0 && <FindingList findings={shown} isBrief={findings.length > 1 && !showsAll} />}
+      {findings.length > 1 && (
         <div class="fields">
           <button type="button" aria-expanded={showsAll} onClick={() => setShowsAll(!showsAll)}>
-            {showsAll ? "Show only the most severe" : `Show ${findings.length - FINDINGS_SHOWN} more findings`}
+            {showsAll ? "Show less" : `Show all ${findings.length} findings with their fixes`}
           </button>
           {more > 0 && <span class="muted">{more} more are not listed; see the jobs table.</span>}
         </div>
@@ -113,22 +141,8 @@ export function Overview(): JSX.Element {
           ]}
         />
       )}
+      {all && <Jobs jobs={jobs} />}
       <History topic="charts" figures={FIGURES} />
-      {all && (
-        <Card title="Jobs">
-          <Table
-            label="Jobs"
-            rows={jobs}
-            columns={COLUMNS}
-            id={(job) => job.id}
-            empty={
-              <>
-                No job yet. Write one under SQL, or run <code>efctl submit FILE</code>.
-              </>
-            }
-          />
-        </Card>
-      )}
     </>
   );
 }

@@ -28,6 +28,14 @@ function Link({ site }: { site: SiteRow }): JSX.Element {
   );
 }
 
+/** A connected site's jobs may still be stalled, which the badge of its link does not show. */
+function SiteJobs({ site }: { site: SiteRow }): JSX.Element {
+  const running = `${site.jobs_running} of ${site.jobs} running`;
+  if (site.state === "UNKNOWN") return <>{NOTHING}</>;
+  if (!isConnected(site) || !site.reason) return <>{running}</>;
+  return <Badge state={site.jobs_running < site.jobs ? running : "stalled"} severity="warning" />;
+}
+
 const COLUMNS: Column<SiteRow>[] = [
   {
     name: "Site",
@@ -44,7 +52,7 @@ const COLUMNS: Column<SiteRow>[] = [
   {
     name: "Jobs",
     value: (site) => site.jobs,
-    show: (site) => (site.state === "UNKNOWN" ? NOTHING : `${site.jobs_running} of ${site.jobs} running`),
+    show: (site) => <SiteJobs site={site} />,
   },
   {
     name: "Backlog",
@@ -133,6 +141,8 @@ export function Sites(): JSX.Element {
   );
 }
 
+const isStalled = (job: SiteJob): boolean => job.state === "RUNNING" && job.waits !== "";
+
 const JOBS: Column<SiteJob>[] = [
   {
     name: "Job",
@@ -140,7 +150,7 @@ const JOBS: Column<SiteJob>[] = [
     value: (job) => job.name,
     show: (job) => <a href={href("jobs", job.job)}>{job.name}</a>,
   },
-  { name: "State", value: (job) => job.state, show: (job) => <Badge state={job.state} /> },
+  { name: "State", value: (job) => job.state, show: (job) => <Badge state={isStalled(job) ? "STALLED" : job.state} /> },
   {
     name: "Revision",
     value: (job) => (job.revision === job.wanted ? job.revision : `${job.revision}, expected ${job.wanted}`),
@@ -205,6 +215,7 @@ export function Site({ name }: { name: string }): JSX.Element {
     <>
       <Title text={name}>
         <Badge state={site.state} />
+        {site.jobs.some(isStalled) && <Badge state="STALLED" />}
       </Title>
       <SiteFindings name={name} />
       <Card title="Details">

@@ -20,9 +20,17 @@ export function Algorithms({ model }: { model: ModelDescription }): JSX.Element 
   const version = model.versions.filter(({ compared }) => compared.length).at(-1);
   if (!version) return null;
   const note = <span class="muted">For v{version.number}, on the newest fifth of its rows</span>;
+  const chosen = version.compared.find((algorithm) => algorithm.chosen);
+  const hasBetterRival = chosen && version.compared.some(({ loss }) => loss < chosen.loss);
   return (
     <Card title="Algorithms" actions={note}>
       <Table label="Algorithms" rows={version.compared} columns={COLUMNS} empty="" />
+      {hasBetterRival && (
+        <p class="muted">
+          The lowest loss was not chosen. A rival replaces the previous winner only if it is better by two standard
+          errors, and can be fitted to all rows.
+        </p>
+      )}
     </Card>
   );
 }
