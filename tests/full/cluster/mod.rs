@@ -13,3 +13,4 @@ pub mod priorities;
 pub mod raft_simulator;
 pub mod serve;
 pub mod state_location;
+pub mod tail;

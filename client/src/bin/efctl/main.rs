@@ -57,6 +57,7 @@ mod session;
 mod site_settings;
 mod stop;
 mod submit;
+mod tail;
 #[cfg(all(test, feature = "small"))]
 mod tests;
 mod token;
@@ -180,6 +181,8 @@ enum RemoteCommand {
     Get(get::GetArgs),
     /// Show the details of anything that `efctl get` lists
     Describe(describe::DescribeArgs),
+    /// Follow the rows of a job, and show an updating result as a table
+    Tail(tail::TailArgs),
     /// Show what needs attention in the cluster or limits a job, and how to fix it
     Why(why::WhyArgs),
     /// Show the events of a job
@@ -248,7 +251,7 @@ impl RemoteCommand {
             | RemoteCommand::Events(_)
             | RemoteCommand::Logs(_)
             | RemoteCommand::Top(_) => false,
-            RemoteCommand::Audit(_) | RemoteCommand::Why(_) => false,
+            RemoteCommand::Audit(_) | RemoteCommand::Tail(_) | RemoteCommand::Why(_) => false,
             RemoteCommand::Savepoint(args) => args.changes(),
             RemoteCommand::Model(args) => args.changes(),
             RemoteCommand::Token(args) => args.changes(),
@@ -278,6 +281,7 @@ impl RemoteCommand {
             RemoteCommand::Submit(args) => submit::run(args, session).await,
             RemoteCommand::Get(args) => get::run(args, session).await,
             RemoteCommand::Describe(args) => describe::run(args, session).await,
+            RemoteCommand::Tail(args) => tail::run(args, session).await,
             RemoteCommand::Why(args) => why::run(args, session).await,
             RemoteCommand::Events(args) => events::run(args, session).await,
             RemoteCommand::Logs(args) => logs::run(args, session).await,
