@@ -102,6 +102,11 @@ impl ServeProcess {
         drop(self.process.take());
     }
 
+    /// The process's whole output.
+    pub fn read_output(&self) -> String {
+        self.process.as_ref().map(|process| process.tail(usize::MAX)).unwrap_or_default()
+    }
+
     /// The last lines of the process's output.
     pub fn tail(&self) -> String {
         self.process.as_ref().map(|process| process.tail(TAIL_LINES)).unwrap_or_default()

@@ -5,6 +5,7 @@ pub mod autoscaling;
 pub mod chaos;
 pub mod coordinators;
 pub mod failover;
+pub mod first_use;
 pub mod jobs;
 pub mod lost_disks;
 pub mod planned_moves;

@@ -36,12 +36,18 @@ fn released_flags_exist() {
     let (flags, mut helps, mut missing) = (list("flags.txt"), BTreeMap::new(), Vec::new());
     for line in flags.lines() {
         let (command, flag) = line.rsplit_once(' ').expect("a command and a flag");
-        let help = helps.entry(command).or_insert_with(|| {
-            let words: Vec<&str> = command.split(' ').collect();
-            let file = if words[0] == "motor" { standalone.clone() } else { binary(words[0]) };
-            EfctlRun::file(&file, &TestHost::loopback(), work, &words[1..]).arg("--help").done().success().stdout
-        });
-        if !help.split(|c: char| !c.is_alphanumeric() && c != '-').any(|word| word == flag) {
+        let words: Vec<&str> = command.split(' ').collect();
+        let file = if words[0] == "motor" { standalone.clone() } else { binary(words[0]) };
+        let run = |flags: &[&str]| EfctlRun::file(&file, &TestHost::loopback(), work, &words[1..]).args(flags).done();
+
+        let help = helps.entry(command).or_insert_with(|| run(&["--help"]).success().stdout);
+        let is_shown = help.split(|c: char| !c.is_alphanumeric() && c != '-').any(|word| word == flag);
+        // The parser stops at the first flag that it does not know.
+        let is_hidden = || {
+            let refusal = run(&[flag, "--no-such-flag"]).stderr;
+            refusal.contains("unexpected argument '--no-such-flag'") || refusal.contains("a value is required")
+        };
+        if !is_shown && !is_hidden() {
             missing.push(line);
         }
     }

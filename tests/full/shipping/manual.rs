@@ -22,6 +22,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/reference/metrics.md", "global:", "Alertmanager"),
     ("docs/reference/metrics.md", "scrape_configs:", "Prometheus"),
     ("docs/reference/api.md", "curl", "a job `hot`"),
+    ("docs/reference/commands.md", "", "a cluster; the tests of efctl parse these commands"),
     ("docs/operate/apply.md", "", "a coordinator; tests/full/cluster/apply.rs runs these steps"),
     ("docs/guides/cameras.md", "sh deploy", "a build; the example has a test of its own"),
     ("docs/guides/cameras.md", "efctl camera look", "a camera; tests/full/cameras runs this command"),
@@ -370,7 +371,11 @@ fn help(words: &[String], work: &Path) -> (Vec<Vec<String>>, Vec<String>) {
     };
     let options =
         text.lines().map(str::trim_start).filter(|line| line.starts_with('-') && !line.starts_with("- ")).map(names);
-    let commands = text.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let lists_commands = |section: &&str| {
+        let heading = section.lines().next().unwrap_or_default().to_lowercase();
+        heading.ends_with(':') && !["options:", "arguments:", "examples:"].iter().any(|other| heading.ends_with(other))
+    };
+    let commands = text.split("\n\n").filter(lists_commands).flat_map(str::lines);
     let commands = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let commands = commands.filter(|name| !name.is_empty() && *name != "help").map(str::to_string).collect();
     (options.filter(|names| !names.iter().any(|name| name == "--help" || name == "--version")).collect(), commands)
@@ -380,14 +385,13 @@ fn help(words: &[String], work: &Path) -> (Vec<Vec<String>>, Vec<String>) {
 fn has(text: &str, word: &str) -> bool {
     text.match_indices(word).any(|(at, _)| {
         let continues = text[at + word.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '-');
-        !continues && text[..at].ends_with([' ', '`', '('])
+        !continues && text[..at].ends_with([' ', '`', '(', '['])
     })
 }
 
 #[test]
 fn manual_names_each_option_of_the_binaries() {
     let (work, pages) = (clone(), pages());
-    let all: String = pages.iter().map(|page| page.text.as_str()).collect();
     let page = |name: &str| pages.iter().find(|page| page.name == name).expect("it is there").text.as_str();
     let (everywhere, _) = help(&["efctl".into()], work.path());
     let mut commands = Vec::from(["efctl", "ef-coordinator", "ef-worker"].map(|program| vec![program.to_string()]));
@@ -395,9 +399,8 @@ fn manual_names_each_option_of_the_binaries() {
     while let Some(words) = commands.pop() {
         let command = words.join(" ");
         let text = match command.as_str() {
-            "efctl run" | "efctl serve" => page("docs/operate/run.md"),
-            "efctl cluster start" | "ef-coordinator" | "ef-worker" => page("docs/operate/cluster.md"),
-            _ => all.as_str(),
+            "ef-coordinator" | "ef-worker" => page("docs/operate/cluster.md"),
+            _ => page("docs/reference/commands.md"),
         };
         let (options, own) = help(&words, work.path());
         for names in options.iter().filter(|names| command == "efctl" || !everywhere.contains(names)) {

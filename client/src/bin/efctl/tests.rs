@@ -1,7 +1,14 @@
 //! Tests every remote command against a fake coordinator, from its arguments to its output and exit code.
 
 mod access;
+#[cfg(feature = "embedded")]
+mod grammar;
 mod jobs;
+mod output;
+#[cfg(feature = "embedded")]
+mod reference;
+#[cfg(feature = "embedded")]
+mod released;
 mod sites;
 mod state;
 mod workers;
