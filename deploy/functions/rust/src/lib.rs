@@ -1,8 +1,9 @@
-//! Example user-defined SQL functions. Replace them with your own, and leave `edgeflow.rs` unchanged.
+//! Example user-defined SQL functions. Replace them with your own, and leave the module `edgeflow` unchanged.
 
 mod edgeflow;
 
-use edgeflow::{aggregate, scalar, state, table};
+use edgeflow::{Context, Interval, Process};
+use edgeflow::{aggregate, process, scalar, state, table};
 
 /// Converts degrees Celsius to degrees Fahrenheit.
 pub fn fahrenheit(celsius: f64) -> f64 {
@@ -15,6 +16,13 @@ pub fn before<'a>(text: &'a str, separator: &str) -> Option<&'a str> {
     text.split_once(separator).map(|(before, _)| before)
 }
 scalar!(before(&str, &str) -> Option<&str>);
+
+/// A waveform without its mean.
+pub fn centered(samples: &[f64]) -> Vec<f64> {
+    let mean = samples.iter().sum::<f64>() / samples.len() as f64;
+    samples.iter().map(|sample| sample - mean).collect()
+}
+scalar!(centered(&[f64]) -> Vec<f64>);
 
 /// Each word of a string, with its length.
 pub fn words(text: &str) -> Vec<(String, i32)> {
@@ -52,6 +60,31 @@ impl GeometricMean {
     }
 }
 aggregate!(geometric_mean(f64) -> Option<f64>, GeometricMean, remove);
+
+/// An example process table function. It reports a machine's peak once the machine has been silent for `quiet`.
+#[derive(Default)]
+pub struct Episode {
+    peak: f64,
+}
+state!(Episode { peak });
+
+impl Process for Episode {
+    type Input = (f64,);
+    type Arguments = (Interval,);
+    type Output = (f64,);
+
+    fn on_row(&mut self, (mm_s,): (f64,), context: &mut Context<Self>) {
+        let (quiet,) = *context.arguments();
+        self.peak = self.peak.max(mm_s);
+        context.set_timer("quiet", context.time() + quiet);
+    }
+
+    fn on_timer(&mut self, _name: &str, context: &mut Context<Self>) {
+        context.emit((self.peak,));
+        context.clear_all();
+    }
+}
+process!(episodes(TABLE(mm_s), quiet) -> (peak), Episode);
 
 #[cfg(test)]
 mod tests {
