@@ -109,6 +109,7 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
             OperatorKind::Over(_)
                 | OperatorKind::Figures(_)
                 | OperatorKind::Resample(_)
+                | OperatorKind::Process(_)
                 | OperatorKind::Track(_)
                 | OperatorKind::Crossings(_)
         );

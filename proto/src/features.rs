@@ -12,6 +12,9 @@ pub const CLUSTER: bool = !cfg!(feature = "lean");
 /// Whether this build may have a client for Kafka, Redis or HTTP. Without one, it parses only the formats that it can decode.
 pub const CLIENTS: bool = CLUSTER || cfg!(feature = "clients");
 
+/// Whether this build can run process table functions.
+pub const PROCESS_FUNCTIONS: bool = CLUSTER || cfg!(feature = "wasm");
+
 macro_rules! features {
     ($($variant:ident $feature:literal $what:literal;)+) => {
         /// An optional feature of EdgeFlow, which a small standalone binary may be built without.

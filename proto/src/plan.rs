@@ -31,6 +31,7 @@ mod lookup_join;
 mod over;
 mod pattern;
 mod predict;
+mod process;
 mod recommend;
 mod resample;
 mod score;
@@ -74,6 +75,7 @@ pub use lookup_join::{LookupJoin, LookupKey, LookupKeyValue};
 pub use over::{FrameUnit, FramedAggregate, LagCall, Over, OverCall, OverFrame};
 pub use pattern::{Match, MatchSkipStrategy, NavigationColumn, PatternItem, PatternItemKind, PatternVariable};
 pub use predict::{ModelSpec, Predict};
+pub use process::Process;
 pub use recommend::{Recommend, RecommenderSettings};
 pub use resample::Resample;
 pub use score::{Bins, Guard, Score};
@@ -204,12 +206,15 @@ macro_rules! operators {
             /// Returns the trait object that describes this operator's inputs, outputs and display text.
             pub fn about(&self) -> &dyn DescribeOperator {
                 match self {
+                    // Such a build decodes no plan with this operator, and the arm lets the linker drop its code.
+                    OperatorKind::Process(_) if !crate::features::PROCESS_FUNCTIONS => unreachable!(),
                     $(OperatorKind::$kind(operator) => operator),+
                 }
             }
 
             pub fn about_mut(&mut self) -> &mut dyn DescribeOperator {
                 match self {
+                    OperatorKind::Process(_) if !crate::features::PROCESS_FUNCTIONS => unreachable!(),
                     $(OperatorKind::$kind(operator) => operator),+
                 }
             }
@@ -220,7 +225,7 @@ macro_rules! operators {
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
     Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
-    Recommend, ArrayAggregate, Sort,
+    Recommend, ArrayAggregate, Sort, Process,
 }
 
 impl OperatorKind {
@@ -246,6 +251,18 @@ impl OperatorKind {
     /// Whether the operator generates rows for the times between and after its input rows.
     pub fn fills_gaps(&self) -> bool {
         matches!(self, OperatorKind::Figures(_) | OperatorKind::Resample(_))
+    }
+
+    /// Whether the operator emits rows as event time passes. It then needs the time at which a bounded input has ended.
+    pub fn emits_as_time_passes(&self) -> bool {
+        self.fills_gaps() || self.as_event_time_process().is_some()
+    }
+
+    /// The process table function, if the operator is one whose rows or timers wait for the watermark.
+    #[inline]
+    pub fn as_event_time_process(&self) -> Option<&Process> {
+        let OperatorKind::Process(process) = self else { return None };
+        (crate::features::PROCESS_FUNCTIONS && process.event_time_column().is_some()).then_some(process)
     }
 
     /// Whether the operator emits partial aggregates of windows.
@@ -287,6 +304,7 @@ impl OperatorKind {
             OperatorKind::Join(join) => join.ttls_ms()[input],
             OperatorKind::TemporalJoin(join) => join.ttl_ms,
             OperatorKind::Over(over) => over.ttl_ms,
+            OperatorKind::Process(process) => process.ttl_ms,
             OperatorKind::LookupJoin(join) => join.ttl_ms,
             _ => None,
         }

@@ -19,6 +19,7 @@ mod mqtt;
 mod newer_options;
 mod operator;
 mod plan;
+mod process;
 mod readings;
 mod records;
 mod rpc;

@@ -6,6 +6,7 @@
 //! scalar fahrenheit(DOUBLE) RETURNS DOUBLE
 //! table words(STRING) RETURNS (word STRING, length INT)
 //! aggregate geometric_mean(DOUBLE) RETURNS DOUBLE
+//! process episodes(input TABLE(mm_s DOUBLE), quiet INTERVAL) RETURNS (peak DOUBLE) STATE 1
 //! ```
 
 use crate::keys::hash_bytes;
@@ -19,7 +20,11 @@ pub const SECTION: &str = "edgeflow";
 /// Separates a user-defined function's name from the digest of its WebAssembly module, as in `name@digest`.
 const AT: char = '@';
 
-/// Whether a user-defined function is a scalar, table or aggregate function.
+/// Ends the reference of a function that takes arrays. A worker from before arrays would panic on them. It reads this
+/// as a part of the digest, so it finds no module, and refuses the plan with an error that quotes the reference.
+pub const ARRAY_ARGUMENTS_SUFFIX: &str = "+array-arguments";
+
+/// The kind of a user-defined function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum UdfKind {
     /// A scalar function, which returns one value for each row.
@@ -28,6 +33,8 @@ pub enum UdfKind {
     Table,
     /// An aggregate function, which returns one value for the rows of a group.
     Aggregate,
+    /// A process table function, which takes a table and has keyed state and timers.
+    Process,
 }
 
 /// A user-defined function as its WebAssembly module declares it.
@@ -58,7 +65,7 @@ pub fn reference(name: &str, digest: &str) -> String {
 /// Splits `name@digest`, by which a plan calls a user-defined function, into the name and the module's digest. `None`
 /// for built-in functions.
 pub fn of_reference(reference: &str) -> Option<(&str, &str)> {
-    reference.split_once(AT)
+    reference.strip_suffix(ARRAY_ARGUMENTS_SUFFIX).unwrap_or(reference).split_once(AT)
 }
 
 /// A user-defined function's name as shown to users, without the `@digest` of its WebAssembly module.
@@ -165,7 +172,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
 }
 
 const ACCEPTED: &str = "accepted: scalar f(DOUBLE) RETURNS DOUBLE, table f(STRING) RETURNS (word STRING), \
-                        aggregate f(DOUBLE) RETURNS DOUBLE";
+                        aggregate f(DOUBLE) RETURNS DOUBLE, process f(input TABLE(v DOUBLE)) RETURNS (n INT) STATE 1";
 
 fn declaration(line: &str) -> Option<UdfDeclaration> {
     let (form, rest) = line.split_once(' ')?;
@@ -173,6 +180,7 @@ fn declaration(line: &str) -> Option<UdfDeclaration> {
         "scalar" => UdfKind::Scalar,
         "table" => UdfKind::Table,
         "aggregate" => UdfKind::Aggregate,
+        "process" => UdfKind::Process,
         _ => return None,
     };
 

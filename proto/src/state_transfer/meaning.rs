@@ -55,7 +55,8 @@ pub struct StateMeaning {
     pub columns: usize,
     /// Whether the aggregates are emitted as partial results.
     pub is_partial: bool,
-    /// Whether the operator is an aggregation, even one without aggregate calls, or prepares the values of one.
+    /// Whether the operator folds rows into its state, so that a changed filter can apply from the change on: an
+    /// aggregation, even one without calls, the operator that prepares its values, or a process table function.
     pub counts: bool,
     /// The sink tables that the operator's results reach.
     pub ends: BTreeSet<String>,

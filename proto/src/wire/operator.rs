@@ -34,7 +34,7 @@ oneof!(OperatorKind in operator {
     join: Join, top_n: TopN, sort: Sort, over: Over, unnest: Unnest, array_aggregate: ArrayAggregate, r#match: Match,
     temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
     figures: Figures, resample: Resample, set_event_time: SetEventTime, track: Track, crossings: Crossings,
-    recommend: Recommend,
+    recommend: Recommend, process: Process,
 });
 
 impl From<&PlacementConstraint> for wire::Constraint {

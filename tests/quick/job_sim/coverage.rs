@@ -25,7 +25,7 @@ fn name_operator(kind: &OperatorKind) -> &'static str {
         Source(_) | Sink(_) | Calc(_) | Unnest(_) | ArrayAggregate(_) | LookupJoin(_) | SetEventTime(_) => kind.name(),
         WindowAssign(_) | WindowAggregate(_) | GroupAggregate(_) | TopN(_) | Over(_) | Match(_) => kind.name(),
         Join(_) | WindowJoin(_) | TemporalJoin(_) | Figures(_) | Resample(_) | Sort(_) => kind.name(),
-        Learn(_) | Change(_) | Predict(_) | Recommend(_) => kind.name(),
+        Learn(_) | Change(_) | Predict(_) | Recommend(_) | Process(_) => kind.name(),
         Score(_) | Bins(_) | Guard(_) | Track(_) | Crossings(_) => kind.name(),
     }
 }

@@ -60,6 +60,7 @@ const PROTO: &[(&str, &[&str])] = &[
     (
         "wire",
         &[
+            "features",
             "compact",
             "secret",
             "model",
@@ -233,7 +234,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("debloat", &["frame"]),
     ("keys", &["error", "frame"]),
     ("time", &["error", "frame"]),
-    ("module", &["error"]),
+    ("module", &["error", "select"]),
     ("short_copy", &[]),
     ("select", &["short_copy"]),
     ("row_format", &["error"]),

@@ -10,7 +10,8 @@ use crate::task::calls_current_watermark;
 use crate::time::WindowTimeZone;
 use ef_proto::ids::Incarnation;
 use ef_proto::plan::{
-    AggregationPhase, ExchangeStrategy, Join, OperatorKind, Over, Plan, PlanEdge, PlanOperator, TimeDomain, WindowKind,
+    AggregationPhase, ExchangeStrategy, Join, OperatorKind, Over, Plan, PlanEdge, PlanOperator, Process, TimeDomain,
+    WindowKind,
 };
 use std::time::Duration;
 
@@ -128,6 +129,9 @@ pub(super) fn choose_watermark_overtaking(
             WatermarkOvertaking::ByRowTime([interval.left_time, interval.right_time][edge.input])
         }
         OperatorKind::Over(Over { time: TimeDomain::Event { column }, .. }) => WatermarkOvertaking::ByRowTime(*column),
+        OperatorKind::Process(Process { time: Some(TimeDomain::Event { column }), is_ordered: true, .. }) => {
+            WatermarkOvertaking::ByRowTime(*column)
+        }
         _ if list_operators_from(plan, receiver).iter().all(|op| ignores_event_time(&op.kind)) => {
             WatermarkOvertaking::Always
         }

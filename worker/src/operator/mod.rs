@@ -6,7 +6,7 @@
 
 use crate::error::{Error, ErrorCode, Result};
 use ef_columns::row_format;
-use ef_proto::features::Feature;
+use ef_proto::features::{Feature, PROCESS_FUNCTIONS};
 use ef_proto::plan::{OperatorKind, WindowKind};
 use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
@@ -43,6 +43,7 @@ pub mod over;
 pub mod pattern;
 pub mod percentiles;
 pub mod predict;
+mod process;
 mod recommend;
 mod resample;
 mod row_migration;
@@ -149,7 +150,13 @@ pub fn build(
         OperatorKind::Figures(_) | OperatorKind::Resample(_) if !Feature::Readings.is_built() => {
             return Err(Feature::Readings.missing());
         }
+        OperatorKind::Process(_) if !PROCESS_FUNCTIONS => {
+            return Err(Error::not_built("CREATE FUNCTION (cargo feature `wasm`)"));
+        }
 
+        OperatorKind::Process(spec) => {
+            Box::new(process::ProcessOperator::new(spec, input(0)?, output, max_parallelism)?)
+        }
         OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator::new(spec)),

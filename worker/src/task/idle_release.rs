@@ -48,7 +48,9 @@ impl IdleRelease {
 
     /// Records that windows are closed up to this time. Returns whether that advances the watermark downstream.
     pub(super) fn record_closed_windows(&mut self, watermark: i64, until_ms: i64) -> bool {
-        let advances = self.unreported_since_ms.is_some() && until_ms > self.effective_watermark(watermark);
+        let advances = self.meets_other_input
+            && self.unreported_since_ms.is_some()
+            && until_ms > self.effective_watermark(watermark);
         if advances {
             self.closed_until_ms = until_ms;
         }

@@ -15,6 +15,7 @@ pub mod model;
 pub mod multiset;
 mod operators;
 mod output_names;
+mod process;
 mod query;
 pub mod readings;
 pub mod recognize;

@@ -67,7 +67,7 @@ pub fn plan_match_recognize(
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
-fn bind_tie_break(tie: &ParsedTieBreak, input: &LogicalPlan) -> Result<TieBreakColumn, PlannerError> {
+pub(super) fn bind_tie_break(tie: &ParsedTieBreak, input: &LogicalPlan) -> Result<TieBreakColumn, PlannerError> {
     Ok(TieBreakColumn {
         column: find_column(input, &tie.column)?,
         descending: tie.descending,
@@ -159,7 +159,7 @@ fn bind_conditions_and_measures(
     Ok((LogicalPattern { variables, item_schema, measures, skip, skip_variable, within_ms }, measure_fields))
 }
 
-fn bind_expression(
+pub(super) fn bind_expression(
     expr: &ast::Expr,
     schema: &DFSchemaRef,
     context: &mut dyn RelationPlannerContext,

@@ -4,7 +4,7 @@
 //! the syntax tree has replaced each by a placeholder table, whose name holds the call's index.
 
 use super::window::plan_window_call;
-use super::{changelog, model, multiset, readings, recognize, tracking};
+use super::{changelog, model, multiset, process, readings, recognize, tracking};
 use crate::logical::catalog::CatalogTable;
 use crate::logical::lookup::LookupSource;
 use crate::logical::models::CatalogModel;
@@ -81,6 +81,10 @@ impl RelationPlanner for TableCalls {
 impl TableCalls {
     fn plan_table_call(&self, call: &TableCall, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
         let input = context.plan(call.input.clone())?;
+        if let Some(parsed) = &call.process {
+            return Ok(process::plan_process_call(call, parsed, input, context)?);
+        }
+
         let planned = match call.function.as_str() {
             "MATCH_RECOGNIZE" => match &call.recognize {
                 Some(recognize) => recognize::plan_match_recognize(call, recognize, input, context),

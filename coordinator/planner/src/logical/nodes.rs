@@ -354,7 +354,7 @@ impl PartialOrd for OperatorNode {
 }
 
 /// Appends unqualified columns to a schema. A name that is already taken gets the suffix 0 (Flink's rule).
-fn append_columns(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
+pub fn append_columns(input: &DFSchema, added: Vec<ArrowField>) -> Result<DFSchemaRef> {
     let mut taken: HashSet<String> = input.fields().iter().map(|field| field.name().clone()).collect();
     let mut fields: Vec<_> = input.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
     for field in added {

@@ -12,6 +12,7 @@
 use super::catalog::{ColumnKind, WHOLE_SECONDS, scanned_table};
 use super::opaque::{self, OpaqueOperation};
 use super::pattern::MatchNode;
+use super::process::ProcessNode;
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::call_builtin;
 use crate::text::types::{LengthConstraint, from_arrow_type};
@@ -266,6 +267,12 @@ impl PrecisionTracer {
             }
             // A measure may have the name of an input column with another precision.
             LogicalPlan::Extension(extension) if extension.node.as_any().is::<MatchNode>() => None,
+            LogicalPlan::Extension(extension)
+                if let Some(process) = extension.node.as_any().downcast_ref::<ProcessNode>()
+                    && process.keys.iter().all(|key| key.name != column.name) =>
+            {
+                None
+            }
             LogicalPlan::Extension(_) => self.input_column_precision(&Column::new_unqualified(column.name), plan),
             _ => self.input_column_precision(&column, plan),
         }

@@ -6,6 +6,7 @@
 use super::catalog::{ColumnKind, PlannerTable};
 use super::nodes::{OperatorNode, TimeAttribute, WindowTvf};
 use super::pattern::MatchNode;
+use super::process::ProcessNode;
 use super::temporal::TemporalNode;
 use super::ttl::TtlNode;
 use super::unnest::UnnestNode;
@@ -136,6 +137,16 @@ fn time_attribute_set_by_node(node: &dyn Any, index: usize, name: &str) -> Optio
             "after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`; use a measure defined as \
              MATCH_ROWTIME()"
         )));
+    }
+
+    if let Some(node) = node.downcast_ref::<ProcessNode>() {
+        return Some(match node.event_time {
+            _ if node.rowtime_index() != Some(index) => Err(format!(
+                "after a process table function the time attribute is `rowtime`, not `{name}`; a call with on_time has it"
+            )),
+            Some(_) => Ok(TimeAttributeKind::Event),
+            None => Ok(TimeAttributeKind::Processing),
+        });
     }
 
     let node = node.downcast_ref::<OperatorNode>()?;

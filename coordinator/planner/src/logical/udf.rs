@@ -3,12 +3,12 @@
 //! A module lists the names and SQL types of its functions. The planner only checks calls against these types. The
 //! workers run the functions, and find them by [`CatalogFunction::reference`].
 
+use super::udf_signature::{ProcessSignature, parse_result_type, parse_supported_type_list};
 use crate::contract::inspector::ModelInspector;
 use crate::functions::names;
-use crate::statement::dialect::FlinkDialect;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
-use crate::text::types::{from_arrow_type, parse_type};
+use crate::text::types::from_arrow_type;
 use arrow_schema::DataType as Arrow;
 use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::function::AccumulatorArgs;
@@ -16,10 +16,8 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, Volatility,
 };
-use datafusion_sql::sqlparser::parser::{Parser, ParserError};
-use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::function::module::{self, UdfKind, digest, reference};
-use ef_proto::schema::{DataType, Field};
+use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -36,7 +34,6 @@ const PREFIX: &str = "__own ";
 pub struct CatalogFunction {
     /// The function's name in `CREATE FUNCTION`.
     pub name: String,
-    /// Whether it is a scalar, aggregate or table function.
     pub form: UdfKind,
     pub arguments: Vec<DataType>,
     /// The result type. For a table function it is an array of rows.
@@ -46,6 +43,8 @@ pub struct CatalogFunction {
     /// The name by which workers find the function.
     pub reference: String,
     pub module: Arc<Vec<u8>>,
+    /// Set for a process table function, instead of `arguments` and `result`.
+    pub process: Option<ProcessSignature>,
 }
 
 /// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
@@ -81,21 +80,34 @@ pub fn load_user_function(
         let message = format!("'{path}' declares `{}` with the {part} `{text}`: {error}", declaration.name);
         PlannerError::new(message, source.span)
     };
-    let has_names = false;
-    let arguments = parse_supported_type_list(&declaration.arguments, has_names)
-        .map_err(|error| signature_error("arguments", &declaration.arguments, error))?;
-    let result = parse_result_type(&declaration.result, declaration.form)
-        .map_err(|error| signature_error("result", &declaration.result, error))?;
-
-    Ok(CatalogFunction {
+    let mut function = CatalogFunction {
         name: name.text.clone(),
         form: declaration.form,
-        arguments: arguments.into_iter().map(|field| field.ty).collect(),
-        result,
+        arguments: Vec::new(),
+        result: DataType::Null,
         retracts: declaration.retracts,
         reference: reference(&declaration.name, &digest(&bytes)),
         module: Arc::new(bytes),
-    })
+        process: None,
+    };
+
+    if declaration.form == UdfKind::Process {
+        let text = format!("({}) RETURNS {}", declaration.arguments, declaration.result);
+        let signature = ProcessSignature::parse(&text).map_err(|error| signature_error("signature", &text, error))?;
+        return Ok(CatalogFunction { process: Some(signature), ..function });
+    }
+
+    let has_names = false;
+    let arguments = parse_supported_type_list(&declaration.arguments, has_names)
+        .map_err(|error| signature_error("arguments", &declaration.arguments, error))?;
+    function.arguments = arguments.into_iter().map(|field| field.ty).collect();
+    function.result = parse_result_type(&declaration.result, declaration.form)
+        .map_err(|error| signature_error("result", &declaration.result, error))?;
+
+    if function.arguments.iter().any(|ty| matches!(ty, DataType::Array(_))) {
+        function.reference.push_str(module::ARRAY_ARGUMENTS_SUFFIX);
+    }
+    Ok(function)
 }
 
 fn check_name_is_not_builtin(name: &SpannedName) -> Result<(), PlannerError> {
@@ -105,57 +117,6 @@ fn check_name_is_not_builtin(name: &SpannedName) -> Result<(), PlannerError> {
         return Err(error.hint("accepted: a name that no built-in function has"));
     }
     Ok(())
-}
-
-fn parse_result_type(text: &str, kind: UdfKind) -> Result<DataType, String> {
-    let mut fields = parse_supported_type_list(text, kind == UdfKind::Table)?;
-    match kind {
-        UdfKind::Table => Ok(DataType::Array(Box::new(DataType::Row(fields)))),
-        _ if fields.len() == 1 => Ok(fields.remove(0).ty),
-        _ => Err("one type is expected as the result of a scalar or aggregate function".into()),
-    }
-}
-
-/// Parses a type list: `DOUBLE, STRING`, or `(word STRING, length INT)` if `has_names`.
-fn parse_type_list(text: &str, has_names: bool) -> Result<Vec<Field>, ParserError> {
-    let dialect = FlinkDialect::default();
-    let mut parser = Parser::new(&dialect).try_with_sql(text)?;
-    let mut fields = Vec::new();
-    if has_names {
-        parser.expect_token(&Token::LParen)?;
-    }
-
-    while !matches!(parser.peek_token().token, Token::EOF | Token::RParen) {
-        let name = if has_names { parser.parse_identifier()?.value } else { format!("f{}", fields.len()) };
-        let (ty, _) = parse_type(&mut parser)?;
-        fields.push(Field::new(name, ty, true));
-        if !parser.consume_token(&Token::Comma) {
-            break;
-        }
-    }
-
-    if has_names {
-        parser.expect_token(&Token::RParen)?;
-    }
-
-    parser.expect_token(&Token::EOF)?;
-    Ok(fields)
-}
-
-/// Parses a type list, and rejects the types that cannot be passed to a module.
-fn parse_supported_type_list(text: &str, has_names: bool) -> Result<Vec<Field>, String> {
-    let fields = parse_type_list(text, has_names).map_err(|error| error.to_string())?;
-    match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
-        Some(field) => Err(format!(
-            "the type {} cannot be passed to or from functions; accepted: scalar types, not nested types or \
-             intervals",
-            field.ty
-        )),
-        None if has_names && fields.is_empty() => {
-            Err("a table function must have at least one column, but this one declares none".into())
-        }
-        None => Ok(fields),
-    }
 }
 
 /// The internal, prefixed name by which a rewritten query calls a user-defined function.
@@ -170,7 +131,8 @@ fn find_by_internal_name<'a>(name: &str, functions: &'a UserFunctionMap) -> Opti
 
 /// Also finds table functions, which are planned as scalar functions that return an array of rows.
 pub fn find_scalar_udf(name: &str, functions: &UserFunctionMap) -> Option<Arc<ScalarUDF>> {
-    let function = find_by_internal_name(name, functions).filter(|function| function.form != UdfKind::Aggregate)?;
+    let function = find_by_internal_name(name, functions)
+        .filter(|function| matches!(function.form, UdfKind::Scalar | UdfKind::Table))?;
     Some(Arc::new(ScalarUDF::from(UserFunctionAdapter::new(name, function))))
 }
 
@@ -278,6 +240,10 @@ pub fn misplaced_function_error(function: &CatalogFunction, span: SqlSpan) -> Pl
         UdfKind::Table => (
             "is a table function: it gives rows, not a value",
             format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"),
+        ),
+        UdfKind::Process => (
+            "is a process table function: it takes a table and gives rows",
+            format!("accepted: FROM {name}(TABLE t PARTITION BY key, …)"),
         ),
         UdfKind::Scalar => {
             ("is a scalar function: it gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t"))

@@ -6,6 +6,7 @@
 //! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
+use crate::logical::process::ProcessNode;
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
@@ -33,7 +34,19 @@ impl OptimizerRule for PushDownSmallFilter {
         if count_nodes_repeated_by_pushdown(&plan) > REPEATED_PARTS_MAX && is_edition_at_least(PlannerEdition::Third) {
             return Ok(Transformed::no(plan));
         }
+        if is_filter_of_process_function(&plan) {
+            return Ok(Transformed::no(plan));
+        }
         self.0.rewrite(plan, config)
+    }
+}
+
+/// DataFusion pushes a condition without columns, such as `RAND() < 0.1`, below any node.
+fn is_filter_of_process_function(plan: &LogicalPlan) -> bool {
+    let LogicalPlan::Filter(filter) = plan else { return false };
+    match filter.input.as_ref() {
+        LogicalPlan::Extension(extension) => extension.node.as_any().is::<ProcessNode>(),
+        input => is_filter_of_process_function(input),
     }
 }
 

@@ -24,7 +24,7 @@ use ef_proto::function::module;
 impl QueryRewriter<'_> {
     pub(super) fn rewrite_table_factor(&mut self, factor: &mut TableFactor) -> Result<(), PlannerError> {
         let span = factor.span();
-        if self.unnest_user_table_function(factor)? {
+        if self.extract_process_call(factor)? || self.unnest_user_table_function(factor)? {
             return Ok(());
         }
 

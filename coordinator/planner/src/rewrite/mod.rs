@@ -17,6 +17,7 @@ pub mod normalizer;
 mod opaque_calls;
 pub mod pattern;
 mod pattern_items;
+mod process;
 pub mod recognize;
 pub mod rewriter;
 pub mod row_subqueries;

@@ -9,7 +9,8 @@ use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::interval;
 use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned, TableFactor,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident, ObjectName, OrderByExpr,
+    Spanned, TableFactor,
 };
 
 /// The index of CONFIG among the parameters of `ML_LEARN`, after the table, the model, the label and the inputs.
@@ -34,7 +35,9 @@ impl QueryRewriter<'_> {
             return Err(usage_error(signature, format!("{name} without arguments"), span));
         };
 
-        let slots = match_arguments_to_parameters(signature, &list.args, span)?;
+        let parameters: Vec<&str> = signature.parameters.iter().map(|(name, _)| *name).collect();
+        let slots = match_arguments_to_parameters(&name, &parameters, &list.args, span)
+            .map_err(|error| error.hint(signature.usage))?;
         // The input is a nameless table until the loop reaches the table argument.
         let mut call = TableCall::new(&name, table_factor_from_name(ObjectName(vec![]), None), span);
         for ((parameter, kind), slot) in signature.parameters.iter().zip(slots) {
@@ -49,6 +52,10 @@ impl QueryRewriter<'_> {
             if matches!(kind, ParameterKind::Table | ParameterKind::KeyedTable)
                 && let Some((input, partition_by)) = parse_table_argument(value)
             {
+                if !parse_table_order(value).is_empty() {
+                    return Err(usage_error(signature, format!("ORDER BY in {name} is not supported"), value_span));
+                }
+
                 call.input = input;
                 call.partition_by = partition_by;
                 try_visit(&mut call.input, self)?;
@@ -67,21 +74,19 @@ impl QueryRewriter<'_> {
 }
 
 /// For each parameter of the function, returns its argument and that argument's position, if the call has one.
-fn match_arguments_to_parameters<'a>(
-    signature: &TableFunction,
+pub(super) fn match_arguments_to_parameters<'a>(
+    name: &str,
+    parameters: &[&str],
     args: &'a [FunctionArg],
     call_span: SqlSpan,
 ) -> Result<Vec<Option<(&'a Expr, SqlSpan)>>, PlannerError> {
-    let name = signature.name;
-    let mut slots = vec![None; signature.parameters.len()];
+    let mut slots = vec![None; parameters.len()];
     for (position, arg) in args.iter().enumerate() {
         let (slot, value) = match arg {
             FunctionArg::Named { name: parameter, arg: FunctionArgExpr::Expr(value), .. } => {
-                let Some(slot) =
-                    signature.parameters.iter().position(|(known, _)| parameter.value.eq_ignore_ascii_case(known))
-                else {
+                let Some(slot) = parameters.iter().position(|known| parameter.value.eq_ignore_ascii_case(known)) else {
                     let message = format!("{name} has no parameter {}", parameter.value);
-                    return Err(usage_error(signature, message, to_sql_span(parameter.span)));
+                    return Err(PlannerError::new(message, to_sql_span(parameter.span)));
                 };
                 (slot, value)
             }
@@ -94,7 +99,7 @@ fn match_arguments_to_parameters<'a>(
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (position, value),
             other => {
                 let message = format!("unexpected argument `{other}` of {name}");
-                return Err(usage_error(signature, message, to_sql_span(other.span())));
+                return Err(PlannerError::new(message, to_sql_span(other.span())));
             }
         };
 
@@ -102,10 +107,10 @@ fn match_arguments_to_parameters<'a>(
         let value_span = if parsed_span.is_known() { parsed_span } else { call_span };
         if slot >= slots.len() {
             let message = format!("{name} with {} arguments is not supported", args.len());
-            return Err(usage_error(signature, message, value_span));
+            return Err(PlannerError::new(message, value_span));
         }
         if slots[slot].replace((value, value_span)).is_some() {
-            return Err(usage_error(signature, format!("an argument of {name} is given twice"), value_span));
+            return Err(PlannerError::new(format!("an argument of {name} is given twice"), value_span));
         }
     }
     Ok(slots)
@@ -163,7 +168,7 @@ fn usage_error(signature: &TableFunction, message: String, span: SqlSpan) -> Pla
 
 /// Parses the table argument of a table function: a name, a subquery, or `TABLE_ARGUMENT(t, k…)`, which the tokenizer
 /// substitutes for `TABLE t PARTITION BY k`.
-fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
+pub(super) fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     match value {
         Expr::Function(function) if function.name.to_string() == TABLE_ARGUMENT => {
             let args = unnamed_arguments(function)?;
@@ -179,7 +184,17 @@ fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ident>)> {
     }
 }
 
-fn identifier_parts(expr: &Expr) -> Option<Vec<Ident>> {
+/// The ORDER BY of a table argument.
+pub(super) fn parse_table_order(value: &Expr) -> &[OrderByExpr] {
+    let Expr::Function(function) = value else { return &[] };
+    let FunctionArguments::List(list) = &function.args else { return &[] };
+    match list.clauses.first() {
+        Some(FunctionArgumentClause::OrderBy(order)) => order,
+        _ => &[],
+    }
+}
+
+pub(super) fn identifier_parts(expr: &Expr) -> Option<Vec<Ident>> {
     match expr {
         Expr::Identifier(ident) => Some(vec![ident.clone()]),
         Expr::CompoundIdentifier(parts) => Some(parts.clone()),
@@ -188,7 +203,7 @@ fn identifier_parts(expr: &Expr) -> Option<Vec<Ident>> {
 }
 
 /// Parses `DESCRIPTOR(column, …)`.
-fn parse_descriptor(value: &Expr) -> Option<Vec<Ident>> {
+pub(super) fn parse_descriptor(value: &Expr) -> Option<Vec<Ident>> {
     let Expr::Function(function) = value else { return None };
     if !function.name.to_string().eq_ignore_ascii_case("DESCRIPTOR") {
         return None;
@@ -200,7 +215,7 @@ fn parse_descriptor(value: &Expr) -> Option<Vec<Ident>> {
     columns.collect::<Option<Vec<_>>>().filter(|columns| !columns.is_empty())
 }
 
-fn parse_string(value: &Expr) -> Option<String> {
+pub(super) fn parse_string(value: &Expr) -> Option<String> {
     if let Expr::Value(text) = value { text.value.clone().into_string() } else { None }
 }
 

@@ -1,8 +1,9 @@
 //! Calls in FROM that are extracted from the syntax tree and planned separately.
 
-use super::pattern::MatchRecognizeClause;
+use super::pattern::{MatchRecognizeClause, ParsedTieBreak};
+use crate::logical::udf_signature::ProcessSignature;
 use crate::text::error::SqlSpan;
-use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
+use datafusion_sql::sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
 
 /// A call that is extracted from a query's syntax tree and planned separately: a table function or MATCH_RECOGNIZE in
 /// FROM, or a set operation. A placeholder table with the name [`TableCall::placeholder_name`] takes its place in the
@@ -15,6 +16,7 @@ pub struct TableCall {
     /// The right side of a set operation.
     pub right_input: Option<TableFactor>,
     pub recognize: Option<Box<MatchRecognizeClause>>,
+    pub process: Option<Box<ParsedProcessCall>>,
     pub partition_by: Vec<Ident>,
     /// The table function's arguments after its input table.
     pub args: Vec<TableCallArgument>,
@@ -25,7 +27,16 @@ impl TableCall {
     /// A call of `function` with the table `input` as its only argument.
     pub fn new(function: &str, input: TableFactor, span: SqlSpan) -> TableCall {
         let function = function.into();
-        TableCall { function, input, right_input: None, recognize: None, partition_by: vec![], args: vec![], span }
+        TableCall {
+            function,
+            input,
+            right_input: None,
+            recognize: None,
+            process: None,
+            partition_by: vec![],
+            args: vec![],
+            span,
+        }
     }
 
     /// The name of the placeholder table that stands for the n-th table function call of a query.
@@ -39,6 +50,21 @@ impl TableCall {
             _ => None,
         }
     }
+}
+
+/// The parts of a call that only a process table function has.
+#[derive(Clone, Debug)]
+pub struct ParsedProcessCall {
+    /// The function's name in `CREATE FUNCTION`.
+    pub name: String,
+    /// The name by which workers find the function.
+    pub reference: String,
+    pub signature: ProcessSignature,
+    pub order_by: Vec<ParsedTieBreak>,
+    /// One for each declared argument.
+    pub arguments: Vec<Expr>,
+    pub on_time: Option<Ident>,
+    pub uid: String,
 }
 
 /// An argument of a table function call, other than its input table.

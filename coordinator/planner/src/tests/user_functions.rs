@@ -2,7 +2,7 @@
 
 use super::{kinds, planned, refused};
 use ef_proto::expr::ExprKind;
-use ef_proto::function::module::{MODULE_BYTES_MAX, SECTION, digest};
+use ef_proto::function::module::{MODULE_BYTES_MAX, SECTION, digest, of_reference};
 use ef_proto::plan::{AggregateFunction, OperatorKind};
 
 /// Builds a WebAssembly module for tests that declares and exports functions but has no code.
@@ -13,7 +13,8 @@ pub fn module(path: &str) -> Result<Vec<u8>, String> {
              aggregate middle(DOUBLE, INT) RETURNS DOUBLE\naggregate undone(DOUBLE) RETURNS DOUBLE"
         }
         "one.wasm" => "scalar something(INT) RETURNS STRING",
-        "odd.wasm" => "scalar f(ARRAY<INT>) RETURNS STRING",
+        "arrays.wasm" => "scalar f(ARRAY<DOUBLE>) RETURNS DOUBLE",
+        "odd.wasm" => "scalar f(ARRAY<STRING>) RETURNS STRING",
         "text.wasm" => return Ok(b"(module)".to_vec()),
         "large.wasm" => return Ok(vec![0; MODULE_BYTES_MAX + 1]),
         _ => return Err("No such file or directory (os error 2)".into()),
@@ -48,6 +49,18 @@ fn functions_are_called_by_their_names_in_the_module_and_travel_with_the_plan() 
         .filter_map(|expr| if let ExprKind::Call { function, .. } = &expr.kind { Some(function.clone()) } else { None })
         .collect();
     assert_eq!(calls, [reference]);
+}
+
+/// An older worker takes everything after the `@` for the digest.
+#[test]
+fn older_worker_finds_no_module_for_array_arguments() {
+    let plan = planned(&format!("{TABLES} CREATE FUNCTION f AS 'arrays.wasm'; SELECT f(ARRAY[v]) AS x FROM s;"), 1);
+    let module_digest = digest(&module("arrays.wasm").unwrap());
+    let reference = format!("f@{module_digest}+array-arguments");
+
+    assert!(format!("{plan:?}").contains(&reference));
+    assert!(plan.modules.contains_key(&module_digest));
+    assert_eq!(of_reference(&reference), Some(("f", module_digest.as_str())));
 }
 
 #[test]

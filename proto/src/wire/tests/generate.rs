@@ -52,7 +52,7 @@ variants! {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
         ArrayAggregate, Sort,
         Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
-        Recommend,
+        Recommend, Process,
     }
     saw_over: OverCall { Framed, Lag }
     saw_pick: PatternItemKind { First, Last, Aggregate }

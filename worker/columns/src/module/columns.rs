@@ -8,14 +8,15 @@
 //! `values` are as wide as their type: BOOLEAN 1 byte, DATE and TIME 4, TIMESTAMP 8 (ticks of its precision), DECIMAL 16 (without
 //! its point). For STRING and BYTES, `values` holds the concatenated bytes, and `ends` holds rows + 1 offsets (u32),
 //! the first of which is the start. `valid` has a byte for each row: 0 is NULL; without it no row is NULL.
+//! A numeric array has the layout of BYTES.
 //!
 //! A result is one column. A table function returns a list: a column whose `ends` assign output rows to input rows,
 //! then the output columns.
 
+use super::arrays::{build_fixed_width_column, build_variable_width_column, find_width, slice_value_bytes};
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, ListArray, StringArray, StructArray, make_array};
+use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, StructArray};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
-use arrow_data::ArrayData;
 use arrow_schema::DataType as Arrow;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
@@ -79,14 +80,7 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
                 let ends = put(&ends, &mut at);
                 (put(bytes, &mut at), ends)
             }
-            ty => {
-                let width = ty
-                    .primitive_width()
-                    .ok_or_else(|| format!("a column of type {ty} cannot be passed to a user-defined function"))?;
-                let data = column.to_data();
-                let bytes = &data.buffers()[0].as_slice()[data.offset() * width..][..rows * width];
-                (put(bytes, &mut at), 0)
-            }
+            _ => (put(slice_value_bytes(column.as_ref())?.as_slice(), &mut at), 0),
         };
 
         let valid = match column.nulls().filter(|nulls| nulls.null_count() > 0) {
@@ -103,9 +97,7 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
 /// Reads a function's result of `rows` rows from the WebAssembly module's memory, at the address that it returned.
 pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
     let DataType::Array(item) = ty else { return column(memory, at as usize, rows, ty) };
-    let DataType::Row(fields) = item.as_ref() else {
-        return Err(format!("a result of type {ty} is not supported for a user-defined function"));
-    };
+    let DataType::Row(fields) = item.as_ref() else { return column(memory, at as usize, rows, ty) };
 
     let [count, columns] = numbers(memory, at as usize)?;
     if columns as usize != fields.len() + 1 {
@@ -139,29 +131,18 @@ fn column(memory: &[u8], at: usize, rows: usize, ty: &DataType) -> Result<ArrayR
         0 => None,
         valid => Some(NullBuffer::new(booleans(part(memory, valid, rows)?))),
     };
-    let failed = |error: arrow_schema::ArrowError| error.to_string();
+    let arrow = ty.to_arrow();
 
-    Ok(match ty {
-        DataType::Boolean => Arc::new(BooleanArray::new(booleans(part(memory, values, rows)?), nulls)),
-        DataType::String | DataType::Bytes => {
+    match ty {
+        DataType::Boolean => Ok(Arc::new(BooleanArray::new(booleans(part(memory, values, rows)?), nulls))),
+        DataType::String | DataType::Bytes | DataType::Array(_) => {
             let most = memory.len().saturating_sub(values as usize);
             let ends = places(memory, ends, rows, most)?;
             let bytes = Buffer::from(part(memory, values, ends[rows] as usize)?);
-            match ty {
-                DataType::String => Arc::new(StringArray::try_new(ends, bytes, nulls).map_err(failed)?),
-                _ => Arc::new(BinaryArray::try_new(ends, bytes, nulls).map_err(failed)?),
-            }
+            build_variable_width_column(&arrow, ends, bytes, nulls)
         }
-        ty => {
-            let arrow = ty.to_arrow();
-            let width = arrow
-                .primitive_width()
-                .ok_or_else(|| format!("a result of type {ty} is not supported for a user-defined function"))?;
-            let values = Buffer::from(part(memory, values, rows * width)?);
-            let data = ArrayData::builder(arrow).len(rows).add_buffer(values).nulls(nulls);
-            make_array(data.align_buffers(true).build().map_err(failed)?)
-        }
-    })
+        _ => build_fixed_width_column(&arrow, Buffer::from(part(memory, values, rows * find_width(&arrow)?)?), nulls),
+    }
 }
 
 fn booleans(bytes: &[u8]) -> BooleanBuffer {

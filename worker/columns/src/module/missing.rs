@@ -1,5 +1,6 @@
 //! The stub of the sandbox, for builds without the feature `wasm`.
 
+use super::process::ProcessInstance;
 use crate::error::{Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::schema::DataType;
@@ -14,6 +15,10 @@ impl Sandbox {
 
     pub fn is(&self, _code: &[u8]) -> bool {
         false
+    }
+
+    pub fn instantiate_process(&self, _name: &str) -> std::result::Result<Box<dyn ProcessInstance>, String> {
+        Err("this build has no user-defined functions".into())
     }
 
     pub fn call(

@@ -2,20 +2,26 @@
 //!
 //! A module sees only its arguments: no files, no network, no clock. `columns.rs` describes the layout of columns in
 //! its memory. A call must not rely on earlier calls: instances are pooled, and one that failed is discarded.
+//! Only a process table function has an instance of its own in each subtask, and is called per row.
 
+mod arrays;
 #[cfg(feature = "wasm")]
 mod columns;
 pub mod native;
+pub mod process;
+mod rows;
 #[cfg(not(feature = "wasm"))]
 #[path = "missing.rs"]
 mod sandbox;
 #[cfg(feature = "wasm")]
 mod sandbox;
+mod template;
 
 use crate::error::{Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::function::module::{is_native, of_reference};
 use ef_proto::schema::DataType;
+use process::ProcessInstance;
 use sandbox::Sandbox;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
@@ -89,6 +95,14 @@ impl ModuleFunction {
         let (name, module) =
             found.ok_or_else(|| Error::invalid(format!("the plan has no module with the function `{reference}`")))?;
         Ok(ModuleFunction { name: name.into(), module })
+    }
+
+    /// Creates an instance of a process table function.
+    pub fn instantiate_process(&self) -> std::result::Result<Box<dyn ProcessInstance>, String> {
+        match self.module.as_ref() {
+            Module::Native(declarations) => native::instantiate_process(&self.name, declarations),
+            Module::Sandboxed(sandbox) => sandbox.instantiate_process(&self.name),
+        }
     }
 
     /// Calls a user-defined function: the module's export named after the function plus the suffix `end`. An aggregate

@@ -1,11 +1,18 @@
 //! Native Rust functions, for applications that embed the library: `CREATE FUNCTION f AS 'native'`. The plan holds
 //! their declarations as a module; every process that runs the job must register them.
 
+use super::process::{ActionLog, ProcessEvent, ProcessInstance};
+pub use super::template::callbacks::{Context, Process};
+use super::template::callbacks::{EventDispatcher, ProcessDeclaration};
+pub use super::template::serialize::State;
+pub use super::template::values::{Date, Interval, Timestamp, TimestampLtz, Value, Values};
+pub use crate::native_state as state;
 use arrow_array::Array;
 pub use arrow_array::ArrayRef;
 use ef_proto::function::module;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 /// A user-defined function written in Rust and linked into the binary. It takes columns and their number of rows, and
@@ -14,6 +21,47 @@ type Native = dyn Fn(&[ArrayRef], usize) -> Result<ArrayRef, String> + Send + Sy
 
 /// The registered functions by name, each with its declaration.
 static FUNCTIONS: LazyLock<Mutex<BTreeMap<String, (String, Arc<Native>)>>> = LazyLock::new(Mutex::default);
+
+type ProcessFactory = fn() -> Box<dyn ProcessInstance>;
+
+/// The registered process table functions by name, each with its declaration.
+static PROCESSES: Mutex<BTreeMap<String, (String, ProcessFactory)>> = Mutex::new(BTreeMap::new());
+
+/// `state!(Type { field, … });` serializes the state of a process table function as its fields in order.
+#[macro_export]
+macro_rules! native_state {
+    ($type:ident { $($field:ident),* $(,)? }) => {
+        #[allow(unused_variables)]
+        impl $crate::module::native::State for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                $($crate::module::native::State::put(&self.$field, out);)*
+            }
+
+            fn get(bytes: &mut &[u8]) -> $type {
+                $type { $($field: $crate::module::native::State::get(bytes)),* }
+            }
+        }
+    };
+}
+
+/// Adds a process table function, before any job is planned.
+///
+/// # Panics
+/// Unless `input`, `arguments` and `output` have one name for each value of the function's tuples.
+pub fn add_process<P>(name: &str, input: &[&str], arguments: &[&str], output: &[&str]) -> Result<(), String>
+where
+    P: Process + Send + 'static,
+    P::Arguments: Send,
+{
+    let declaration = ProcessDeclaration::new::<P>(name, input, arguments, output);
+    module::read(&module::native(&[declaration.as_str()]))?;
+
+    let factory: ProcessFactory =
+        || Box::new(NativeProcess::<P> { dispatcher: EventDispatcher::default(), actions: ActionLog::default() });
+    let mut processes = PROCESSES.lock().unwrap_or_else(PoisonError::into_inner);
+    processes.insert(name.into(), (declaration.as_str().into(), factory));
+    Ok(())
+}
 
 /// Adds a function that is declared as in `scalar dew_point(DOUBLE, DOUBLE) RETURNS DOUBLE`, before any job is planned.
 pub fn add(
@@ -28,6 +76,10 @@ pub fn add(
             declared.name
         ));
     }
+    if declared.form == module::UdfKind::Process {
+        return Err(format!("`{}`: a process table function is added with `add_process`", declared.name));
+    }
+
     let mut functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     functions.insert(declared.name.clone(), (declaration.into(), Arc::new(function)));
     Ok(())
@@ -37,7 +89,9 @@ pub fn add(
 /// plans. `None` if there are none.
 pub fn declarations() -> Option<Vec<u8>> {
     let functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    let lines: Vec<&str> = functions.values().map(|(declaration, _)| declaration.as_str()).collect();
+    let processes = PROCESSES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lines: Vec<&str> = functions.values().map(|(declaration, _)| declaration.as_str()).collect();
+    lines.extend(processes.values().map(|(declaration, _)| declaration.as_str()));
     (!lines.is_empty()).then(|| module::native(&lines))
 }
 
@@ -57,6 +111,46 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
             result.data_type(),
             ty.to_arrow()
         ))
+    }
+}
+
+/// `planned` is the module of the plan, which another binary may have written.
+pub(super) fn instantiate_process(name: &str, planned: &[u8]) -> Result<Box<dyn ProcessInstance>, String> {
+    let registered = PROCESSES.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned();
+    let (declaration, factory) = registered.ok_or("this binary was built without this function")?;
+
+    let planned = module::read(planned)?;
+    if !module::read(&module::native(&[declaration.as_str()]))?.iter().all(|own| planned.contains(own)) {
+        return Err(format!("the job was planned for another declaration than this binary's: {declaration}"));
+    }
+    Ok(factory())
+}
+
+struct NativeProcess<P: Process> {
+    dispatcher: EventDispatcher<P>,
+    actions: ActionLog,
+}
+
+impl<P: Process + Send> ProcessInstance for NativeProcess<P>
+where
+    P::Arguments: Send,
+{
+    fn handle_event(&mut self, event: ProcessEvent, bytes: &[u8], number: i64) -> Result<&ActionLog, String> {
+        let NativeProcess { dispatcher, actions } = self;
+        actions.clear();
+
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            dispatcher.dispatch_event(event, bytes, number, &mut |action, bytes, number| {
+                // Only unwinding can stop a native function that emits without end.
+                if let Err(message) = actions.push(action, bytes, number) {
+                    std::panic::resume_unwind(Box::new(message));
+                }
+            });
+        }));
+
+        let Err(panic) = outcome else { return Ok(actions) };
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        Err(formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("the function has panicked").into())
     }
 }
 

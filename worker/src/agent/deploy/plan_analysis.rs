@@ -89,7 +89,10 @@ pub(super) fn must_announce_newest_result_time(plan: &Plan, op: &PlanOperator) -
     let sets_time = matches!(op.kind, OperatorKind::SetEventTime(_));
 
     (sets_time || op.kind.has_state())
-        && plan.downstream(op.id).iter().any(|next| next.kind.fills_gaps() || next.kind.bridge_readers().fill_gaps)
+        && plan
+            .downstream(op.id)
+            .iter()
+            .any(|next| next.kind.emits_as_time_passes() || next.kind.bridge_readers().fill_gaps)
 }
 
 /// Decides whether an operator that buffers rows by event time must release them while its input is idle. It must if
@@ -111,7 +114,9 @@ pub(super) fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventT
         .skip_while(|next| !merges_watermarks(plan, next))
         .any(|next| buffers_rows_by_time(next) || fires_by_clock_when_idle(next));
 
-    if meets_other_input || downstream.iter().any(|next| fires_by_clock_when_idle(next)) {
+    // The timers of a process table function must fire even if only a sink follows.
+    if meets_other_input || fires_by_clock_when_idle(op) || downstream.iter().any(|next| fires_by_clock_when_idle(next))
+    {
         Some(IdleRelease::new(time, meets_other_input))
     } else {
         None
@@ -128,7 +133,7 @@ fn is_window_operator(op: &PlanOperator) -> bool {
 }
 
 fn fires_by_clock_when_idle(op: &PlanOperator) -> bool {
-    is_window_operator(op) || op.kind.fills_gaps()
+    is_window_operator(op) || op.kind.emits_as_time_passes()
 }
 
 fn buffers_rows_by_time(op: &PlanOperator) -> bool {
@@ -138,6 +143,6 @@ fn buffers_rows_by_time(op: &PlanOperator) -> bool {
         OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
         OperatorKind::TemporalJoin(join) => join.shared.is_none(),
         OperatorKind::Join(join) => join.interval.is_some(),
-        _ => false,
+        kind => kind.as_event_time_process().is_some(),
     }
 }

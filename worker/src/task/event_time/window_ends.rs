@@ -41,7 +41,8 @@ impl DownstreamWindowEnds {
         // Time-series aggregates and resampling both fill gaps. They may also follow a window or a new time
         // column, or run at the parent site, behind the sink that sends rows there (a bridge).
         let may_fill_gaps = plan.downstream(operator).iter().any(|next| {
-            matches!(next.kind, TimeSeriesAggregate(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
+            next.kind.emits_as_time_passes()
+                || matches!(next.kind, OperatorKind::SetEventTime(_))
                 || next.kind.is_bridge()
         });
         let mut ends = DownstreamWindowEnds { fills_gaps: may_fill_gaps, ..DownstreamWindowEnds::default() };
@@ -85,6 +86,10 @@ impl DownstreamWindowEnds {
                 self.emits_in_order = true;
                 let is_plain_order_by = over.sorts;
                 self.computes_in_order |= !is_plain_order_by;
+            }
+            kind if let Some(process) = kind.as_event_time_process() => {
+                self.emits_in_order |= process.is_ordered;
+                self.computes_in_order = true;
             }
             // `shared` marks a join with a broadcast table, which ignores event time.
             OperatorKind::TemporalJoin(join) if join.shared.is_none() => {

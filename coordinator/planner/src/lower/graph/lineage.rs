@@ -150,6 +150,14 @@ impl RowLineage {
         let mut columns = if forwards_input { self.columns.clone() } else { Vec::new() };
         columns.extend(keys.iter().map(|key| self.column_name(*key)));
         columns.extend(calls.iter().map(|call| hash_if_too_long(format_aggregate_call(call, &self.columns))));
+        if let OperatorKind::Process(process) = &node.kind {
+            // A new module may add or reorder results, so they are not named by their positions.
+            let results = process.results.fields.iter();
+            columns.extend(process.keys.iter().map(|key| self.column_name(*key)));
+            columns.extend(
+                results.map(|field| hash_if_too_long(format!("{} {} of {}", field.name, field.ty, process.uid))),
+            );
+        }
         self.columns = columns;
         self.append_result_columns(node, &meaning.what);
 

@@ -235,7 +235,7 @@ fn contains_upsert_key(columns: &[usize], changes: &StreamChanges) -> bool {
     changes.upsert_key.as_ref().is_some_and(|key| key.iter().all(|column| columns.contains(column)))
 }
 
-fn is_volatile_expr(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
+pub fn is_volatile_expr(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
     match &expr.kind {
         ExprKind::Column(column) => volatile_inputs.contains(column),
         ExprKind::Call { function, .. } if Builtin::by_name(function).is_some_and(|builtin| builtin.is(VOLATILE)) => {

@@ -133,7 +133,7 @@ impl MeaningBuilder<'_> {
             parts: calls.iter().map(|call| describe_aggregate_call(call, &first_input)).collect(),
             columns: node.schema.len(),
             is_partial,
-            counts: is_aggregation,
+            counts: is_aggregation || matches!(node.kind, OperatorKind::Process(_)),
             ..StateMeaning::default()
         };
 
@@ -270,6 +270,7 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
         OperatorKind::GroupAggregate(group) => {
             format!("groups by {:?}", list_sorted_key_types(&group.keys, first_input))
         }
+        OperatorKind::Process(process) => wording::describe_process(process, first_input),
         // A broadcast join.
         OperatorKind::TemporalJoin(join) if let Some(key) = &join.shared => {
             format!("table by {key:?} copied {}", join.copied)
@@ -283,7 +284,10 @@ fn describe_operator(kind: &OperatorKind, input_names: &[Vec<String>], first_inp
 fn can_keep_state_with_other_columns(kind: &OperatorKind, meaning: &StateMeaning) -> bool {
     let stores_migratable_rows = !meaning.stored.is_empty();
     let is_broadcast_join = kind.shared_input().is_some();
-    stores_migratable_rows || is_broadcast_join || wording::appends_columns(kind)
+    stores_migratable_rows
+        || is_broadcast_join
+        || wording::appends_columns(kind)
+        || matches!(kind, OperatorKind::Process(_))
 }
 
 /// Describes the input columns that an operator's state depends on, apart from the arguments of aggregate calls.
@@ -304,6 +308,11 @@ fn describe_read_columns(kind: &OperatorKind, lineage: &RowLineage, input: &Sche
             None => {}
         }
         return format!("{names:?}");
+    }
+
+    if let OperatorKind::Process(process) = kind {
+        let columns = process.keys.iter().copied().chain(process.list_read_columns());
+        return format!("{:?}", columns.map(|column| lineage.column_name(column)).collect::<Vec<_>>());
     }
 
     // The description of such an operator already names the columns that it reads.

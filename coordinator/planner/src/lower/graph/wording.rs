@@ -16,7 +16,9 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{Figures, Join, JoinKind, Learn, OperatorKind, Source, TimeSeriesCall, TopN, zone_identity};
+use ef_proto::plan::{
+    Figures, Join, JoinKind, Learn, OperatorKind, Process, Source, TimeSeriesCall, TopN, zone_identity,
+};
 use ef_proto::schema::{DataType, Field, Schema};
 use ef_proto::state_transfer::StateMeaning;
 use std::collections::BTreeSet;
@@ -315,6 +317,16 @@ pub fn describe_column_appender(kind: &OperatorKind, names: &[String], input: &S
         *position = 0;
     }
     format!("{} of {typed_names:?}", kind.about().identity())
+}
+
+/// Describes what a process table function stores. Its module, arguments and results may change.
+pub fn describe_process(process: &Process, input: &Schema) -> String {
+    let type_of = |column: &usize| input.fields[*column].ty.to_string();
+    let keys: Vec<String> = process.keys.iter().map(type_of).collect();
+    let ties: Vec<_> = process.ties.iter().map(|tie| (type_of(&tie.column), tie.descending, tie.nulls_first)).collect();
+    let inputs: Vec<_> = process.input_names.iter().zip(process.inputs.iter().map(type_of)).collect();
+
+    format!("process {:?} by {keys:?} {} ties {ties:?} of {inputs:?}", process.uid, process.describe_time())
 }
 
 fn describe_time_series(series: &Figures, names: &[String], input: &Schema) -> String {

@@ -310,7 +310,8 @@ impl<'a> JobPartBuilder<'a> {
 
         BridgeReaders {
             keep_state: holds_rows && may_idle && has_stateful_reader,
-            fill_gaps: (holds_rows || sets_time) && self.any_operator_matches(&readers, OperatorKind::fills_gaps),
+            fill_gaps: (holds_rows || sets_time)
+                && self.any_operator_matches(&readers, OperatorKind::emits_as_time_passes),
         }
     }
 

@@ -16,6 +16,7 @@ mod model_guard;
 pub mod numbering;
 pub mod over;
 mod pending_window;
+mod process;
 pub mod recognize;
 pub mod rel;
 pub mod roles;
@@ -40,6 +41,7 @@ use super::graph::{NodeId, OperatorGraph};
 use crate::logical::changelog::ChangelogNode;
 use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
+use crate::logical::process::ProcessNode;
 use crate::logical::subquery;
 use crate::logical::temporal::TemporalNode;
 use crate::logical::ttl::TtlNode;
@@ -88,6 +90,8 @@ pub struct RelationLowering<'a> {
     pub updating_window: UpdatingWindow,
     /// Applies to the outermost ORDER BY or LIMIT of the current statement, which takes it.
     pub final_answer: FinalAnswer,
+    /// The position and the operator of the first call of a process table function with each uid.
+    process_calls: BTreeMap<String, (SqlSpan, NodeId)>,
 }
 
 impl<'a> RelationLowering<'a> {
@@ -107,6 +111,7 @@ impl<'a> RelationLowering<'a> {
             uses_geometries: false,
             updating_window: UpdatingWindow::default(),
             final_answer: FinalAnswer::Never,
+            process_calls: BTreeMap::new(),
         }
     }
 
@@ -253,6 +258,8 @@ impl<'a> RelationLowering<'a> {
             self.lower_unnest(unnest)
         } else if let Some(pattern) = node.downcast_ref::<MatchNode>() {
             self.lower_match_recognize(pattern)
+        } else if let Some(process) = node.downcast_ref::<ProcessNode>() {
+            self.lower_process_call(process)
         } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
             self.lower_temporal_join(join)
         } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {

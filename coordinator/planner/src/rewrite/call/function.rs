@@ -38,7 +38,7 @@ pub(super) fn rewrite_function_call(
     let args = if function.args == FunctionArguments::None { Some(vec![]) } else { unnamed_arguments(function) };
     let lowercase_name = name.to_lowercase();
     if let Some(user_function) = user_functions.get(&lowercase_name) {
-        if user_function.form == UdfKind::Table {
+        if matches!(user_function.form, UdfKind::Table | UdfKind::Process) {
             return Err(udf::misplaced_function_error(user_function, to_sql_span(span)));
         }
         function.name = Ident::with_quote('`', udf::to_internal_name(&lowercase_name)).into();

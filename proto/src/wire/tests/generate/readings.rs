@@ -1,4 +1,4 @@
-//! Random time-series and tracking operators.
+//! Random time-series, tracking and process operators.
 
 use super::RandomPlanGenerator;
 use crate::plan::*;
@@ -8,7 +8,7 @@ impl RandomPlanGenerator {
         let (keys, time, zone) =
             (self.list(3, RandomPlanGenerator::index), self.index(), self.option(RandomPlanGenerator::text));
         let length = |g: &mut RandomPlanGenerator| g.bits() as i64;
-        match self.below(5) {
+        match self.below(6) {
             0 => {
                 let figures = self.list(3, |g| TimeSeriesCall {
                     measure: g.any(),
@@ -35,6 +35,21 @@ impl RandomPlanGenerator {
                 let (x, y, margin, keep_ms) = (self.index(), self.index(), self.float(), self.number());
                 OperatorKind::Crossings(Crossings { keys, time, x, y, margin, keep_ms })
             }
+            4 => OperatorKind::Process(Process {
+                function: self.text(),
+                uid: self.text(),
+                state_version: self.bits() as u32,
+                keys,
+                time: self.option(RandomPlanGenerator::time),
+                has_timers: self.flag(),
+                is_ordered: self.flag(),
+                ties: self.list(2, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+                inputs: self.list(3, RandomPlanGenerator::index),
+                input_names: self.list(3, RandomPlanGenerator::text),
+                arguments: self.list(2, |g| g.expr(2)),
+                results: self.schema(),
+                ttl_ms: self.option(RandomPlanGenerator::number),
+            }),
             _ => OperatorKind::SetEventTime(SetEventTime { column: time, delay_ms: length(self) }),
         }
     }

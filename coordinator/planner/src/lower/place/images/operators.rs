@@ -315,6 +315,7 @@ fn list_compared_values<'a>(kind: &OperatorKind, inputs: &'a [RowLineage]) -> Ve
             top.order.iter().map(|order| &first_input[order.column]).collect()
         }
         OperatorKind::Sort(sort) => sort.order.iter().map(|order| &first_input[order.column]).collect(),
+        OperatorKind::Process(process) => process.inputs.iter().map(|column| &first_input[*column]).collect(),
         OperatorKind::Match(pattern) => pattern.columns().map(|column| &first_input[column]).collect(),
         _ => {
             let join_keys = kind.pairs();

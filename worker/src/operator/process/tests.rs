@@ -1,0 +1,106 @@
+//! Tests what the operator of a process table function keeps in a checkpoint.
+
+use super::ProcessOperator;
+use crate::frame::END_OF_TIME;
+use crate::module::LoadedModules;
+use crate::module::native::{self, Context, Interval, state};
+use crate::operator::StreamOperator;
+use crate::operator::testing::{OperatorTestEnv, TestValue, batch_of, input, restart, rows_of};
+use crate::state::StateStoreKind;
+use ef_proto::function::module;
+use ef_proto::plan::{Process, TimeDomain};
+use ef_proto::schema::{DataType, Field, Schema};
+use std::collections::BTreeMap;
+
+const TIME_COLUMN: usize = 2;
+
+/// Numbers the rows, and has a periodic timer.
+#[derive(Default)]
+struct RowCounter {
+    count: i64,
+}
+state!(RowCounter { count });
+
+impl native::Process for RowCounter {
+    type Input = ();
+    type Arguments = ();
+    type Output = (i64,);
+
+    fn on_row(&mut self, _row: (), context: &mut Context<'_, Self>) {
+        self.count += 1;
+        context.emit((self.count,));
+        context.set_timer("tick", context.time() + Interval(10));
+    }
+
+    fn on_timer(&mut self, name: &str, context: &mut Context<'_, Self>) {
+        context.set_timer(name, context.time() + Interval(10));
+    }
+}
+
+fn create_operator() -> ProcessOperator {
+    native::add_process::<RowCounter>("count_rows", &[], &[], &["n"]).unwrap();
+    let code = native::declarations().unwrap();
+    let digest = module::digest(&code);
+    let _modules = LoadedModules::load(&BTreeMap::from([(digest.clone(), code)])).unwrap();
+
+    let count = Field::new("n", DataType::Int64, true);
+    let plan = Process {
+        function: module::reference("count_rows", &digest),
+        uid: "count_rows".into(),
+        state_version: 1,
+        keys: vec![0],
+        time: Some(TimeDomain::Event { column: TIME_COLUMN }),
+        has_timers: true,
+        is_ordered: true,
+        ties: Vec::new(),
+        inputs: Vec::new(),
+        input_names: Vec::new(),
+        arguments: Vec::new(),
+        results: Schema::new(vec![count.clone()]),
+        ttl_ms: None,
+    };
+
+    let input = input();
+    let output = Schema::new(vec![input.fields[0].clone(), count, input.fields[TIME_COLUMN].clone()]);
+    ProcessOperator::new(&plan, &input, &output, 128).unwrap()
+}
+
+fn send_row(operator: &mut ProcessOperator, time_ms: i64, env: &mut OperatorTestEnv) {
+    let mut row = vec![TestValue::Int(1); input().len()];
+    row[TIME_COLUMN] = TestValue::Int(time_ms);
+    operator.on_batch(0, batch_of(&[row]), &mut env.scope()).unwrap();
+}
+
+#[test]
+fn state_survives_a_drain() {
+    for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let mut env = OperatorTestEnv::new(kind);
+        let mut operator = create_operator();
+        operator.restore(&mut env.store, &[]).unwrap();
+
+        for time_ms in [5, 100] {
+            send_row(&mut operator, time_ms, &mut env);
+            operator.on_watermark(END_OF_TIME, &mut env.scope()).unwrap();
+            assert_eq!(operator.oldest_buffered_ms(), None);
+
+            let mut drained = std::mem::replace(&mut operator, create_operator());
+            restart(&mut drained, &mut operator, &mut env);
+        }
+
+        let counts: Vec<TestValue> = rows_of(&env.sink.main).iter().map(|row| row[1].clone()).collect();
+        assert_eq!(counts, [TestValue::Int(1), TestValue::Int(2)]);
+    }
+}
+
+#[test]
+fn blob_bytes_never_change() {
+    const BLOB: &[u8] = b"\x01\x01\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0";
+
+    let mut env = OperatorTestEnv::new(StateStoreKind::Memory);
+    let mut operator = create_operator();
+    operator.restore(&mut env.store, &[BLOB.to_vec()]).unwrap();
+
+    assert_eq!(operator.frontier_ms, 5);
+    assert_eq!(operator.newest_ms, 9);
+    assert_eq!(operator.snapshot(&mut env.store).unwrap(), BLOB);
+}
