@@ -1,5 +1,6 @@
 //! Queries return the rows of Flink, or of an independent computation.
 
+mod final_answers;
 pub mod functions;
 pub mod ordered_aggregates;
 pub mod plant_sql;

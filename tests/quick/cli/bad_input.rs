@@ -54,14 +54,15 @@ fn cases() -> Vec<Case> {
             2,
             &["line 3", "a join without an equality condition", "one side must be bounded"],
         ),
-        over_sensor("order by", "SELECT * FROM sensor ORDER BY v;", 2, &["line 3", "ORDER BY"]),
+        over_sensor("order by", "SELECT * FROM sensor /*+ OPTIONS('source.monitor-interval' = '1 s') */ ORDER BY v;", 2, &["line 3", "ORDER BY"]),
         over_sensor("match_recognize", "SELECT * FROM sensor MATCH_RECOGNIZE (PATTERN (A) DEFINE A AS v > 1);", 2, &["line 3"]),
         over_sensor(
             "changelog into plain files",
             "CREATE TABLE out1 (d STRING, n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'json');
-             INSERT INTO out1 SELECT device_id, COUNT(*) FROM sensor GROUP BY device_id;",
+             INSERT INTO out1 SELECT device_id, COUNT(*) FROM sensor /*+ OPTIONS('source.monitor-interval' = '1 s') */
+             GROUP BY device_id;",
             2,
-            &["out1", "changelog-json"],
+            &["GROUP BY device_id", "out1", "changelog-json"],
         ),
         over_sensor(
             "insert of too few columns",

@@ -3,3 +3,4 @@
 pub mod bad_input;
 pub mod command_line;
 pub mod demo;
+mod questions;

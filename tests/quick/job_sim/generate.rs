@@ -7,7 +7,7 @@ mod steps;
 
 use crate::allowances;
 use crate::query::{JoinType, Query, Step, Table, Training};
-use crate::scenario::{Edit, Feature, Insert, Job, Scenario, TimeType};
+use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TimeType};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::Cell;
@@ -106,6 +106,24 @@ pub fn repeat_with_packs(scenario: &Scenario) -> Option<Scenario> {
         repeated.features.insert(Feature::Packs);
         repeated
     })
+}
+
+/// Repeats a scenario over bounded tables with final answers, unless the planner or the coordinator would refuse those.
+pub fn repeat_with_final_answers(scenario: &Scenario) -> Option<Scenario> {
+    use Feature::{Bounded, Drain, FinalAnswers, LongTtl, MonitoredFile, Tiers, Ttl};
+
+    let tables: Vec<Table> = scenario.job.inserts.iter().flat_map(|insert| insert.query.list_tables()).collect();
+    let is_bounded = scenario.has(Bounded) && !tables.contains(&Table::Upserts) && !tables.contains(&Table::Debezium);
+    if !is_bounded || [Tiers, Ttl, MonitoredFile].into_iter().any(|feature| scenario.has(feature)) {
+        return None;
+    }
+
+    let mut repeated = scenario.clone();
+    repeated.features.retain(|feature| ![Drain, LongTtl].contains(feature));
+    repeated.features.insert(FinalAnswers);
+    // No result is due before the end, and an edit discards the answer's state.
+    repeated.events.retain(|event| !matches!(event, Event::Commit | Event::Edit(_)));
+    Some(repeated)
 }
 
 #[derive(Clone)]

@@ -32,7 +32,7 @@ mod table_copy;
 use checks::Failure;
 use coverage::Coverage;
 use ef_tests::seed::read_number;
-use generate::{generate_scenario, repeat_with_packs};
+use generate::{generate_scenario, repeat_with_final_answers, repeat_with_packs};
 use query::Step;
 use scenario::Scenario;
 use shrink::FailingScenario;
@@ -59,7 +59,7 @@ fn every_seed_gives_exact_results() {
         }
 
         let scenario = generate_scenario(seed);
-        let repeated = repeat_with_packs(&scenario);
+        let repeated = repeat_with_packs(&scenario).into_iter().chain(repeat_with_final_answers(&scenario));
         for scenario in std::iter::once(scenario).chain(repeated) {
             match simulate(&scenario) {
                 Ok(outcome) => coverage.record(&scenario, &outcome.first_plans),

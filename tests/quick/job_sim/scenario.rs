@@ -48,6 +48,8 @@ pub enum Feature {
     SiteKey,
     /// The small state files of each operator share a pack.
     Packs,
+    /// Each query has an ORDER BY, and so writes only its final rows.
+    FinalAnswers,
     /// A TTL that no key exceeds, which every query may have.
     LongTtl,
     /// The idle timeout is longer than most pauses.

@@ -64,7 +64,8 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
                 true => format!("0, MOD(v, 2), CAST(NULL AS DOUBLE), CAST(NULL AS {})", writer.time_type),
                 false => format!("k, v, {x}, ts"),
             };
-            format!("INSERT INTO sink{} SELECT id, {columns}, {extra} FROM {view}", insert.sink)
+            let order = if scenario.has(Feature::FinalAnswers) { " ORDER BY id DESC" } else { "" };
+            format!("INSERT INTO sink{} SELECT id, {columns}, {extra} FROM {view}{order}", insert.sink)
         })
         .collect();
     if let Some(guarded) = job.find_insert(0).filter(|_| scenario.has(Feature::Guard)) {

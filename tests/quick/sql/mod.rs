@@ -4,6 +4,7 @@ mod broadcast_joins;
 mod changelog;
 pub mod expressions;
 pub mod flink;
+mod mistakes;
 pub mod nexmark;
 pub mod sensor;
 mod sqllogictest;

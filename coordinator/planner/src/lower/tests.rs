@@ -401,7 +401,10 @@ fn what_is_not_supported_is_rejected_by_name() {
     let table: &[(&str, &str)] = &[
         ("SELECT n.k FROM o AS n JOIN o ON n.k < o.k;", "a join without an equality condition is not supported"),
         ("SELECT n.k FROM o AS n, o;", "a cross join is not supported"),
-        ("SELECT * FROM nab ORDER BY device_id;", "ORDER BY without LIMIT is not supported"),
+        (
+            "SELECT * FROM nab /*+ OPTIONS('source.monitor-interval' = '1 s') */ ORDER BY device_id;",
+            "ORDER BY without LIMIT is not supported",
+        ),
         ("SELECT * FROM nab OFFSET 2;", "this LIMIT is not supported"),
         (
             "SELECT SUM(`value`) OVER (PARTITION BY ts ORDER BY device_id DESC) FROM nab;",
@@ -416,7 +419,7 @@ fn what_is_not_supported_is_rejected_by_name() {
         ("SELECT LAST_VALUE(DISTINCT `value`) FROM nab;", "LAST_VALUE(DISTINCT …) is not supported"),
         ("SELECT MEDIAN(`value`) FROM nab;", "MEDIAN"),
         (
-            "INSERT INTO json_out SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;",
+            "INSERT INTO json_out SELECT device_id, COUNT(*) FROM nab /*+ OPTIONS('source.monitor-interval' = '1 s') */ GROUP BY device_id;",
             "takes only inserted rows and this query updates rows",
         ),
         ("SET 'table.local-time-zone' = 'Europe/Berln'; SELECT * FROM nab;", "'Europe/Berlin'"),

@@ -99,7 +99,13 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT * FROM TABLE(WOBBLE(TABLE s));", "table function `WOBBLE` does not exist", 1, 21),
     ("SELECT * FROM TABLE(ML_PREDICT(TABLE s, MODEL m, DESCRIPTOR(v)));", "model `m` does not exist", 1, 47),
     // Known but unsupported constructs.
-    ("SELECT k FROM s ORDER BY k;", "ORDER BY without LIMIT is not supported", 1, 26),
+    (
+        "CREATE TABLE t (k INT) WITH ('connector' = 'datagen');\nSELECT k FROM t ORDER BY k;",
+        "ORDER BY without LIMIT is not supported",
+        2,
+        26,
+    ),
+    ("CREATE VIEW v AS\nSELECT k FROM s ORDER BY k;", "ORDER BY without LIMIT is not supported", 2, 26),
     ("SELECT k FROM s OFFSET 2;", "this LIMIT is not supported", 1, 24),
     ("SELECT k FROM s LIMIT 3 FETCH FIRST 2 ROWS ONLY;", "this FETCH is not supported", 1, 1),
     (

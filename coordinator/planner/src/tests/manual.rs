@@ -55,7 +55,7 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
     (
         "DESCRIBE, SHOW TABLES, VIEWS, MODELS, FUNCTIONS",
         "DESCRIBE t; SHOW TABLES; SELECT k FROM t;",
-        Differs("`efctl` prints the answer like a warning, separately from the query result"),
+        Differs("beside a query, `efctl` prints the answer like a warning; alone, DESCRIBE has the columns `name`, `type`, `null` and `extras`"),
     ),
     ("EXPLAIN", "EXPLAIN SELECT k FROM t;", Missing("use `efctl explain FILE`", "use `efctl explain FILE`")),
     ("INSERT INTO, statement sets", "BEGIN STATEMENT SET; INSERT INTO sink SELECT k, 1 FROM t; END;", Same),
@@ -146,9 +146,10 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
     ("ORDER BY … LIMIT, OFFSET, FETCH", "SELECT k FROM t ORDER BY n OFFSET 2 ROWS FETCH NEXT 3 ROWS ONLY;", Same),
     (
         "ORDER BY non-time columns without LIMIT",
-        "SELECT k FROM t ORDER BY k;",
-        Missing("ORDER BY without LIMIT", "rows are emitted as event time advances, so sort the output afterwards"),
+        "SELECT k FROM names ORDER BY k;",
+        Differs("only in the outermost query over bounded tables, where it needs no batch mode"),
     ),
+    ("QUALIFY", "SELECT k FROM t QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) = 1;", Differs("not together with GROUPING SETS, ROLLUP or CUBE")),
     ("TO_CHANGELOG, FROM_CHANGELOG", "SELECT * FROM TO_CHANGELOG(input => TABLE updated);", Same),
     (
         "Top-N: ROW_NUMBER … WHERE n <= 3",
@@ -280,6 +281,6 @@ fn describe_and_show_answer_beside_the_result() {
     for expected in expected {
         assert!(notices.iter().any(|notice| notice.ends_with(expected)), "{expected} is not in {notices:#?}");
     }
-    let error = try_plan(&format!("{TABLES}SHOW VIEWS;"), 1).unwrap_err().to_string();
+    let error = try_plan(&format!("{TABLES}SHOW VIEWS; RESET;"), 1).unwrap_err().to_string();
     assert!(error.contains("views: none") && error.contains("nothing to run"), "{error}");
 }

@@ -91,7 +91,8 @@ fn changes_that_are_read_by_a_key_can_be_kept_by_it() {
 fn updates_that_a_sink_cannot_keep_are_refused_where_they_are_inserted() {
     let stream = table("totals", "device STRING, n BIGINT, PRIMARY KEY (device) NOT ENFORCED", "stream");
     let hook = "CREATE TABLE totals (device STRING, n BIGINT) WITH ('connector' = 'http', 'url' = 'http://hook', 'format' = 'json');";
-    let grouped = "SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;";
+    let grouped =
+        "SELECT device_id, COUNT(*) FROM nab /*+ OPTIONS('source.monitor-interval' = '1 s') */ GROUP BY device_id;";
     for (declared, query, expected) in [
         (stream.as_str(), grouped, "table `totals` takes only inserted rows, but this query updates rows"),
         (hook, grouped, "table `totals` takes only inserted rows, but this query updates rows"),

@@ -36,6 +36,7 @@ fn first_rows_and_those_of_a_limit_go_into_every_table() {
                 "{TABLES}{FIRST}CREATE TABLE once (k STRING, n INT) WITH {options}; INSERT INTO once SELECT k, n FROM {view} WHERE n > 1;"
             );
             let plan = planned(&sql, 2);
+            assert!(!plan.has_final_answer(), "{sql}");
             let found = kinds(&plan, "Sink");
             assert!(matches!(found.as_slice(), [OperatorKind::Sink(sink)] if !sink.changelog), "{sql}");
         }
@@ -158,7 +159,9 @@ fn rows_of_equal_time_may_be_sorted_by_others() {
     assert_eq!(name(column), "ts");
     let ties: Vec<(&str, bool)> = sort.ties.iter().map(|by| (name(by.column), by.descending)).collect();
     assert_eq!(ties, [("n", true), ("v", false)]);
-    let error = refused(&format!("{TABLES}SELECT k FROM s ORDER BY n, ts;")).to_string();
+    let error =
+        refused(&format!("{TABLES}SELECT k FROM s /*+ OPTIONS('source.monitor-interval' = '1 s') */ ORDER BY n, ts;"))
+            .to_string();
     assert!(error.contains("ORDER BY without LIMIT"), "{error}");
 }
 
