@@ -7,6 +7,7 @@ pub mod connectors;
 pub mod contract;
 pub mod device_input;
 pub mod edge;
+pub mod modbus;
 pub mod models;
 pub mod monitoring;
 pub mod parquet;

@@ -13,6 +13,7 @@ pub mod influxdb;
 pub mod kafka;
 mod maven;
 pub mod mediamtx;
+pub mod modbus;
 #[cfg(feature = "full")]
 pub mod mosquitto;
 pub mod opensearch;

@@ -10,6 +10,7 @@ mod examples;
 mod growth;
 mod hdfs;
 mod kubernetes;
+mod modbus;
 mod models;
 mod monitoring;
 mod other_builds;

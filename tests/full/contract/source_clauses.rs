@@ -22,6 +22,11 @@ const PRIMARY_KEY: &str = ", PRIMARY KEY (id) NOT ENFORCED";
 
 /// The other side of a source with the columns `id BIGINT` and `ts TIMESTAMP(3)`.
 pub trait TestInput {
+    /// A connector that cannot read these columns computes them from others.
+    fn declare_columns(&self) -> &'static str {
+        "id BIGINT, ts TIMESTAMP(3)"
+    }
+
     /// The options of a table that reads from the first row and never ends.
     fn format_options(&self) -> String;
 
@@ -72,7 +77,8 @@ pub fn check(clause: Clause, directory: &Path, input: &mut dyn TestInput) -> Res
 fn declare_input(input: &dyn TestInput, constraints: &str, options: &str) -> String {
     let key = if input.is_updating() && constraints != PRIMARY_KEY { PRIMARY_KEY } else { "" };
     format!(
-        "CREATE TABLE input (id BIGINT, ts TIMESTAMP(3) {constraints} {key}) WITH ({} {options});",
+        "CREATE TABLE input ({} {constraints} {key}) WITH ({} {options});",
+        input.declare_columns(),
         input.format_options()
     )
 }

@@ -5,6 +5,7 @@ mod faults;
 mod late_joiners;
 mod long_outages;
 mod missing_sites;
+mod modbus;
 mod regions;
 mod restore;
 mod revisions;

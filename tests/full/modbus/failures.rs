@@ -1,0 +1,80 @@
+//! Devices that respond late, with an exception or not at all.
+
+use super::job::{await_printed, check_concurrently, count_status, declare_table, read_table, start_job};
+use crate::full::device_input::stop_job;
+use ef_tests::servers::modbus::{MockModbusDevice, MockModbusReply, ModbusTransport};
+use ef_tests::wait;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Two requests whose responses have the same form.
+const COLUMNS: [&str; 2] = ["a INT=holding:10:uint16", "b INT=holding:100:uint16"];
+
+#[test]
+fn response_that_is_late_by_1_4_timeouts_fills_no_other_column() {
+    check_concurrently(ModbusTransport::ALL, |transport| {
+        let device = MockModbusDevice::start(transport, |request| {
+            if request.number == 1 {
+                wait::lasting(Duration::from_millis(1_400));
+            }
+            request.echo_addresses()
+        });
+
+        let table = declare_table("t", &device.url, &COLUMNS, &[("request.timeout", "1 s")]);
+        let rows = read_table(&table, |rows| count_status(rows, "ok") >= 3);
+
+        for row in &rows {
+            assert!(row["a"] == 10 || row["a"].is_null(), "{transport:?}: {row:?}");
+            assert!(row["b"] == 100 || row["b"].is_null() && row["status"] != "ok", "{transport:?}: {row:?}");
+        }
+        if transport == ModbusTransport::Tcp && rows[0]["status"] == "timeout" {
+            assert!(device.list_requests()[2].connection > 0, "a timeout must end the connection");
+        }
+    });
+}
+
+#[test]
+fn failed_read_is_null_and_a_closed_connection_costs_no_reading() {
+    let device = MockModbusDevice::start(ModbusTransport::Tcp, |request| match request.number {
+        2 => MockModbusReply::Exception(2),
+        5 => MockModbusReply::Exception(99),
+        6 => MockModbusReply::Close,
+        _ => request.echo_addresses(),
+    });
+
+    let rows = read_table(&declare_table("t", &device.url, &COLUMNS, &[]), |rows| rows.len() >= 4);
+
+    let found: Value = rows[..4].iter().map(|row| json!([row["a"], row["b"], row["status"]])).collect();
+    assert_eq!(
+        found,
+        json!([[10, 100, "ok"], [null, 100, "illegal-address"], [10, null, "exception-99"], [10, 100, "ok"]])
+    );
+}
+
+#[test]
+fn dead_unit_is_left_out_while_the_others_are_polled() {
+    let is_repaired = Arc::new(AtomicBool::new(false));
+    let responds = is_repaired.clone();
+    let device = MockModbusDevice::start(ModbusTransport::Tcp, move |request| {
+        if request.unit == 2 || responds.load(Ordering::SeqCst) {
+            request.echo_addresses()
+        } else {
+            MockModbusReply::Silence
+        }
+    });
+    let table = declare_table("t", &device.url, &COLUMNS, &[("units", "1-2"), ("request.timeout", "100 ms")]);
+    let work = tempfile::tempdir().expect("a temporary directory");
+
+    let mut running = start_job(work.path(), &format!("{table} SELECT * FROM t"));
+    await_printed(&mut running, |rows| count_status(rows, "offline") >= 5 && count_status(rows, "ok") >= 7);
+    assert!(device.list_requests().iter().all(|request| request.unit == 2 || request.address == 10));
+
+    is_repaired.store(true, Ordering::SeqCst);
+    await_printed(&mut running, |rows| rows.iter().any(|row| row["unit"] == 1 && row["status"] == "ok"));
+    assert!(running.logged().contains("polls were skipped"), "{}", running.logged());
+
+    let (_, summary) = stop_job(running, work.path());
+    assert!(summary["lost_messages"].as_u64() >= Some(8) && summary["failed_fields"].as_u64() >= Some(10), "{summary}");
+}

@@ -1,0 +1,4 @@
+//! The slower tests of the Modbus source.
+
+mod failures;
+mod operation;
