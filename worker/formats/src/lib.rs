@@ -48,7 +48,7 @@ pub use literal::decimal as parse_decimal;
 pub use literal::expected;
 pub use message::MessageDecoder;
 pub use message::{GzipFault, inflate, is_gzip};
-pub use telemetry::parse_precision;
+pub use telemetry::{Cell, append_cell, parse_precision, write_cell_list};
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid
 /// value of the type.

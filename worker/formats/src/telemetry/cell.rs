@@ -70,6 +70,24 @@ impl Cell<'_> {
     }
 }
 
+/// Appends the cells as a JSON array.
+pub fn write_list<'a>(cells: impl Iterator<Item = Cell<'a>>, json: &mut Vec<u8>) {
+    json.push(b'[');
+    for (index, cell) in cells.enumerate() {
+        json.extend((index > 0).then_some(b','));
+        let start = json.len();
+        cell.write(json);
+        let is_finite = || json[start..].last().is_some_and(u8::is_ascii_digit);
+        if matches!(cell, Cell::Text(_) | Cell::Bytes(_) | Cell::Millis(_))
+            || matches!(cell, Cell::Float(_) | Cell::Double(_)) && !is_finite()
+        {
+            let text = serde_json::Value::from(String::from_utf8_lossy(&json.split_off(start)));
+            json.extend_from_slice(text.to_string().as_bytes());
+        }
+    }
+    json.push(b']');
+}
+
 /// For each column of `schema`, its position among the fixed columns that a format offers.
 pub fn positions(schema: &Schema, offered: &[&str]) -> Result<Vec<usize>> {
     let position = |name: &str| {
@@ -114,7 +132,7 @@ impl CellWriter {
 
 /// Returns false, leaving the column unchanged, if it cannot hold the value.
 #[inline(always)]
-fn append(column: &mut DecoderColumn, cell: Cell<'_>) -> bool {
+pub fn append(column: &mut DecoderColumn, cell: Cell<'_>) -> bool {
     match (&mut column.values, cell) {
         (_, Cell::Null) => {
             column.nulls(column.nullable.into());

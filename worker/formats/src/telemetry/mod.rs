@@ -20,6 +20,7 @@ use crate::error::Result;
 use ef_proto::connector::{OnError, TelemetryFormat, TelemetryOptions, TextCharset};
 use ef_proto::schema::Schema;
 
+pub use cell::{Cell, append as append_cell, write_list as write_cell_list};
 pub use influx::parse_precision;
 
 pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box<dyn RowDecoder>> {

@@ -3,7 +3,7 @@
 use crate::field_error::{FieldParseResult, problem};
 use crate::limits::check_expansion;
 use crate::protobuf::wire::{FIXED32, FIXED64, ProtobufWireReader, SPAN, VARINT};
-use crate::telemetry::cell::Cell;
+use crate::telemetry::cell::{Cell, write_list};
 
 /// The names of the data types, by number.
 pub const DATA_TYPES: [&str; 35] = [
@@ -143,23 +143,6 @@ fn number(bits: u64, datatype: u32) -> Cell<'static> {
         DATE_TIME => Cell::Millis(bits as i64),
         _ => i64::try_from(bits).map_or(Cell::Unsigned(bits), Cell::Integer),
     }
-}
-
-fn write_list<'a>(cells: impl Iterator<Item = Cell<'a>>, json: &mut Vec<u8>) {
-    json.push(b'[');
-    for (index, cell) in cells.enumerate() {
-        json.extend((index > 0).then_some(b','));
-        let start = json.len();
-        cell.write(json);
-        let is_finite = || json[start..].last().is_some_and(u8::is_ascii_digit);
-        if matches!(cell, Cell::Text(_) | Cell::Millis(_))
-            || matches!(cell, Cell::Float(_) | Cell::Double(_)) && !is_finite()
-        {
-            let text = serde_json::Value::from(String::from_utf8_lossy(&json.split_off(start)));
-            json.extend_from_slice(text.to_string().as_bytes());
-        }
-    }
-    json.push(b']');
 }
 
 /// Arrays are packed in little-endian order.
