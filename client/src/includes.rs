@@ -7,7 +7,7 @@
 mod origins;
 mod statements;
 
-pub use origins::locate_message;
+pub use origins::{locate_error, locate_message};
 
 use origins::{disable_markers, format_marker, format_origin};
 use statements::{ScannedSql, SqlToken, is_query, scan_sql};

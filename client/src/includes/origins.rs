@@ -4,6 +4,7 @@
 //! file. So the SQL that a coordinator stores shows its origins too.
 
 use super::statements::scan_sql;
+use ef_proto::error::Error;
 
 const MARKER: &str = "-- #line ";
 const DISABLED_MARKER: &str = "--  line ";
@@ -40,6 +41,11 @@ pub fn locate_message(sql: &str, message: &str) -> String {
         Some(format!("{before}{}{after}", find_origin(sql, line)))
     });
     located.unwrap_or_else(|| message.to_owned())
+}
+
+/// Like [`locate_message`], for a coordinator's refusal of `sql`.
+pub fn locate_error(sql: &str, error: &Error) -> Error {
+    error.with_message(locate_message(sql, &error.message))
 }
 
 fn find_origin(sql: &str, line: usize) -> String {

@@ -7,6 +7,7 @@ use super::exit::Exit;
 use super::format::OutputArgs;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
+use ef_client::includes::locate_message;
 use ef_client::show::human;
 use ef_proto::wire::generated::control::{ApplyRequest, ApplyResponse, ApplyResult, JobSpec};
 use specs::SpecFiles;
@@ -124,6 +125,7 @@ async fn repeat_request(
         let ApplyResponse { mut results, sequence } = session.client.apply(request.clone()).await?;
         request.sequence = sequence;
         results.retain(|result| !refused.contains(&result.name));
+        results.iter_mut().for_each(|result| locate_result(result, &request.jobs));
         for result in &results {
             record_result(result, last_results);
             let before = printed.get(&result.name);
@@ -161,6 +163,15 @@ fn record_result(result: &ApplyResult, last_results: &mut BTreeMap<String, Apply
     let earlier = last_results.remove(&result.name).filter(|_| result.action == "NONE");
     let action = earlier.map_or_else(|| result.action.clone(), |earlier| earlier.action);
     last_results.insert(result.name.clone(), ApplyResult { action, ..result.clone() });
+}
+
+/// Makes the coordinator's messages name the lines of the job's files.
+fn locate_result(result: &mut ApplyResult, specs: &[JobSpec]) {
+    let Some(spec) = specs.iter().find(|spec| spec.name == result.name) else { return };
+
+    for message in result.notices.iter_mut().chain([&mut result.message]) {
+        *message = locate_message(&spec.sql, message);
+    }
 }
 
 fn describe(result: &ApplyResult, is_unchanged: bool, dry_run: bool) -> String {

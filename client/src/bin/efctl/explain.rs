@@ -7,6 +7,7 @@ use super::session::CliSession;
 use super::submit;
 use clap::ValueEnum;
 use ef_client::embedded;
+use ef_client::includes::locate_error;
 use ef_client::output::tell;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::ExplainRequest;
@@ -41,7 +42,8 @@ pub async fn ask(args: ExplainArgs, session: &mut CliSession) -> Result<(), Exit
     let vars = args.job.vars();
     let parallelism = args.job.parallelism;
     let format = format.into();
-    let explained = session.client.explain(ExplainRequest { sql, name, vars, parallelism, format, models }).await?;
+    let request = ExplainRequest { sql: sql.clone(), name, vars, parallelism, format, models };
+    let explained = session.client.explain(request).await.map_err(|error| locate_error(&sql, &error))?;
     session.print(&format!("{}\n", explained.text.trim_end()))
 }
 

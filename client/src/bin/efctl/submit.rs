@@ -8,6 +8,7 @@ use super::location::absolute;
 use super::replace;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
+use ef_client::includes::{locate_error, locate_message};
 use ef_client::show::{human, views};
 use ef_proto::state_loss::{StateLoss, left};
 use ef_proto::status::{JobStatus, SavepointStatus};
@@ -88,7 +89,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     let restores_state = replaces || !request.from_savepoint.is_empty();
     let asks = restores_state && !args.dry_run && !args.yes && session.person.is_some();
     if asks {
-        let planned = session.client.submit(SubmitRequest { dry_run: true, ..request.clone() }).await?;
+        let planned = submit(SubmitRequest { dry_run: true, ..request.clone() }, session).await?;
         let StateLoss { lost, changed } = state_loss_of(&planned);
         lost.iter().chain(&changed).for_each(|line| session.tell(line));
         if !lost.is_empty() && !session.agrees("Continue?") {
@@ -209,14 +210,20 @@ pub async fn submit(request: SubmitRequest, session: &mut CliSession) -> Result<
     let client = session.client.clone();
     let has_state = !request.from_savepoint.is_empty() || !request.resume.is_empty();
     let copies = has_state && !request.dry_run;
-    let mut submitted = std::pin::pin!(client.submit(request));
+    let mut submitted = std::pin::pin!(async {
+        let sql = request.sql.clone();
+        let mut response = client.submit(request).await.map_err(|error| locate_error(&sql, &error))?;
+        response.notices.iter_mut().for_each(|notice| *notice = locate_message(&sql, notice));
+        Ok::<_, Exit>(response)
+    });
+
     if let Ok(response) = tokio::time::timeout(std::time::Duration::from_secs(5), &mut submitted).await {
-        return Ok(response?);
+        return response;
     }
     if copies {
         session.tell("copying the savepoint to the job's checkpoints; the job starts afterwards, even if this command is interrupted");
     }
-    Ok(submitted.await?)
+    submitted.await
 }
 
 /// A job's SQL and files, ready to be sent to a coordinator.

@@ -1,6 +1,7 @@
 //! Reads job specifications: `StreamJob` documents, which Kubernetes accepts too, and plain SQL files.
 
 use crate::submit::{PreparedSubmission, prepare};
+use ef_client::includes::expand_includes;
 use ef_proto::wire::generated::control::JobSpec;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -81,6 +82,17 @@ enum DesiredState {
 impl StreamJobSpec {
     pub fn is_suspended(&self) -> bool {
         self.state == DesiredState::Suspended
+    }
+
+    /// Expands the includes of SQL from the file `path`, and adds their files to `referenced`. The Kubernetes operator omits
+    /// this step, because a resource must not read the operator's files.
+    fn expand_includes(mut self, path: &Path, referenced: &mut Vec<Option<PathBuf>>) -> Result<StreamJobSpec, String> {
+        if let Some(sql) = &mut self.sql {
+            let expanded = expand_includes(sql, Some(path))?;
+            referenced.extend(expanded.included.into_iter().map(Some));
+            *sql = expanded.sql;
+        }
+        Ok(self)
     }
 
     /// Plans the SQL, so that errors have a line and a column. `name` is the job's name, or with `is_default` the name
@@ -182,7 +194,7 @@ fn parse_documents(path: &Path, text: &str, skipped: &mut Vec<String>) -> Result
     Ok(documents)
 }
 
-/// Reads all specifications. A SQL file that no `StreamJob` refers to is a job of its own, so a `StreamJob` that cannot be
+/// Reads all specifications. A SQL file that no other file refers to is a job of its own, so a `StreamJob` that cannot be
 /// parsed fails the whole call.
 pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
     let mut contents = SpecFiles::default();
@@ -208,23 +220,30 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
                 return Err(wrong(format!("`metadata.name` is {name:?}; it must be one line of visible characters")));
             }
 
-            if let Some(file) = spec.sql_file.take().map(|file| path.with_file_name(file)) {
-                if spec.sql.replace(text_of(&file).map_err(wrong)?).is_some() {
+            let sql_file = spec.sql_file.take().map(|file| path.with_file_name(file));
+            if let Some(file) = &sql_file {
+                if spec.sql.replace(text_of(file).map_err(wrong)?).is_some() {
                     return Err(wrong(format!("job `{name}` has both `sql` and `sqlFile`")));
                 }
                 referenced.push(file.canonicalize().ok());
             }
 
-            match spec.prepare(&name, false) {
+            let expanded = spec.expand_includes(sql_file.as_ref().unwrap_or(path), &mut referenced);
+            match expanded.and_then(|spec| spec.prepare(&name, false)) {
                 Ok(spec) => specs.push((path, spec)),
                 Err(error) => contents.invalid.push(wrong(format!("job `{name}`: {error}"))),
             }
         }
     }
 
-    for path in sql_files.iter().filter(|path| !referenced.contains(&path.canonicalize().ok())) {
+    let mut plain_jobs = Vec::new();
+    for path in &sql_files {
         let spec = StreamJobSpec { sql: Some(text_of(path)?), ..StreamJobSpec::default() };
-        match spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true) {
+        plain_jobs.push((path, spec.expand_includes(path, &mut referenced)));
+    }
+
+    for (path, expanded) in plain_jobs.into_iter().filter(|(path, _)| !referenced.contains(&path.canonicalize().ok())) {
+        match expanded.and_then(|spec| spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true)) {
             Ok(spec) => specs.push((path, spec)),
             Err(error) => contents.invalid.push(format!("{}: {error}", path.display())),
         }
