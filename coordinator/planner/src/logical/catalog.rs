@@ -157,6 +157,10 @@ impl CatalogTable {
 
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.
     pub fn ignored_clause_warning(&self) -> Option<String> {
+        if let Some(explanation) = ef_connectors::mqtt::explain_star_in_topic(&self.options) {
+            return Some(format!("line {}: table `{}`: {explanation}", self.span.line, self.name));
+        }
+
         let ignored: Vec<&str> = self
             .options
             .keys()

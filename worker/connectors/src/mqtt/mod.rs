@@ -63,6 +63,7 @@ mod sink;
 mod slot;
 #[cfg(feature = "mqtt")]
 mod source;
+mod star;
 #[cfg(feature = "mqtt")]
 mod sync_group;
 #[cfg(all(test, feature = "mqtt"))]
@@ -81,3 +82,4 @@ pub use sharing::delete_unused_shared_logs;
 pub use sink::MqttSinkWriter;
 #[cfg(feature = "mqtt")]
 pub use source::MqttSourceReader;
+pub use star::explain_star_in_topic;
