@@ -8,15 +8,16 @@
 //! a time (`bulk`).
 
 mod bulk;
-mod cell;
+pub(crate) mod cell;
 mod evidence;
 mod headers;
-mod layout;
-mod lines;
+pub(crate) mod layout;
+pub(crate) mod lines;
 mod message;
 mod names;
-mod number;
-mod record;
+mod near_header;
+pub(crate) mod number;
+pub(crate) mod record;
 mod units;
 
 use crate::file_layout::CsvLayout;
@@ -35,6 +36,7 @@ use arrow_schema::SchemaRef;
 use bulk::CsvRunBuffers;
 use cell::{CsvCellResult, other_cell, parts};
 use ef_proto::connector::{CsvOptions, DecimalMark, OnError};
+use ef_proto::features::CLUSTER;
 use ef_proto::schema::{DataType, Field, Schema};
 use layout::{ABSENT, CsvLayoutDetector, is_number, is_text};
 use lines::{CsvRecordContext, CsvRecordKind, SkippedLineKind};
@@ -253,6 +255,10 @@ impl CsvDecoder {
     /// Adds a hint about 'csv.header' to an error in the first line of a file, if that line looks like a header.
     #[cold]
     fn explain_first(&self, reason: String) -> String {
+        if CLUSTER && let Some(cause) = self.form.as_ref().and_then(|form| form.near_header.clone()) {
+            return cause;
+        }
+
         let typed = self.fields.iter().zip(self.record.texts()).filter(|(field, _)| !is_text(&field.ty));
         let typed: Vec<&[u8]> = typed.map(|(_, text)| text).collect();
         let word = |text: &&[u8]| !text.is_empty() && !text.iter().any(u8::is_ascii_digit);
@@ -298,14 +304,20 @@ fn wrong_number(record: &CsvRecord, layout: &CsvLayout) -> Option<CsvFieldError>
 
 impl RowDecoder for CsvDecoder {
     fn examine(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedFileFormat>, Box<DecodeError>> {
-        let Some(examined) = CsvLayoutDetector { options: &self.options, fields: &self.fields }.run(head)? else {
-            return Ok(None);
-        };
+        let detector = CsvLayoutDetector { options: &self.options, fields: &self.fields };
+        let Some(mut examined) = detector.run(head)? else { return Ok(None) };
         let preamble = examined.preamble;
+
+        let lacks_header = CLUSTER && self.options.reading.find_header && examined.layout.header.is_empty();
+        let near_header = if lacks_header { detector.find_near_header(head, preamble) } else { None };
+        // Columns of strings accept the header as a row, so no error would report it.
+        examined.notes.extend(near_header.clone().filter(|_| self.typed == 0));
+
         Ok(Some(DetectedFileFormat {
             preamble: preamble as u64,
             preamble_lines: line_ends(&head.bytes[..preamble]),
             csv: Some(examined.layout),
+            near_header,
             notes: examined.notes,
             ..DetectedFileFormat::default()
         }))

@@ -132,6 +132,8 @@ pub struct DetectedFileFormat {
     pub(super) preamble: u64,
     pub(super) preamble_lines: u64,
     pub(super) csv: Option<CsvLayout>,
+    /// Why a CSV file's header was not recognized, if it has most of the table's columns.
+    pub(super) near_header: Option<String>,
     pub(super) json: JsonFileLayout,
     /// The path of keys to the rows of a JSON file, if it was detected from the file's first bytes.
     pub(super) records: Vec<String>,

@@ -18,8 +18,8 @@ pub(super) enum CsvCellResult {
 /// Words that often mean a missing value. They are only mentioned in error messages: the user decides which one is NULL.
 const NULL_WORDS: [&str; 9] = ["null", "na", "n/a", "#n/a", "none", "nil", "-", "--", "?"];
 
-pub(super) fn is_null_word(text: &str) -> bool {
-    NULL_WORDS.contains(&text.to_lowercase().as_str())
+pub(crate) fn is_null_word(text: &str) -> bool {
+    NULL_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
 /// Reads a CSV field that is not in the standard notation of its type, such as `12,5`. If it cannot be read, the column

@@ -9,6 +9,7 @@ use super::super::decode::{DecodeError, FileHead};
 use super::super::notation::ValueNotation;
 use super::super::scalar;
 use super::names;
+use super::near_header::explain_near_header;
 use super::number::{self, NormalizedNumber};
 use super::record::{CsvRecord, CsvSplitResult, CsvSyntax, without_line_end};
 use super::units::is_units_line;
@@ -30,10 +31,10 @@ pub struct DetectedCsvLayout {
 }
 
 /// The delimiters that can be detected.
-pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(crate) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// Number of lines at the start of a CSV file that are searched for a header.
-const TITLES: usize = 50;
+pub(crate) const TITLES: usize = 50;
 
 /// Maximum number of lines in a CSV header: the column names, and up to three lines that describe the values, such as units.
 pub(super) const HEADING: u8 = 4;
@@ -92,7 +93,7 @@ impl SampledCsvLine {
 }
 
 /// Decodes a name in a header. Bytes that are not UTF-8 are read as Latin-1.
-pub(super) fn name(text: &[u8]) -> String {
+pub(crate) fn name(text: &[u8]) -> String {
     match std::str::from_utf8(text) {
         Ok(text) => text.trim().to_owned(),
         Err(_) => text.iter().map(|b| char::from(*b)).collect::<String>().trim().to_owned(),
@@ -269,6 +270,16 @@ impl CsvLayoutDetector<'_> {
             );
         }
         Ok(Some(DetectedCsvLayout { layout, preamble, notes }))
+    }
+
+    /// Explains why a line above the first row is not the header, if it almost is.
+    pub fn find_near_header(&self, head: FileHead<'_>, start: usize) -> Option<String> {
+        DELIMITERS.into_iter().chain([self.options.delimiter]).find_map(|delimiter| {
+            let lines = self.sample(head.bytes, start, delimiter, head.whole).lines;
+            let titles = lines.iter().take_while(|line| !self.is_row(line)).count();
+            let mut candidates = lines.iter().take(titles.max(1)).filter(|line| line.filled > 1);
+            candidates.find_map(|line| explain_near_header(&self.names(), &line.names()))
+        })
     }
 
     fn names(&self) -> Vec<String> {
@@ -470,7 +481,7 @@ impl CsvLayoutDetector<'_> {
 }
 
 /// Parses a spreadsheet's `sep=;` line into the delimiter and the line's length.
-fn separator(text: &[u8]) -> Option<(u8, usize)> {
+pub(crate) fn separator(text: &[u8]) -> Option<(u8, usize)> {
     let end = memchr::memchr(b'\n', &text[..text.len().min(16)])? + 1;
     let line = without_line_end(&text[..end]).trim_ascii_end();
     let line = line.strip_prefix(b"\"").and_then(|line| line.strip_suffix(b"\"")).unwrap_or(line);

@@ -38,6 +38,11 @@ const TOTALS: [&str; 14] = [
     "合计",
 ];
 
+pub(crate) fn is_total_label(text: &str) -> bool {
+    let label = text.trim_end_matches(':');
+    TOTALS.iter().any(|total| label.eq_ignore_ascii_case(total))
+}
+
 /// Whether a CSV record is a row, is skipped, or cannot be classified yet.
 pub(super) enum CsvRecordKind {
     Row,
@@ -200,8 +205,7 @@ impl CsvDecoder {
         let typed = (0..self.fields.len()).filter(|column| !is_text(&self.fields[*column].ty));
         let first = values.iter().find(|value| !value.is_empty());
         let mut labels = typed.filter_map(|column| values.get(self.layout.place(column))).chain(first);
-        let is_label = |label: &String| TOTALS.iter().any(|it| label.trim_end_matches(':').eq_ignore_ascii_case(it));
-        !self.is_whole && labels.any(is_label)
+        !self.is_whole && labels.any(|label| is_total_label(label))
     }
 
     fn note(&mut self, left: SkippedLineKind, note: impl FnOnce() -> String) {

@@ -7,7 +7,7 @@ use ef_proto::connector::DecimalMark;
 
 /// The result of converting a locale-formatted number, such as `1.234,5`, to standard notation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NormalizedNumber {
+pub(crate) enum NormalizedNumber {
     /// The number in standard notation: a decimal point and no thousands separators.
     Plain(Vec<u8>),
     /// The separator could mark thousands or a fraction, as in `1,234`.
@@ -57,7 +57,7 @@ fn parts(text: &[u8]) -> Option<Parts> {
 }
 
 /// The decimal separator that a number reveals. `None` also for numbers without separators.
-pub(super) fn evidence(text: &[u8]) -> Option<DecimalMark> {
+pub(crate) fn evidence(text: &[u8]) -> Option<DecimalMark> {
     let body = parts(text)?.body;
     let of = |mark| if mark == b'.' { DecimalMark::Point } else { DecimalMark::Comma };
     let other = |mark| if mark == b'.' { DecimalMark::Comma } else { DecimalMark::Point };
@@ -91,7 +91,7 @@ fn groups(whole: &[u8], mark: Option<u8>) -> bool {
 
 /// Converts a locale-formatted number, such as `1.234,5`, to standard notation. `decimal`: the file's decimal
 /// separator, if it is known.
-pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> NormalizedNumber {
+pub(crate) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> NormalizedNumber {
     let Some(Parts { negative, body, exponent }) = parts(text) else { return NormalizedNumber::No };
     let Some(decimal) = decimal.or_else(|| evidence(text)) else {
         return match body.iter().any(|b| matches!(b, b'.' | b',')) {

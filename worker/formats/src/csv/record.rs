@@ -8,7 +8,7 @@ use ef_proto::connector::CsvOptions;
 
 /// The delimiter, quote, escape and NULL literal with which CSV records are split.
 #[derive(Clone, Debug)]
-pub(super) struct CsvSyntax {
+pub(crate) struct CsvSyntax {
     pub delimiter: u8,
     pub quote: Option<u8>,
     pub escape: Option<u8>,
@@ -28,7 +28,7 @@ impl CsvSyntax {
 
 /// A CSV record that was split into fields, whose contents share one buffer.
 #[derive(Default)]
-pub(super) struct CsvRecord {
+pub(crate) struct CsvRecord {
     content: Vec<u8>,
     /// The number of bytes between two fields in the buffer.
     gap: usize,
@@ -36,7 +36,7 @@ pub(super) struct CsvRecord {
 }
 
 /// One field of a split CSV record: where it ends in the record's buffer, and whether it was quoted or NULL.
-pub(super) struct CsvField {
+pub(crate) struct CsvField {
     end: usize,
     pub quoted: bool,
     /// Whether the CSV field equals the NULL literal. This is checked before escapes are resolved, because a literal
@@ -46,7 +46,7 @@ pub(super) struct CsvField {
 
 /// The result of splitting the next CSV record of the input into fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CsvSplitResult {
+pub(crate) enum CsvSplitResult {
     /// A record of this many bytes, including its line end.
     Record(usize),
     /// The input ends in the middle of a CSV record.
@@ -279,7 +279,7 @@ fn first_line(input: &[u8]) -> usize {
     memchr::memchr(b'\n', input).map_or(input.len(), |at| at + 1)
 }
 
-pub(super) fn without_line_end(text: &[u8]) -> &[u8] {
+pub(crate) fn without_line_end(text: &[u8]) -> &[u8] {
     let text = text.strip_suffix(b"\n").unwrap_or(text);
     text.strip_suffix(b"\r").unwrap_or(text)
 }
