@@ -11,6 +11,7 @@ pub mod encode;
 mod factory;
 mod field_error;
 mod file_layout;
+pub mod infer;
 pub mod json;
 mod key_index;
 mod limits;

@@ -50,6 +50,8 @@ mod resume;
 mod revoke;
 #[cfg(feature = "small")]
 mod run;
+#[cfg(feature = "small")]
+mod sample;
 mod savepoint;
 #[cfg(feature = "embedded")]
 mod serve;
@@ -100,6 +102,12 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Run(missing::MissingCommandArgs),
+    /// Print a CREATE TABLE for a file or topic, and record messages for tests
+    #[cfg(feature = "small")]
+    Sample(sample::SampleArgs),
+    #[cfg(not(feature = "small"))]
+    #[command(hide = true)]
+    Sample(missing::MissingCommandArgs),
     /// Build a small standalone binary from a SQL file; it runs without efctl
     #[cfg(feature = "small")]
     Build(build::BuildArgs),
@@ -331,6 +339,10 @@ fn main() -> ExitCode {
         Command::Build(args) => build::run(args),
         #[cfg(not(feature = "small"))]
         Command::Build(_) => Err(missing::run("build")),
+        #[cfg(feature = "small")]
+        Command::Sample(args) => sample::run(args),
+        #[cfg(not(feature = "small"))]
+        Command::Sample(_) => Err(missing::run("sample")),
         #[cfg(feature = "small")]
         Command::Run(args) => run::run(args),
         #[cfg(feature = "small")]

@@ -30,6 +30,7 @@ mod pending;
 mod position;
 mod prescan;
 mod reader;
+pub(crate) mod sampled_files;
 pub mod sink;
 mod source;
 #[cfg(test)]

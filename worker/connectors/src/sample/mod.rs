@@ -1,14 +1,17 @@
 //! Infers the declaration of a table from its input, for `efctl`. Jobs never infer schemas.
+//!
+//! `ef_formats::infer` chooses the types. This module supplies it with `files`, or with the `messages` that `capture` has
+//! received, and then decodes the sample with the declaration. That validates it, and measures the `disorder` of its times.
 
+mod capture;
+mod disorder;
+mod files;
+mod messages;
+mod request;
 mod table;
 
+pub use capture::{CapturedMessages, capture_messages};
+pub use files::{infer_file_table, sample_files};
+pub use messages::infer_message_table;
+pub use request::{SampleClock, SampleRequest};
 pub use table::{SampledColumn, SampledTable, SuggestedWatermark};
-
-use crate::error::{Error, Result};
-
-/// Infers the table `name` for a query of a file, directory or glob; [`SampledTable::format_line`] declares it. All rows are
-/// examined, so no later row can contradict a type. Numbers are DOUBLE, except for ids and very large integers. The
-/// caller shows the table's `notes`.
-pub fn infer_file_table(name: &str, path: &str) -> Result<SampledTable> {
-    Err(Error::not_built(&format!("inferring table `{name}` from \"{path}\"")))
-}

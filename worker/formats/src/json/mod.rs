@@ -13,7 +13,7 @@
 mod bulk;
 pub(crate) mod canal;
 mod connect;
-mod cursor;
+pub(crate) mod cursor;
 pub(crate) mod debezium;
 mod document;
 mod keys;

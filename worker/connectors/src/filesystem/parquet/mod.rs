@@ -5,6 +5,8 @@
 //! (`conform`). The `sink` stages its files, and publishes them when their checkpoint has completed (`staging`).
 
 #[cfg(feature = "parquet")]
+mod columns;
+#[cfg(feature = "parquet")]
 mod conform;
 #[cfg(feature = "parquet")]
 mod file;
@@ -33,6 +35,9 @@ mod store;
 #[cfg(feature = "parquet")]
 mod table_log;
 
+#[cfg(feature = "parquet")]
+pub(crate) use columns::read_columns;
+
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
 };
@@ -47,6 +52,15 @@ pub const INFO: ConnectorInfo = ConnectorInfo {
 
 /// The source and the sink of Parquet files.
 pub struct ParquetConnector;
+
+#[cfg(not(feature = "parquet"))]
+pub(crate) fn read_columns(
+    _: TableOptions,
+    _: &crate::SubtaskContext,
+    _: usize,
+) -> crate::error::Result<Vec<ef_proto::schema::Field>> {
+    Err(crate::error::Error::not_built("format 'parquet'"))
+}
 
 fn parse(table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<ParquetTableOptions, OptionError> {
     let options = ParquetTableOptions::parse(given, table.columns)?;

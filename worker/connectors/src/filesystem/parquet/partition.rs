@@ -47,6 +47,13 @@ pub fn value_in(path: &str, column: &str, null: &str) -> Option<Option<Vec<u8>>>
     Some((value != null && value != HIVE_NULL).then(|| unescape(value)))
 }
 
+/// The names of the columns in the folders of a file's path.
+pub fn list_columns(path: &str) -> Vec<String> {
+    let (folders, _) = path.rsplit_once('/').unwrap_or_default();
+    let pairs = folders.split('/').filter_map(|folder| folder.split_once('='));
+    pairs.map(|(name, _)| String::from_utf8_lossy(&unescape(name)).into_owned()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -112,15 +112,8 @@ pub enum ColumnOrigin {
 
 impl ScanPlan {
     pub fn list(&self) -> Result<Vec<StoredFile>> {
-        let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
-        // A pattern that matches a directory selects all files below it.
-        let matches = |pattern: &glob::Pattern, name: &str| {
-            std::path::Path::new(name).ancestors().any(|path| pattern.matches_path_with(path, options))
-        };
         let listing = self.store.list_with_log("")?;
-        let mut files = listing.files.clone();
-        files.retain(|file| !self.store.is_directory_marker(file, &listing.files));
-        files.retain(|file| self.pattern.as_ref().is_none_or(|pattern| matches(pattern, &file.name)));
+        let files = self.store.select_files(&listing.files, self.pattern.as_ref());
 
         let is_selected =
             |root: &str| root.is_empty() || files.iter().any(|file| Path::new(&file.name).starts_with(root));

@@ -254,6 +254,18 @@ impl FileStore {
         }
     }
 
+    /// The files of a sorted listing that belong to the table.
+    pub fn select_files(&self, listed: &[StoredFile], pattern: Option<&glob::Pattern>) -> Vec<StoredFile> {
+        let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+        // A pattern that matches a directory selects all files below it.
+        let matches = |pattern: &glob::Pattern, name: &str| {
+            Path::new(name).ancestors().any(|path| pattern.matches_path_with(path, options))
+        };
+
+        let files = listed.iter().filter(|file| !self.is_directory_marker(file, listed));
+        files.filter(|file| pattern.is_none_or(|pattern| matches(pattern, &file.name))).cloned().collect()
+    }
+
     /// Whether an object stands for a directory, as pyarrow and Hadoop write them. The client strips its final slash.
     pub fn is_directory_marker(&self, file: &StoredFile, sorted: &[StoredFile]) -> bool {
         if file.size > 0 || matches!(self, FileStore::Local(_)) {
