@@ -42,6 +42,19 @@ fn machine_protection_finds_each_press_that_shook() {
 }
 
 #[test]
+fn production_lines_raise_alarms_offline_and_report_their_energy_per_part() {
+    let found = rows("production-line");
+    let [first_alarm, second_alarm, first_total, second_total] = found.as_slice() else { panic!("{found:?}") };
+
+    for (line, alarm, total, wh) in
+        [("line-1", first_alarm, first_total, 25.0), ("line-2", second_alarm, second_total, 31.0)]
+    {
+        assert!(alarm["line"] == line && alarm["celsius"] == 96.5, "{alarm:?}");
+        assert!(total["line"] == line && total["parts"] == 40.0 && total["wh_per_part"] == wh, "{total:?}");
+    }
+}
+
+#[test]
 fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
     // Recompute the example script's input: one visitor count per door every ten minutes.
     let people = |day: u64, hour: u64, door: u64| -> u64 {
