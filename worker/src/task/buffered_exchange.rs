@@ -98,6 +98,10 @@ impl SteppedTask for FlushingTask {
         self.task.receive(timeout, is_delayed)
     }
 
+    fn set_tick_due(&mut self, is_due: bool, now_ms: i64) {
+        self.task.set_tick_due(is_due, now_ms);
+    }
+
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         let is_gate_empty = matches!(input, GateInput::Timeout);
         let mut timeout = self.task.step(input, now_ms)?;

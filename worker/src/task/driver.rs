@@ -22,6 +22,9 @@ pub trait SteppedTask: Send {
     /// Handles one input, and returns how long the driver may wait for the next.
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration>;
 
+    /// Decides whether the next step at this time ticks. A simulation uses it to tick its tasks in order.
+    fn set_tick_due(&mut self, _is_due: bool, _now_ms: i64) {}
+
     /// The gate at which the task can currently wait without a thread. It must have no channels.
     fn parkable_gate(&self) -> Option<&InputGate<TaskControlMessage>> {
         None

@@ -79,6 +79,10 @@ impl SteppedTask for InputGateTask {
         self.gate.receive(&|channel| self.is_channel_blocked(channel) || is_delayed(channel), timeout)
     }
 
+    fn set_tick_due(&mut self, is_due: bool, now_ms: i64) {
+        self.tick_pace.set_tick_due(is_due, now_ms);
+    }
+
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         if self.has_ended {
             return self.step_after_input_end(input, now_ms);

@@ -159,6 +159,10 @@ impl SteppedTask for SourceTask {
         metrics::measure_wait(wait_counter, || self.gate.receive(&block_all_channels, timeout))
     }
 
+    fn set_tick_due(&mut self, is_due: bool, now_ms: i64) {
+        self.state.tick_pace.set_tick_due(is_due, now_ms);
+    }
+
     fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
         if self.state.have_outputs_ended {
             return self.step_after_input_end(input, now_ms);

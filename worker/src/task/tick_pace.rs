@@ -5,6 +5,7 @@
 //!
 //! A tick is the periodic call of each operator's `on_clock`.
 
+use ef_proto::features::CLUSTER;
 use std::time::Duration;
 
 /// The interval between ticks while rows arrive, or while an operator needs exact time.
@@ -43,6 +44,12 @@ impl TickPace {
 
     pub fn has_input_since(&self, time_ms: i64) -> bool {
         self.last_input_ms >= time_ms
+    }
+
+    pub fn set_tick_due(&mut self, is_due: bool, now_ms: i64) {
+        if CLUSTER {
+            self.last_tick_ms = if is_due { now_ms - TICK_MS } else { now_ms };
+        }
     }
 
     /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.

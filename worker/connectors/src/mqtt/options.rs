@@ -13,7 +13,7 @@ pub(super) use format::{sink_format, source_format};
 mod format;
 
 mod pooling;
-mod topic;
+pub(super) mod topic;
 
 /// The least `'ingest.log.max-size'`.
 const LOG_BYTES_MIN: u64 = 4 << 20;

@@ -124,7 +124,7 @@ impl MqttSinkWriter {
         for piece in &self.topic {
             match piece {
                 Piece::Text(text) => self.text.extend_from_slice(text.as_bytes()),
-                Piece::Column(at, name) => append(batch.column(*at).as_ref(), row, &mut self.text)
+                Piece::Column(at, name) => append_topic_value(batch.column(*at).as_ref(), row, &mut self.text)
                     .map_err(|what| format!("column `{name}`, part of the topic, {what}"))?,
             }
         }
@@ -172,7 +172,7 @@ impl MqttSinkWriter {
 }
 
 /// Appends the value of a column, as a level of a topic or a part of one.
-fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
+pub fn append_topic_value(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
     if column.is_null(row) {
         return Err("is NULL".into());
     }

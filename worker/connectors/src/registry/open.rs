@@ -40,6 +40,11 @@ impl SinkRequirements {
             result_format: config.get(ResultFormat::KEY).filter(|_| CLUSTER).and_then(|name| ResultFormat::parse(name)),
         }
     }
+
+    /// Wraps a sink in the check of its table's NOT NULL columns.
+    pub fn enforce_not_null(&self, sink: Box<dyn Sink>, table: &str, schema: &Schema) -> Box<dyn Sink> {
+        enforced(sink, table, schema, self.nulls)
+    }
 }
 
 /// Opens one subtask of a sink. `schema` excludes the row-kind column `_op`. `bugs`: planted bugs for the exactly-once tests.
@@ -78,7 +83,7 @@ pub fn sink(
         let unreached = |e: Error| e.with_message(format!("the server of the sink cannot be reached: {e}"));
         sink.reach(ANSWER).map_err(unreached)?;
     }
-    Ok(enforced(sink, &spec.table, schema, enforcer.nulls))
+    Ok(enforcer.enforce_not_null(sink, &spec.table, schema))
 }
 
 /// Opens one subtask of a source. `restored`: the positions of all old subtasks; empty at a fresh start. `clock`: for

@@ -139,6 +139,19 @@ impl SteppedDeployment {
         self.deadlines_ms[task] = DUE_AT_ONCE;
     }
 
+    /// Keeps all tasks from ticking at the present time, until [`SteppedDeployment::request_tick`].
+    pub fn hold_ticks(&mut self) {
+        let now_ms = (self.clock)();
+        self.tasks.iter_mut().for_each(|built| built.task.set_tick_due(false, now_ms));
+        self.deadlines_ms.fill(i64::MAX);
+    }
+
+    /// Makes a task tick in its next step, even if no time has passed.
+    pub fn request_tick(&mut self, task: usize) {
+        self.tasks[task].task.set_tick_due(true, (self.clock)());
+        self.wake_task(task);
+    }
+
     /// Takes a task's next input, from a channel that is not delayed. None: the task has nothing to do at this time.
     pub fn receive(&self, task: usize, is_delayed: &dyn Fn(usize) -> bool) -> Option<TaskInput> {
         match self.tasks[task].task.receive(Duration::ZERO, is_delayed) {

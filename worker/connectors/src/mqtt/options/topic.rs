@@ -39,7 +39,7 @@ pub(super) fn without_covered(filters: Vec<String>) -> Vec<String> {
 }
 
 /// Whether the MQTT topic filter `filter` matches all topics that `other` does. `other` may also be a plain topic.
-pub(super) fn covers(filter: &str, other: &str) -> bool {
+pub fn covers(filter: &str, other: &str) -> bool {
     // A leading wildcard does not match topics such as `$SYS/…`.
     if other.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
