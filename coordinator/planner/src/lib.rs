@@ -39,7 +39,7 @@ pub use logical::nodes::{TimeAttribute, WindowTvf};
 pub use replace::bridges::{self, PlannedBridges};
 pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, inherit_state};
 #[cfg(feature = "sql")]
-pub use run::{plan, plan_part, plan_with_notices};
+pub use run::{list_tables, plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]
 pub use text::error::{PlannerError, SqlSpan};
 #[cfg(feature = "sql")]

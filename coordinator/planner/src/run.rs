@@ -8,12 +8,14 @@ use crate::contract::edition;
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::contract::planned::PlannedJob;
+use crate::logical::catalog::CatalogTable;
 use crate::logical::opaque;
 use crate::lower::{self, LoweredPlan, config};
 use crate::text::error::PlannerError;
 use crate::text::limits;
 use ef_proto::plan::Plan;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Parses and binds a file and lowers it to the operator graph.
 pub fn plan(
@@ -42,11 +44,7 @@ pub fn plan_part(
     options: PlanOptions,
     inspector: &dyn ModelInspector,
 ) -> Result<PlannedJob, PlannerError> {
-    // Strip the byte order mark that some editors write.
-    let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
-    // In a file whose lines end with CR alone, a comment would reach to the end.
-    let has_lf_line_ends = sql.trim_end().contains('\n');
-    let sql = &if has_lf_line_ends { sql.to_owned() } else { end_lines_with_lf(sql) };
+    let sql = &normalize_sql(sql);
 
     limits::run_on_large_stack(|| {
         // The edition (version of the planning rules) is thread-local, so it must be set on the planner's thread.
@@ -83,6 +81,29 @@ pub fn plan_part(
             meanings,
         })
     })
+}
+
+/// Returns the tables of a SQL file with all their columns. A plan has only those that the job uses.
+pub fn list_tables(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    inspector: &dyn ModelInspector,
+) -> Result<BTreeMap<String, Arc<CatalogTable>>, PlannerError> {
+    let sql = &normalize_sql(sql);
+    let options = PlanOptions::default();
+
+    limits::run_on_large_stack(|| {
+        edition::set_current_edition(options.edition);
+        Ok(bind(sql, vars, &options.file_tables, inspector)?.catalog.tables.clone())
+    })
+}
+
+fn normalize_sql(sql: &str) -> String {
+    // Strip the byte order mark that some editors write.
+    let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
+    // In a file whose lines end with CR alone, a comment would reach to the end.
+    let has_lf_line_ends = sql.trim_end().contains('\n');
+    if has_lf_line_ends { sql.to_owned() } else { end_lines_with_lf(sql) }
 }
 
 /// Replaces each CR outside string literals by LF.
