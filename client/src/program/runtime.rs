@@ -13,7 +13,7 @@ static LINE: [u8; LINE_BYTES_MAX] = line();
 macro_rules! libraries {
     ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
 }
-const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "geo" "http" "kafka" "modbus" "mqtt" "onnx" "parquet" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "spectra" "vision" "wasm");
+const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "geo" "http" "kafka" "modbus" "mqtt" "onnx" "opcua" "parquet" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "spectra" "vision" "wasm");
 
 /// All cargo features that a runtime executable can have, and whether this build has each.
 pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {

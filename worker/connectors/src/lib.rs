@@ -54,6 +54,7 @@ pub mod mqtt;
 mod net;
 pub mod nexmark;
 mod not_null;
+pub mod opcua;
 mod postgres;
 mod print;
 pub mod recording;
@@ -112,6 +113,7 @@ static CONNECTORS: &[Option<&dyn Connector>] = &[
     list_if(cfg!(feature = "postgres"), &postgres::POSTGRES),
     list_if(cfg!(feature = "postgres"), &postgres::JDBC),
     list_if(cfg!(feature = "modbus"), &modbus::ModbusConnector),
+    list_if(cfg!(feature = "opcua"), &opcua::OpcUaConnector),
     list_if(cfg!(feature = "vision"), &camera::CameraConnector),
 ];
 

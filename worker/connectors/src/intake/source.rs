@@ -7,7 +7,7 @@ use super::thread::IntakeThread;
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::metrics::{OperatorMetrics, SourceNotice};
-use crate::{PollResult, Source, SourceBatch};
+use crate::{PartitionTimes, PollResult, Source, SourceBatch};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::InputWarning;
@@ -39,6 +39,10 @@ pub trait IntakeDecoder: Send {
     fn list_warnings(&self) -> Vec<InputWarning> {
         Vec::new()
     }
+
+    fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
+        None
+    }
 }
 
 /// The first subtask, which reads the log as one partition.
@@ -57,6 +61,10 @@ impl<Decoder: IntakeDecoder> IntakeSource<Decoder> {
 }
 
 impl<Decoder: IntakeDecoder> Source for IntakeSource<Decoder> {
+    fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
+        self.decoder.partition_times()
+    }
+
     fn limit_rows(&mut self, rows: usize) {
         self.rows_max = rows.clamp(1, BATCH_ROWS);
     }

@@ -63,6 +63,7 @@ const SAMPLES: &[Sample] = &[
     ("datagen", TableUse::Read, &[]),
     ("datagen", TableUse::Read, &[("fields.X.kind", "sequence"), ("fields.X.start", "1"), ("fields.X.end", "9")]),
     ("nexmark", TableUse::Read, &[("nexmark.table", "bid")]),
+    ("opcua", TableUse::Read, &[("url", "opc.tcp://plc"), ("browse", "**"), ("security", "none")]),
     ("print", TableUse::Written, &[]),
     ("model-guard", TableUse::Written, &[("model", "failure")]),
     ("blackhole", TableUse::Written, &[]),
@@ -113,6 +114,7 @@ fn columns(connector: &str) -> Vec<Vec<Field>> {
             ]
         }
         "modbus" => vec![one("X", DataType::Boolean)],
+        "opcua" => vec![one("value", DataType::Float64)],
         "nexmark" => vec![one("price", DataType::Int64)],
         _ => vec![[one("X", DataType::String), one("value", DataType::String)].concat()],
     }

@@ -1,0 +1,269 @@
+//! Opens and closes the one session of a source.
+//!
+//! Small servers allow only a few sessions, and keep an abandoned one until its timeout. So a new connection first tries
+//! to reactivate the previous session. This also keeps the subscription at servers that cannot transfer it.
+
+use super::binary::is_bad;
+use super::channel::{ChannelSecurity, OpcUaChannel};
+use super::identity::{SessionCredentials, parse_leaf};
+use super::response::{MESSAGE_BYTES_MAX, ServiceResponse, connection_error};
+use super::stored::SessionTicket;
+use crate::error::{Error, ErrorContext, Result};
+use crate::opcua::options::{MessageSecurity, OpcUaServerOptions};
+use opcua_crypto::{SecurityPolicy, X509, create_signature_data, legacy_encrypt_secret, verify_signature_data};
+use opcua_types::{
+    ActivateSessionRequest, ActivateSessionResponse, AnonymousIdentityToken, ApplicationDescription, ApplicationType,
+    CloseSessionRequest, CreateSessionRequest, CreateSessionResponse, EndpointDescription, ExtensionObject,
+    GetEndpointsRequest, GetEndpointsResponse, MessageSecurityMode, NodeId, SignatureData, UserNameIdentityToken,
+    UserTokenType,
+};
+use std::collections::BTreeSet;
+
+/// The accepted policies, best first. The older ones rely on SHA-1.
+const POLICIES: [SecurityPolicy; 3] =
+    [SecurityPolicy::Aes256Sha256RsaPss, SecurityPolicy::Basic256Sha256, SecurityPolicy::Aes128Sha256RsaOaep];
+const PRODUCT_URI: &str = "urn:edgeflow";
+const NONCE_BYTES: usize = 32;
+const COUNTED_TOKEN_MAX: u32 = 1 << 20;
+
+/// The arguments for opening a session.
+pub struct SessionRequest<'a> {
+    pub options: &'a OpcUaServerOptions,
+    pub credentials: &'a SessionCredentials,
+    /// Shown in the server's diagnostics.
+    pub name: &'a str,
+    pub timeout_ms: u64,
+    pub previous: Option<&'a SessionTicket>,
+}
+
+/// An activated session.
+pub struct OpenedSession {
+    pub channel: OpcUaChannel,
+    pub ticket: SessionTicket,
+    pub is_reactivated: bool,
+}
+
+struct SessionHandshake<'a> {
+    request: SessionRequest<'a>,
+    endpoint: EndpointDescription,
+    security: Option<ChannelSecurity>,
+    channel: OpcUaChannel,
+}
+
+/// Returns the best endpoint with the configured security. Its address is ignored, because it is often unreachable.
+pub async fn discover_endpoint(options: &OpcUaServerOptions) -> Result<EndpointDescription> {
+    let mut channel = OpcUaChannel::open(&options.address, None).await?;
+    let request = GetEndpointsRequest {
+        request_header: channel.create_header(),
+        endpoint_url: options.address.url.as_str().into(),
+        ..Default::default()
+    };
+    let response: GetEndpointsResponse = channel.call(request.into()).await?;
+    channel.close().await;
+
+    choose_endpoint(&response.endpoints.unwrap_or_default(), options.security)
+}
+
+fn choose_endpoint(endpoints: &[EndpointDescription], security: MessageSecurity) -> Result<EndpointDescription> {
+    let (mode, policies) = match security {
+        MessageSecurity::SignAndEncrypt => (MessageSecurityMode::SignAndEncrypt, &POLICIES[..]),
+        MessageSecurity::Sign => (MessageSecurityMode::Sign, &POLICIES[..]),
+        MessageSecurity::None => (MessageSecurityMode::None, &[SecurityPolicy::None][..]),
+    };
+    for policy in policies {
+        let mut with_mode = endpoints.iter().filter(|endpoint| endpoint.security_mode == mode);
+        if let Some(endpoint) = with_mode.find(|endpoint| endpoint.security_policy_uri.as_ref() == policy.to_uri()) {
+            return Ok(endpoint.clone());
+        }
+    }
+
+    let offered: BTreeSet<String> = endpoints.iter().map(describe_security).collect();
+    let offered = Vec::from_iter(offered).join(", ");
+    Err(connection_error(format!("no supported endpoint matches the option 'security'; the server offers {offered}")))
+}
+
+fn describe_security(endpoint: &EndpointDescription) -> String {
+    let policy = endpoint.security_policy_uri.as_ref().rsplit('#').next().unwrap_or_default().escape_debug();
+    match endpoint.security_mode {
+        MessageSecurityMode::SignAndEncrypt => format!("'sign-and-encrypt' ({policy})"),
+        MessageSecurityMode::Sign => format!("'sign' ({policy})"),
+        MessageSecurityMode::None | MessageSecurityMode::Invalid => "'none'".into(),
+    }
+}
+
+pub fn read_server_certificate(endpoint: &EndpointDescription) -> Result<X509> {
+    parse_leaf(endpoint.server_certificate.as_ref())
+        .ok_or_else(|| connection_error("the server has no certificate with an RSA key of 2048 to 4096 bits"))
+}
+
+pub async fn open_session(request: SessionRequest<'_>) -> Result<OpenedSession> {
+    let endpoint = discover_endpoint(request.options).await?;
+    let security = verify_endpoint(&endpoint, request.credentials)?;
+    let opened = OpcUaChannel::open(&request.options.address, security.clone()).await;
+    let channel = opened.map_err(|error| suggest_approval(error, request.credentials))?;
+    let mut handshake = SessionHandshake { request, endpoint, security, channel };
+
+    if let Some(ticket) = handshake.reactivate_session().await? {
+        return Ok(OpenedSession { channel: handshake.channel, ticket, is_reactivated: true });
+    }
+
+    let nonce = handshake.create_session().await?;
+    match handshake.activate_session(&nonce).await.and_then(|response| handshake.issue_ticket(&response)) {
+        Ok(ticket) => Ok(OpenedSession { channel: handshake.channel, ticket, is_reactivated: false }),
+        Err(error) => {
+            close_session(handshake.channel, true).await;
+            Err(error)
+        }
+    }
+}
+
+/// Returns whether the server has responded. Otherwise it ends the session after its timeout.
+pub async fn close_session(mut channel: OpcUaChannel, delete_subscriptions: bool) -> bool {
+    let request = CloseSessionRequest { request_header: channel.create_header(), delete_subscriptions };
+    let has_responded = channel.exchange(request.into()).await.is_ok();
+    channel.close().await;
+    has_responded
+}
+
+/// Only the pin counts. A PLC's certificate rarely has the address by which it is reached, or dates by a correct clock.
+fn verify_endpoint(
+    endpoint: &EndpointDescription,
+    credentials: &SessionCredentials,
+) -> Result<Option<ChannelSecurity>> {
+    let Some(client) = &credentials.client else { return Ok(None) };
+    let server = read_server_certificate(endpoint)?;
+    if !credentials.pinned.iter().any(|pinned| pinned.as_byte_string() == server.as_byte_string()) {
+        return Err(connection_error(format!(
+            "the server's certificate, with the thumbprint {}, is not in 'server.cert.pem'",
+            server.thumbprint().as_hex_string()
+        )));
+    }
+
+    let policy = SecurityPolicy::from_uri(endpoint.security_policy_uri.as_ref());
+    Ok(Some(ChannelSecurity { policy, mode: endpoint.security_mode, client: client.clone(), server }))
+}
+
+/// Servers do not reveal why they refuse a handshake, and this is the usual cause.
+fn suggest_approval(error: Error, credentials: &SessionCredentials) -> Error {
+    let Some(client) = &credentials.client else { return error };
+    error.with_message(format!(
+        "{}; check that the server trusts the client certificate {}",
+        error.message, client.origin
+    ))
+}
+
+/// Some servers number their sessions. After their restart, such a token would take over another client's session.
+fn is_unique_token(token: &NodeId) -> bool {
+    token.as_u32().is_none_or(|number| number > COUNTED_TOKEN_MAX)
+}
+
+impl SessionHandshake<'_> {
+    async fn reactivate_session(&mut self) -> Result<Option<SessionTicket>> {
+        let Some(previous) = self.request.previous.filter(|ticket| ticket.scope == self.compute_scope()) else {
+            return Ok(None);
+        };
+        let Some(token) = previous.token.parse().ok().filter(is_unique_token) else { return Ok(None) };
+        self.channel.session_token = token;
+
+        match self.activate_session(&previous.nonce).await {
+            Ok(response) if !is_bad(response.status) => return self.issue_ticket(&response).map(Some),
+            Ok(_) => self.channel.session_token = NodeId::null(),
+            // Some servers close the connection instead of refusing an unknown session.
+            Err(_) => self.channel = OpcUaChannel::open(&self.request.options.address, self.security.clone()).await?,
+        }
+        Ok(None)
+    }
+
+    /// Returns the server's nonce.
+    async fn create_session(&mut self) -> Result<Vec<u8>> {
+        let client = self.request.credentials.client.as_ref();
+        let nonce = opcua_crypto::random::byte_string(NONCE_BYTES);
+        let request = CreateSessionRequest {
+            request_header: self.channel.create_header(),
+            client_description: ApplicationDescription {
+                application_uri: client.map_or(PRODUCT_URI, |client| &client.application_uri).into(),
+                product_uri: PRODUCT_URI.into(),
+                application_name: "EdgeFlow".into(),
+                application_type: ApplicationType::Client,
+                ..Default::default()
+            },
+            endpoint_url: self.request.options.address.url.as_str().into(),
+            session_name: self.request.name.into(),
+            client_nonce: nonce.clone(),
+            client_certificate: client.map(|client| client.certificate.as_byte_string()).unwrap_or_default(),
+            requested_session_timeout: self.request.timeout_ms as f64,
+            max_response_message_size: MESSAGE_BYTES_MAX as u32,
+            ..Default::default()
+        };
+        let response: CreateSessionResponse = self.channel.call(request.into()).await?;
+
+        if let Some(ChannelSecurity { policy, client, server, .. }) = &self.security {
+            verify_signature_data(&response.server_signature, *policy, server, &client.certificate, nonce.as_ref())
+                .unavailable(|| "the server's signature is wrong".into())?;
+        }
+        self.channel.session_token = response.authentication_token;
+        Ok(response.server_nonce.as_ref().into())
+    }
+
+    async fn activate_session(&mut self, nonce: &[u8]) -> Result<ServiceResponse> {
+        let client_signature = match &self.security {
+            Some(ChannelSecurity { policy, client, server, .. }) => {
+                create_signature_data(&client.key, *policy, &server.as_byte_string(), &nonce.into())
+                    .unavailable(|| "cannot sign the login".into())?
+            }
+            None => SignatureData::null(),
+        };
+
+        let request = ActivateSessionRequest {
+            request_header: self.channel.create_header(),
+            client_signature,
+            user_identity_token: self.create_user_token(nonce)?,
+            ..Default::default()
+        };
+        self.channel.exchange(request.into()).await
+    }
+
+    fn create_user_token(&self, nonce: &[u8]) -> Result<ExtensionObject> {
+        let Some((user, password)) = &self.request.credentials.login else {
+            let policy = self.endpoint.find_policy(UserTokenType::Anonymous);
+            let policy = policy.ok_or_else(|| connection_error("the server requires 'username' and 'password'"))?;
+            return Ok(ExtensionObject::new(AnonymousIdentityToken { policy_id: policy.policy_id.clone() }));
+        };
+
+        let offered = self.endpoint.user_identity_tokens.iter().flatten();
+        let policy = offered
+            .filter(|policy| policy.token_type == UserTokenType::UserName)
+            .min_by_key(|policy| !POLICIES.iter().any(|known| known.to_uri() == policy.security_policy_uri.as_ref()))
+            .ok_or_else(|| connection_error("the server accepts no login with a password"))?;
+
+        let channel_policy = self.security.as_ref().map_or(SecurityPolicy::None, |security| security.policy);
+        let is_plain = ["", SecurityPolicy::None.to_uri()].contains(&policy.security_policy_uri.as_ref());
+        let needs_certificate = self.security.is_some() || !is_plain;
+        let certificate = needs_certificate.then(|| read_server_certificate(&self.endpoint)).transpose()?;
+
+        let password = password.expose().as_bytes();
+        let secret =
+            legacy_encrypt_secret(channel_policy, self.endpoint.security_mode, policy, nonce, &certificate, password)
+                .unavailable(|| "cannot encrypt the password".into())?;
+        Ok(ExtensionObject::new(UserNameIdentityToken {
+            policy_id: secret.policy,
+            user_name: user.expose().into(),
+            password: secret.secret,
+            encryption_algorithm: secret.encryption_algorithm,
+        }))
+    }
+
+    fn issue_ticket(&self, response: &ServiceResponse) -> Result<SessionTicket> {
+        let response: ActivateSessionResponse = response.decode("the login")?;
+        Ok(SessionTicket {
+            scope: self.compute_scope(),
+            token: self.channel.session_token.to_string(),
+            nonce: response.server_nonce.as_ref().into(),
+        })
+    }
+
+    fn compute_scope(&self) -> u64 {
+        let user = self.request.credentials.login.as_ref().map_or("", |(user, _)| user.expose());
+        ef_proto::keys::hash_bytes(format!("{} {user}", self.request.options.address.url).as_bytes())
+    }
+}
