@@ -76,7 +76,7 @@ fn second_submission_is_reported_and_not_resumed_in_place_of_the_first() {
     for name in ["tikcs", "ticks.sql", "job/ticks"] {
         assert_reports(ctl.efctl(&["stop", name]), 3, "did you mean `ticks`?");
     }
-    assert_reports(run(ctl, "stop pumps"), 3, "`efctl get jobs`");
+    assert_reports(run(ctl, "stop tanks"), 3, "`efctl get jobs`");
 
     let warning = assert_reports(run(ctl, "submit ticks.sql --until running"), 0, &format!("--replace {first}"));
     for command in ["cancel", "stop", "checkpoint", "savepoint", "rescale -p 2", "submit ticks.sql --replace"] {
@@ -121,4 +121,23 @@ fn missing_file_is_not_diagnosed_as_a_bad_row() {
 
     fs::write(work.path().join("absent.json"), "{\"n\":1}\n").expect("writable");
     serve.ctl.wait_state(&job, "FINISHED", PATIENCE);
+}
+
+#[test]
+fn argument_that_is_not_a_sql_file_gets_the_right_command() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let serve = ServeProcess::start(work.path(), &[]);
+    let ctl = &serve.ctl;
+    ctl.write_sql("ticks", TICKS);
+    fs::write(work.path().join("job.yaml"), "kind: StreamJob").expect("writable");
+    fs::create_dir(work.path().join("jobs")).expect("writable");
+
+    assert_reports(run(ctl, "submit ticks"), 2, "did you mean ticks.sql?");
+    assert_reports(run(ctl, "submit job.yaml"), 2, "`efctl apply -f job.yaml`");
+    assert_reports(run(ctl, "submit jobs"), 2, "`efctl apply -f jobs`");
+    assert_reports(ctl.efctl(&["run", "SELECT 1"]), 2, "`efctl run -e SQL`");
+    assert_reports(run(ctl, "apply -f jobs"), 0, "nothing is applied");
+
+    let applied = ctl.json(&["apply", "-f", "ticks.sql", "--wait=false"]);
+    assert_eq!(applied[0]["action"], "CREATE");
 }

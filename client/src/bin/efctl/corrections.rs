@@ -21,10 +21,11 @@ const COMMANDS: &[(&str, &str)] = &[
     ("validate|check|plan $sql", "explain $sql"),
     ("start|create cluster", "cluster start"),
     ("start|up", "cluster start"),
-    ("start|restore|restart job", "resume"),
-    ("start|restore|restart", "resume"),
+    ("start|restore job", "resume"),
+    ("start|restore", "resume"),
     ("suspend|pause", "stop"),
     ("kill", "cancel"),
+    ("cancel $1 --savepoint|-s", "stop $1 --savepoint"),
     ("rescale|scale $1 $n", "rescale $1 -p $n"),
     ("create|take|trigger savepoint", "savepoint"),
     ("create|take|trigger checkpoint", "checkpoint"),
@@ -56,6 +57,7 @@ const FLAGS: &[(&str, &str)] = &[
     ("--wait --timeout $1", "--wait=$1"),
     ("--wait|--timeout $n", "--wait=$ns"),
     ("--wait|--timeout $1", "--wait=$1"),
+    ("--detach|-d|--no-wait", "--wait=false"),
     ("--json", "-o json"),
     ("--format", "-o"),
     ("--replicas", "-p"),
@@ -65,9 +67,10 @@ const FLAGS: &[(&str, &str)] = &[
     ("--server|--url|--host|-m", "--coordinator"),
     ("-f|--follow", "--watch"),
     ("-w|--watch", "--follow"),
+    ("$1", "-D $1"),
 ];
 
-/// Commands that do not exist on purpose, each with what to do instead.
+/// Commands and flags that do not exist on purpose, each with what to do instead.
 const EXPLANATIONS: &[(&str, &str)] = &[
     (
         "delete checkpoint|checkpoints|chk",
@@ -81,11 +84,18 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("delete connector|connectors", "connectors are built into efctl"),
     ("delete -f", "remove the job's file, and run `efctl apply -f DIR --prune`; or use `efctl delete job NAME`"),
     ("cluster stop", "press Ctrl-C in the terminal of `efctl cluster start`, or send that process SIGTERM"),
+    ("restart", "run `efctl stop JOB --wait`, and then `efctl resume JOB`"),
+    ("resume $1 --from-savepoint", "to choose a savepoint, use `efctl submit FILE --from-savepoint ID`"),
+    ("submit $1 --state-dir", "checkpoints go to the cluster's --state-dir, or to SET 'execution.checkpointing.dir'"),
     ("logout", "`efctl delete context NAME` deletes a saved login, and `efctl get contexts` lists them"),
 ];
 
 /// Replaces clap's suggestions, which rest on spelling alone. `arguments` exclude the binary's name.
 pub fn add_advice(error: &mut clap::Error, root: &Command, arguments: &[String]) {
+    if error.kind() == ErrorKind::UnknownArgument {
+        // clap advises passing an unknown flag as a value, but no name of a job or file is likely to start with a dash.
+        error.remove(ContextKind::Suggested);
+    }
     let Some(advice) = find_advice(root, arguments, error.kind()) else { return };
 
     for suggestion in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::SuggestedValue] {
@@ -98,6 +108,13 @@ fn find_advice(root: &Command, arguments: &[String], kind: ErrorKind) -> Option<
     let (connection, words) = arguments.split_at(count_connection_words(arguments));
     if let Some((_, explanation)) = EXPLANATIONS.iter().find(|(pattern, _)| rewrite(words, pattern, "").is_some()) {
         return Some(explanation.to_string());
+    }
+
+    if arguments.iter().any(|word| word == "--token" || word.starts_with("--token=")) {
+        return Some("other users can see arguments, so give the token to `efctl login URL`, or in EFCTL_TOKEN".into());
+    }
+    if kind == ErrorKind::MissingRequiredArgument && words.len() == 1 {
+        return None;
     }
 
     let mut candidates = list_candidates(words);
@@ -134,13 +151,13 @@ fn list_candidates(words: &[String]) -> Vec<Vec<String>> {
 
     for (position, word) in words.iter().enumerate().skip(1) {
         // Split `--flag=value`, and kubectl's `job/NAME`.
-        let separator = if word.starts_with("--") { '=' } else { '/' };
-        let mut rest: Vec<String> = word.splitn(2, separator).map(String::from).collect();
+        let names_resource = position == 1 && ["get", "describe", "delete"].contains(&words[0].as_str());
+        let is_separator = |c: char| if word.starts_with("--") { c == '=' } else { c == '/' && names_resource };
+        let mut rest: Vec<String> = word.splitn(2, is_separator).map(String::from).collect();
         rest.extend_from_slice(&words[position + 1..]);
 
         let corrected = FLAGS.iter().filter_map(|(pattern, correction)| rewrite(&rest, pattern, correction));
-        let with_resource =
-            (position == 1 && ["get", "describe", "delete"].contains(&words[0].as_str())).then(|| rest.clone());
+        let with_resource = names_resource.then(|| rest.clone());
         candidates.extend(corrected.chain(with_resource).map(|rest| [&words[..position], &rest[..]].concat()));
     }
     candidates
@@ -181,8 +198,13 @@ pub fn list_warnings(matches: &ArgMatches) -> Vec<String> {
     let arguments = arguments.subcommand().map_or(arguments, |(_, nested)| nested);
     let mut warnings = Vec::new();
 
-    if LOCAL_COMMANDS.contains(&name) {
-        let remedy = if name == "run" { "; `efctl submit` runs a job in a cluster" } else { "" };
+    let explains_locally = matches!(arguments.try_get_one::<bool>("places"), Ok(Some(false)));
+    if LOCAL_COMMANDS.contains(&name) || explains_locally {
+        let remedy = match name {
+            "run" => "; `efctl submit` runs a job in a cluster",
+            "explain" => "; --places asks the coordinator",
+            _ => "",
+        };
         for flag in ["coordinator", "context"].into_iter().filter(|flag| matches.contains_id(flag)) {
             warnings.push(format!("--{flag} is ignored, because `efctl {name}` works on this machine{remedy}"));
         }

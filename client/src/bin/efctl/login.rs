@@ -8,12 +8,13 @@ use super::format::OutputArgs;
 use super::session::CliSession;
 use clap::ValueHint;
 use ef_client::contexts::{Context, Store};
+use ef_client::output::tell;
 use ef_client::remote;
 use ef_client::show::access;
 use ef_client::terminal;
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_tls::AccessToken;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -52,6 +53,13 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     if !coordinator.contains("://") {
         coordinator = absolute(&coordinator.into()).display().to_string();
+    }
+
+    if coordinator.contains("://") && Path::new(&args.url).is_dir() {
+        tell(format_args!(
+            "warning: `{0}` is taken as a host name; for the directory, use `efctl login ./{0}`",
+            args.url
+        ));
     }
 
     let token = match (coordinator.contains("https://"), args.token_file) {

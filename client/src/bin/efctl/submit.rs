@@ -67,6 +67,9 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     };
     let given = args.name.clone().or_else(|| Some(replaced.as_ref()?.name.clone()));
     let PreparedSubmission { sql, name, models, printed_notices, shape } = plan(sql, name, given, &args.job)?;
+    if args.name.as_deref() == Some("") {
+        session.tell("warning: --name is empty, so the job gets a default name");
+    }
     warn_of_unused_variables(&sql, &args.job.vars(), session);
     let from_savepoint = resolve_savepoint(args.from_savepoint.as_deref(), &name, session).await?;
 
@@ -262,7 +265,8 @@ fn inspect_plan(plan: &ef_proto::plan::Plan) -> JobShape {
 
 #[cfg(feature = "small")]
 pub fn plan(sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<PreparedSubmission, Exit> {
-    let prepared = prepare(sql, file, named, &job.vars(), job.parallelism).map_err(Exit::Usage)?;
+    let prepared = prepare(sql, file, named, &job.vars(), job.parallelism)
+        .map_err(|error| Exit::Usage(job.explain_refusal(error)))?;
     prepared.printed_notices.iter().for_each(ef_client::output::tell);
     Ok(prepared)
 }

@@ -119,6 +119,9 @@ fn mistaken_command_line_gets_the_exact_command() {
         ("submit -f 'my job.sql'", "submit 'my job.sql'"),
         ("submit hot.sql -s 83a0", "submit hot.sql --from-savepoint 83a0"),
         ("update hot hot.sql", "submit hot.sql --replace hot"),
+        ("submit hot.sql in=/data", "submit hot.sql -D in=/data"),
+        ("submit hot.sql --detach", "submit hot.sql --wait=false"),
+        ("cancel hot --savepoint", "stop hot --savepoint"),
         ("apply jobs", "apply -f jobs"),
         ("scale hot 4", "rescale hot -p 4"),
         ("scale hot --replicas=4", "scale hot -p 4"),
@@ -142,6 +145,8 @@ fn mistaken_command_line_gets_the_exact_command() {
         assert_has(&print_refusal(mistake), &[&format!("did you mean `efctl {correction}`?")]);
     }
 
+    assert_has(&print_refusal("get jobs --token x"), &["EFCTL_TOKEN"]);
+    assert!(!print_refusal("delete jobs --all").contains("tip:"));
     assert_has(&print_refusal("get wrokers"), &["similar", "'workers'"]);
     assert_has(&print_refusal("sumbit hot.sql"), &["similar", "'submit'"]);
 }
@@ -151,6 +156,7 @@ fn flag_without_the_expected_effect_gets_a_warning() {
     for (line, expected) in [
         ("efctl run hot.sql --context plant", "--context is ignored"),
         ("efctl --coordinator data run hot.sql", "`efctl submit` runs a job in a cluster"),
+        ("efctl explain hot.sql --context plant", "--places"),
         ("efctl model pull failure -o json", "named `json`"),
         ("efctl submit hot.sql -D a=1 -D a=2", "-D a is given again"),
     ] {

@@ -43,18 +43,25 @@ impl<'a> ClusterView<'a> {
 
     /// The end of the error for an unknown job. It also recognizes a file name, and kubectl's `job/NAME`.
     fn suggest_job(&self, given: &str) -> String {
+        if let Ok(savepoint) = self.find_savepoint(given) {
+            return format!(
+                "; that is a savepoint of job `{}`, and `efctl submit FILE --from-savepoint {}` starts from it",
+                savepoint.job, savepoint.id
+            );
+        }
+
         let wanted = given.trim_start_matches("job/").trim_end_matches(".sql").to_lowercase();
         let nearest = self
             .iter_visible_jobs()
             .filter(|job| !job.id.is_preview())
             .flat_map(|job| [&job.name, &job.id.0])
             .filter(|known| known.len().max(wanted.len()) <= COMPARED_BYTES_MAX)
-            .map(|known| (edit_distance(&known.to_lowercase(), &wanted), known))
+            .filter_map(|known| Some((count_typos(&wanted, &known.to_lowercase())?, known)))
             .min();
 
         match nearest {
-            Some((distance, known)) if distance <= 2 && distance < wanted.len() => format!("; did you mean `{known}`?"),
-            _ => "; `efctl get jobs` lists the jobs".into(),
+            Some((_, known)) => format!("; did you mean `{known}`?"),
+            None => "; `efctl get jobs` lists the jobs".into(),
         }
     }
 
@@ -150,6 +157,14 @@ impl<'a> ClusterView<'a> {
         }
         Ok(())
     }
+}
+
+/// None if `given` is too different to be a misspelling of `known`.
+fn count_typos(given: &str, known: &str) -> Option<usize> {
+    // Swapping two letters takes two edits, which would otherwise be too many for a short name.
+    let has_same_letters = given.len() == known.len() && given.chars().all(|letter| known.contains(letter));
+    let edits_max = if has_same_letters { 2 } else { (given.len() / 3).clamp(1, 2) };
+    Some(edit_distance(given, known)).filter(|edits| *edits <= edits_max)
 }
 
 /// At a site, rejects a change to a job that belongs to the parent coordinator.
