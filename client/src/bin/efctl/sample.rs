@@ -34,7 +34,7 @@ pub struct SampleArgs {
     /// A file, directory or glob, mqtt://HOST/TOPIC, kafka://HOST:PORT/TOPIC or opc.tcp://HOST:PORT
     #[arg(value_name = "PATH|URL", required_unless_present = "with")]
     input: Option<String>,
-    /// An option of the table, as `efctl connectors NAME` lists them; may be given several times
+    /// An option of the table, as `efctl describe connector NAME` lists them; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     with: Vec<(String, String)>,
     /// The table's name (default: from the path or topic)
