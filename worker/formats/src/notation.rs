@@ -30,7 +30,7 @@ const NANOS: Range<i128> = YEAR_10000 * 1_000_000..YEAR_2100 * 1_000_000_000;
 const HOURS: Range<i128> = 1_970_010_100..2_099_123_124;
 
 /// The range of spreadsheet date numbers (days since 1900) for the years 1954 to 2119.
-const SHEET_DAYS: Range<i128> = 20_000..80_000;
+pub(crate) const SHEET_DAYS: Range<i128> = 20_000..80_000;
 
 /// The serial date of 1 January 1970.
 const SHEET_EPOCH_DAYS: i64 = 25_569;

@@ -33,7 +33,7 @@ const DEFAULT_FILE_ROWS: u64 = 100_000;
 pub struct SampleArgs {
     /// A file, directory or glob, mqtt://HOST/TOPIC, kafka://HOST:PORT/TOPIC or opc.tcp://HOST:PORT
     #[arg(value_name = "PATH|URL", required_unless_present = "with")]
-    input: Option<String>,
+    input: Vec<String>,
     /// An option of the table, as `efctl describe connector NAME` lists them; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     with: Vec<(String, String)>,
@@ -72,7 +72,11 @@ pub fn run(args: SampleArgs) -> Result<(), Exit> {
 }
 
 fn build_request(args: &SampleArgs, scratch: &Path) -> Result<SampleRequest, Exit> {
-    let options = input::build_options(args.input.as_deref(), &args.with).map_err(Exit::Usage)?;
+    if args.input.len() > 1 {
+        return Err(Exit::Usage("found several inputs, expected one; put a glob in quotes, as in 'data/*.csv'".into()));
+    }
+
+    let options = input::build_options(args.input.first().map(String::as_str), &args.with).map_err(Exit::Usage)?;
     let name = args.name.clone().unwrap_or_else(|| input::derive_table_name(&options));
     let default_limit = if options["connector"] == "filesystem" { DEFAULT_FILE_ROWS } else { DEFAULT_MESSAGES };
 

@@ -177,7 +177,7 @@ fn add_message_time(request: &SampleRequest, table: &mut SampledTable) {
     let key = if request.find_option("connector") == Some("mqtt") { "received-time" } else { "timestamp" };
     let column = add_metadata_column(table, key, DataType::TimestampLtz(TimestampUnit::Milli), None);
 
-    let comment = "no other column has a usable time in every row".into();
+    let comment = "the payload has no top-level time in every row".into();
     table.watermark = Some(SuggestedWatermark { column, delay_seconds: 1, comment });
 }
 

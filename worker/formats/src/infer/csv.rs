@@ -41,6 +41,7 @@ pub struct CsvInference {
     dialect: InferredFormat,
     /// The first file's header; empty if it has none.
     header: Vec<String>,
+    has_wider_tables: bool,
     columns: Vec<CsvColumn>,
 }
 
@@ -52,6 +53,7 @@ impl CsvInference {
             word_rows,
             dialect,
             header: Vec::new(),
+            has_wider_tables: false,
             columns: Vec::new(),
         })
     }
@@ -90,6 +92,11 @@ impl CsvInference {
 
     /// Returns the index and the column name of each field that is read.
     fn adopt_header(&mut self, split: &SplitHead, header: &HeadLine) -> Vec<(usize, String)> {
+        // InfluxDB writes annotations above each of its tables.
+        if split.lines.iter().any(|line| line.number < header.number && line.fields[0] == "#datatype") {
+            self.dialect.suggest_option("csv.allow-comments", "true");
+        }
+
         let rows = || split.lines.iter().filter(|line| line.number > header.number && !line.fields[0].starts_with('#'));
         let has_values = |field: usize| rows().any(|row| row.fields.get(field).is_some_and(|value| !value.is_empty()));
 
@@ -210,6 +217,7 @@ impl FormatInference for CsvInference {
             let progress = decoder.decode(&input.window[offset..], input.is_complete);
             let batch = decoder.take()?;
             self.observe_batch(&batch);
+            self.has_wider_tables |= decoder.changed_layout().is_some_and(|layout| layout.least > self.header.len());
             offset += progress.consumed;
             rows += batch.num_rows() as u64;
 
@@ -226,6 +234,9 @@ impl FormatInference for CsvInference {
     fn infer_format(&self) -> Result<InferredFormat> {
         let mut inferred = InferredFormat::new(&self.dialect.options);
         inferred.notes.clone_from(&self.dialect.notes);
+        if self.has_wider_tables {
+            inferred.notes.push("a later header has more columns, which are not read".into());
+        }
 
         let mut notation = TableNotation {
             format: "csv",

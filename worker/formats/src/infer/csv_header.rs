@@ -8,6 +8,7 @@ use crate::csv::layout::{DELIMITERS, TITLES, name, separator};
 use crate::csv::record::{CsvRecord, CsvSplitResult, CsvSyntax};
 use crate::decode::{FileHead, line_ends};
 use ef_proto::connector::CsvOptions;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const LINES_MAX: usize = 200;
@@ -23,9 +24,17 @@ pub(super) struct HeadLine {
 }
 
 impl HeadLine {
-    fn count_names(&self) -> usize {
+    fn collect_names(&self) -> BTreeSet<&String> {
         let words = self.fields.iter().zip(&self.kinds).filter(|(_, kind)| **kind == FieldKind::Word);
-        words.map(|(field, _)| field).collect::<BTreeSet<_>>().len()
+        words.map(|(field, _)| field).collect()
+    }
+
+    /// Whether this is the header of a further table, which shares columns with the header `first`.
+    fn begins_table_after(&self, first: &HeadLine) -> bool {
+        let has_values = self.kinds.iter().chain(&first.kinds).any(|kind| kind.is_typed());
+        self.filled != first.filled
+            && !has_values
+            && self.collect_names().intersection(&first.collect_names()).count() > 1
     }
 }
 
@@ -76,7 +85,7 @@ impl SplitHead {
         let lines = || self.lines.iter().take(TITLES).filter(|line| line.fields.len() >= self.filled);
         let first_full_line = lines().find(|line| line.filled >= self.filled);
         let Some(first_typed) = typed.first() else {
-            return first_full_line.or(lines().next());
+            return first_full_line.or(lines().next()).filter(|line| is_certain || !self.resembles_row(line));
         };
 
         let count = |line: &HeadLine, is_wanted: fn(FieldKind) -> bool| {
@@ -90,8 +99,18 @@ impl SplitHead {
         let above_rows = lines().take_while(|line| !is_row(line));
         let candidates =
             above_rows.filter(|line| has_words(line) && (count(line, FieldKind::is_typed) == 0 || names_numbers(line)));
-        let best = candidates.min_by_key(|line| (!self.fits(line), usize::MAX - line.count_names()));
+        let best = candidates.min_by_key(|line| {
+            (!self.fits(line), Reverse(line.collect_names().len()), line.fields[0].starts_with('#'))
+        });
         best.or(first_full_line.filter(|_| is_certain))
+    }
+
+    /// Without typed fields, a line is a row if it has JSON, or shares a value with a different line.
+    fn resembles_row(&self, line: &HeadLine) -> bool {
+        let others = self.lines.iter().filter(|other| other.number > line.number && other.fields != line.fields);
+        let mut pairs = others.flat_map(|other| other.fields.iter().zip(&line.fields));
+        line.fields.iter().any(|field| field.starts_with('{'))
+            || pairs.any(|(value, name)| value == name && !name.is_empty())
     }
 
     fn split(head: FileHead<'_>, start: usize, delimiter: u8, options: &CsvOptions) -> SplitHead {
@@ -115,6 +134,11 @@ impl SplitHead {
             }
         }
 
+        lines.truncate(measure_first_table(&lines));
+        SplitHead::from_lines(delimiter, lines)
+    }
+
+    fn from_lines(delimiter: u8, lines: Vec<HeadLine>) -> SplitHead {
         // Titles may outnumber the rows of a short file.
         let later = &lines[lines.len().saturating_sub(1) / 2..];
         let count_lines = |width: usize| later.iter().filter(|line| line.fields.len() == width).count();
@@ -127,4 +151,13 @@ impl SplitHead {
     fn score_delimiter(&self) -> (usize, usize) {
         (self.lines.iter().filter(|line| self.fits(line)).count(), 1_000 * self.list_typed_fields().len() / self.width)
     }
+}
+
+/// Returns the number of lines before a second header with more or fewer columns.
+fn measure_first_table(lines: &[HeadLine]) -> usize {
+    let follows_rows = |index: &usize| {
+        let first = lines[..*index].iter().position(|first| lines[*index].begins_table_after(first));
+        first.is_some_and(|first| lines[first..*index].iter().flat_map(|line| &line.kinds).any(|kind| kind.is_typed()))
+    };
+    (0..lines.len()).find(follows_rows).unwrap_or(lines.len())
 }

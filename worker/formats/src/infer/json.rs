@@ -123,7 +123,9 @@ impl FormatInference for JsonInference {
 
     fn infer_format(&self) -> Result<InferredFormat> {
         if let Some(reason) = self.first_error.as_ref().filter(|_| self.root.members.is_empty()) {
-            return Err(Error::invalid(format!("no record is a valid JSON object; in the first, {reason}")));
+            return Err(Error::invalid(format!(
+                "no record is a valid JSON object: {reason}; rows that are arrays need a table with 'json.items'"
+            )));
         }
 
         let members = self.list_row_members()?;

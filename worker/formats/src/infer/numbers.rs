@@ -3,8 +3,10 @@
 use super::names::{names_id, names_time};
 use crate::csv::number::{NormalizedNumber, evidence, respelled};
 use crate::literal;
+use crate::notation::SHEET_DAYS;
 use ef_proto::connector::DecimalMark;
 use ef_proto::schema::{DataType, TimestampUnit};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 
 /// DOUBLE holds all integers up to this one.
@@ -41,6 +43,11 @@ impl NumberSummary {
     /// Returns false if the text is not a number in any notation of CSV.
     pub fn observe_number(&mut self, text: &[u8]) -> bool {
         if !self.observe_plain_number(text) {
+            // The decoder would take the dots of `192.168.100.200` for thousands separators.
+            if str::from_utf8(text).is_ok_and(|text| text.parse::<Ipv4Addr>().is_ok()) {
+                return false;
+            }
+
             let plain = match respelled(text, None) {
                 NormalizedNumber::Ambiguous => respelled(text, Some(DecimalMark::Comma)),
                 other => other,
@@ -113,6 +120,11 @@ impl NumberSummary {
             }
         };
         if is_readable { Ok(()) } else { Err(AMBIGUOUS_SEPARATOR) }
+    }
+
+    pub fn may_be_serial_dates(&self, name: &str) -> bool {
+        let is_day = |number: f64| SHEET_DAYS.contains(&(number as i128));
+        names_time(name, "") && self.range.is_some_and(|(least, greatest)| is_day(least) && is_day(greatest))
     }
 
     fn find_epoch_unit(&self) -> Option<(&'static str, TimestampUnit)> {

@@ -95,6 +95,10 @@ impl ScalarSummary {
     pub fn infer_column(&self, name: &str, notation: &TableNotation) -> InferredColumn {
         let (ty, comment) = match self.choose_type(name).and_then(|ty| self.check_notation(ty, notation)) {
             Ok(ty) if ty.is_timestamp() && self.numbers.range.is_some() => (ty, Some("from epoch numbers".into())),
+            Ok(ty) if self.numbers.may_be_serial_dates(name) => {
+                let option = format!("'{}.epoch-unit' = 'spreadsheet'", notation.format);
+                (ty, Some(format!("if these are a spreadsheet's dates, declare TIMESTAMP(3) and set {option}")))
+            }
             Ok(ty) => (ty, None),
             Err(reason) => (DataType::String, Some(reason)),
         };
@@ -209,8 +213,10 @@ impl TableNotation {
         let Some(word) = typed.iter().find_map(|column| column.null_words.first()) else { return };
         let is_only_word = typed.iter().flat_map(|column| &column.null_words).all(|other| other == word);
 
-        if is_only_word && !strings.iter().any(|column| column.null_words.contains(word)) {
-            self.null_literal.get_or_insert_with(|| word.clone());
+        if self.null_literal.is_none() && is_only_word && !strings.iter().any(|column| column.null_words.contains(word))
+        {
+            self.null_literal = Some(word.clone());
+            inferred.notes.push(format!("{word:?} is read as NULL"));
             inferred.suggest_option("csv.null-literal", word);
         }
     }
