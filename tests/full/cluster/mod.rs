@@ -6,6 +6,7 @@ pub mod chaos;
 pub mod coordinators;
 pub mod failover;
 pub mod first_use;
+pub mod includes;
 pub mod jobs;
 pub mod lost_disks;
 pub mod planned_moves;

@@ -14,6 +14,7 @@ pub mod postgres;
 pub mod recorded_cases;
 pub mod redis;
 pub mod rejected_rows;
+pub mod sample;
 pub mod schema_registry;
 pub mod server_gates;
 pub mod sparkplug;

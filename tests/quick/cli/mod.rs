@@ -2,5 +2,7 @@
 
 pub mod bad_input;
 pub mod command_line;
+pub mod declarations;
 pub mod demo;
 mod questions;
+pub mod sample;
