@@ -28,6 +28,14 @@ fn call_efctl(work: &Path, command: &[&str], sql: &str) -> FinishedRun {
     EfctlRun::new(work, command).arg("job.sql").done()
 }
 
+/// The planner's error, or else its warnings.
+fn collect_messages(sql: &str) -> String {
+    match ef_client::embedded::plan_with_models(&format!("{TABLES}\n{sql}"), &Default::default(), "job", None) {
+        Ok((_, files)) => files.notices.join("\n"),
+        Err(error) => error,
+    }
+}
+
 /// A query over the unbounded table is only planned.
 fn find_remedy_failure(work: &Path, sql: &str) -> Option<String> {
     let command: &[&str] = if sql.contains("live") { &["explain"] } else { &["run", "--quiet"] };
@@ -44,7 +52,7 @@ fn each_mistake_names_a_remedy_that_works() {
     let mut failures = Vec::new();
     for case in lines.chunks(3) {
         let [wrong, expected, corrected] = case else { panic!("not three lines: {case:?}") };
-        let message = call_efctl(work.path(), &["explain"], wrong).stderr;
+        let message = collect_messages(wrong);
 
         let is_complete = expected.split(" … ").chain(["line 2"]).all(|part| message.contains(part));
         if !is_complete || INTERNALS.iter().any(|word| message.contains(word)) {
@@ -61,7 +69,7 @@ fn functions_of_other_dialects_get_an_example_that_runs() {
 
     let mut failures = Vec::new();
     for name in FOREIGN_FUNCTIONS.split(' ') {
-        let message = call_efctl(work.path(), &["explain"], &format!("SELECT {name}('hour', ts) FROM t")).stderr;
+        let message = collect_messages(&format!("SELECT {name}('hour', ts) FROM t"));
         let (_, example) = message.split_once("for example: ").unwrap_or_else(|| panic!("{message}"));
 
         let from = if example.contains("FROM TABLE") { "" } else { "FROM t" };

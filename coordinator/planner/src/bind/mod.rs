@@ -228,6 +228,7 @@ impl Binder<'_> {
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
         let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
+        self.script.notices.extend_from_slice(&name_spans.notices);
         check_order_by_is_streamable(&plan, &name_spans)?;
         let plan = rename_view_columns(plan, columns, &name).map_err(|error| error.with_fallback_span(name.span))?;
 
@@ -317,6 +318,7 @@ impl Binder<'_> {
     /// Binds the bare SELECT at the end of a file as an INSERT into standard output.
     fn bind_final_select(&mut self, query: ast::Query, span: SqlSpan) -> Result<(), PlannerError> {
         let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
+        self.script.notices.extend_from_slice(&name_spans.notices);
         let plan = precision::truncate_timestamp_strings_to_precision(plan)
             .and_then(rename_duplicate_columns)
             .and_then(analyze)
@@ -342,6 +344,7 @@ impl Binder<'_> {
         };
 
         let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
+        self.script.notices.extend_from_slice(&name_spans.notices);
         let plan = precision::truncate_timestamp_strings_to_precision(plan)
             .and_then(analyze)
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;

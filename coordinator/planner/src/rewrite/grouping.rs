@@ -6,6 +6,7 @@
 //!
 //! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
+use super::named_windows::contains_over_call;
 use super::normalizer::ExprNormalizer;
 use super::scope::{FromTables, RelationScope};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -23,11 +24,15 @@ use std::ops::ControlFlow;
 
 type GroupingSetExprs = Vec<Expr>;
 
-pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), PlannerError> {
+pub fn expand_grouping_sets(
+    body: &mut SetExpr,
+    scope: &mut RelationScope<'_>,
+    notices: &mut Vec<String>,
+) -> Result<(), PlannerError> {
     let select = match body {
         SetExpr::SetOperation { left, right, .. } => {
-            expand_grouping_sets(left, scope)?;
-            return expand_grouping_sets(right, scope);
+            expand_grouping_sets(left, scope, notices)?;
+            return expand_grouping_sets(right, scope, notices);
         }
         SetExpr::Select(select) => select,
         _ => return Ok(()),
@@ -48,6 +53,7 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
         return Err(unsupported(construct, select.group_by.span(), accepted));
     };
 
+    notices.extend(warn_of_window_over_sets(select));
     let normalizer = ExprNormalizer::new(select);
     let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.normalize(expr)).collect();
     let selects =
@@ -56,6 +62,17 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
         *body = union;
     }
     Ok(())
+}
+
+/// Warns that each set is planned as a SELECT of its own, so that an OVER window sees only the rows of one.
+fn warn_of_window_over_sets(select: &Select) -> Option<String> {
+    contains_over_call(&select.projection).then(|| {
+        format!(
+            "line {}: an OVER window beside GROUPING SETS, ROLLUP or CUBE is computed for each grouping set \
+             separately; to compute it over all rows, move the GROUP BY into a subquery",
+            select.select_token.0.span.start.line
+        )
+    })
 }
 
 fn is_grouping_set_syntax(item: &Expr) -> bool {

@@ -19,6 +19,8 @@ pub struct NameSpans {
     pub functions: HashMap<String, Option<SqlSpan>>,
     /// The SQL position of the top-level query's ORDER BY.
     pub order: SqlSpan,
+    /// Warnings about the query, each with its line.
+    pub notices: Vec<String>,
     /// The SQL position of each keyword such as BETWEEN, and of each string in its quotes; None if it occurs repeatedly.
     constructs: BTreeMap<String, Option<SqlSpan>>,
     /// The positions of the names in WHERE clauses that are also aliases in their SELECT.

@@ -77,7 +77,9 @@ fn suggest_column(missing: &Column, known: &[Column]) -> String {
         return "no table is read here; accepted: a constant, or a column of a table after FROM".into();
     }
     if let Some(namesake) = known.iter().find(|column| column.name == missing.name) {
-        return format!("did you mean `{}`?", namesake.flat_name());
+        // The path of a file would need quotes as a qualifier.
+        let is_of_file = namesake.relation.as_ref().is_some_and(|table| table.table().contains(['.', '/']));
+        return format!("did you mean `{}`?", if is_of_file { namesake.name.clone() } else { namesake.flat_name() });
     }
     if matches!(missing.name.as_str(), "window_start" | "window_end" | "window_time") {
         return "accepted: FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)), which adds it".into();

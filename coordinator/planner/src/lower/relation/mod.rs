@@ -151,7 +151,8 @@ impl<'a> RelationLowering<'a> {
             self.reads_omittable_values = false;
         }
 
-        if !matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_)) {
+        let only_selects = matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_));
+        if !only_selects && !matches!(plan, LogicalPlan::Limit(_) | LogicalPlan::Sort(_)) {
             self.final_answer = FinalAnswer::Never;
         }
 

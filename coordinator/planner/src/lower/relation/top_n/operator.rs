@@ -40,7 +40,7 @@ impl PendingRelation {
             let message = "ROW_NUMBER without a condition that limits the row number is not supported";
             return Err(PlannerError::new(message, span).hint(
                 "accepted: SELECT … FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t) \
-                 WHERE n <= 3",
+                 WHERE n <= 3, or QUALIFY; compute other OVER windows in a subquery before it",
             ));
         }
 
