@@ -304,6 +304,8 @@ async fn run_async(
     summary.restored_epoch = restored_epoch;
     summary.elapsed_seconds = started.elapsed().as_secs_f64();
     (summary.status, summary.error) = match outcome {
+        // `efctl stop` finishes a job too, and its empty output must not pass for the answer.
+        Outcome::Finished if CLUSTER && screen.lacks_final_answer() => ("stopped".into(), None),
         Outcome::Finished => ("finished".into(), None),
         Outcome::Stopped(Ok(())) => ("stopped".into(), None),
         Outcome::Stopped(Err(reason)) => ("stopped".into(), Some(reason)),

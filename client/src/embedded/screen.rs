@@ -7,11 +7,12 @@ use ef_coordinator::leader::JobProgress;
 use ef_coordinator::losses;
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId};
-use ef_proto::plan::Plan;
+use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::SubtaskLoad;
 use ef_worker::agent::SharedTaskMetrics;
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::sync::lock;
+use ef_worker::frame::END_OF_TIME;
 use ef_worker::metrics::{LabelledMetrics, OperatorRole};
 use ef_worker::resources;
 use std::collections::BTreeSet;
@@ -95,6 +96,15 @@ impl Screen {
                 tell_meanwhile(line);
             }
         }
+    }
+
+    /// Whether the input of a final answer has not reached its end.
+    pub fn lacks_final_answer(&self) -> bool {
+        self.metered().iter().any(|counted| {
+            let kind = self.plan.operator(counted.subtask.operator).map(|operator| &operator.kind);
+            matches!(kind, Some(OperatorKind::Sort(_)))
+                && counted.metrics.watermark_ms.load(Ordering::Relaxed) != END_OF_TIME
+        })
     }
 
     /// The summary of the job at its end.

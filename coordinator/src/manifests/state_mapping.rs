@@ -116,8 +116,8 @@ pub(super) fn check_consistency(manifest: &Manifest, plan: &Plan, fresh_start_hi
         )
     } else if let Some(table) = transfer.rebuild.incomplete.first() {
         format!(
-            "a new or changed join needs all rows of `{}`, which the job cannot read again; let the join read the \
-             table under another name, or start without its earlier rows with --allow-non-restored-state",
+            "a new or changed join or final answer needs all rows of `{}`, which the job cannot read again; \
+             let it read the table under another name, or start without its earlier rows with --allow-non-restored-state",
             name(table)
         )
     } else if let Some(loss) = describe_abandoned(manifest, &transfer).next() {
@@ -159,10 +159,10 @@ pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
         }
     }
     for source in &transfer.rebuild.sources {
-        notices.push(format!("`{}` reads its table again, for a new or changed join", name(source)));
+        notices.push(format!("`{}` reads its table again, for a new or changed join or final answer", name(source)));
     }
     for table in &transfer.rebuild.incomplete {
-        notices.push(format!("a new or changed join lacks the earlier rows of `{}`", name(table)));
+        notices.push(format!("a new or changed join or final answer lacks the earlier rows of `{}`", name(table)));
     }
     for materializer in plan.operators.iter().filter(|operator| operator.kind.is_materializer()) {
         let continues = |id| transfer.find_origin(id).is_some() && !transfer.stale_sinks.contains(&id);

@@ -60,6 +60,10 @@ fn prepare_job(work: &Path, backend: &str, rows_per_second: u64, padding: usize)
     EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "--memory", "16mb"])
 }
 
+fn write_expected_totals() -> String {
+    (1..=GROUPS).rev().map(|k| format!("{k},{}\n", 3 * (k + GROUPS))).collect()
+}
+
 fn list_manifests(folder: &Path) -> Vec<String> {
     let mut manifests = Vec::new();
     for path in folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
@@ -91,7 +95,7 @@ fn totals_reach_a_csv_file_once_and_whole() {
             assert_eq!(directory(&work.join("totals")), "", "{backend}: a partial answer");
         }
 
-        let expected: String = (1..=GROUPS).rev().map(|k| format!("{k},{}\n", 3 * (k + GROUPS))).collect();
+        let expected = write_expected_totals();
         for _ in 0..2 {
             prepare_job(work, backend, 100_000_000, padding).args(&["-p", "2"]).done().success();
             assert!(directory(&work.join("totals")) == expected, "{backend}");
@@ -106,4 +110,37 @@ fn answer_beyond_the_memory_fails_with_a_remedy() {
 
     assert!(done.code == Some(1) && done.stderr.contains("'state.backend' = 'rocksdb'"), "{done:?}");
     assert_eq!(directory(&work.path().join("totals")), "");
+}
+
+#[test]
+fn stop_through_the_api_gives_no_answer() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let elsewhere = tempfile::tempdir().expect("a temporary directory");
+    let job = prepare_job(work.path(), "memory", 200, 1).args(&["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+    let mut running = job.start().expect("it starts");
+    await_new_checkpoint(work.path(), &mut running);
+
+    let log = running.logged();
+    let address = log.split_whitespace().find_map(|word| word.strip_prefix("grpc=")).expect("a ready line");
+    let stop = ["stop", "job", "--coordinator", &format!("http://{address}")];
+    let drain = EfctlRun::new(elsewhere.path(), &stop).arg("--drain").done();
+    assert!(drain.code == Some(2) && drain.stderr.contains("final answer"), "{drain:?}");
+
+    EfctlRun::new(elsewhere.path(), &stop).done();
+    assert_eq!(running.wait().expect("it ends").code, Some(130));
+    assert_eq!(directory(&work.path().join("totals")), "");
+}
+
+#[test]
+fn changed_query_reads_its_input_again() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let mut running = prepare_job(work, "memory", 200, 1).start().expect("it starts");
+    (0..3).for_each(|_| await_new_checkpoint(work, &mut running));
+    drop(running);
+
+    let refused = prepare_job(work, "memory", 100_000_000, 2).done();
+    assert!(refused.code == Some(1) && refused.stderr.contains("`Sort`"), "{refused:?}");
+    prepare_job(work, "memory", 100_000_000, 2).arg("--allow-non-restored-state").done().success();
+    assert!(directory(&work.join("totals")) == write_expected_totals());
 }

@@ -35,6 +35,16 @@ fn place(plan: &Plan, name: &str) -> String {
 }
 
 #[test]
+fn rows_of_sites_have_no_final_answer() {
+    use super::cut::{PLACES, TIERS, part_of};
+
+    let sql = "CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'number-of-rows' = '5', 'tier' = 'gateway');
+        SELECT n FROM g ORDER BY n;";
+    let error = part_of(sql, &TIERS, PLACES[4]).expect_err("sites may join");
+    assert!(error.message.contains("no final answer"), "{error}");
+}
+
+#[test]
 fn work_runs_where_its_input_does() {
     let plan = planned(&format!("{}{COUNTS}", source("g", GATEWAY)), 2);
     let here = "tier gateway, sites line=*,plant=a".to_string();
