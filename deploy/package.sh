@@ -36,6 +36,7 @@ echo "$runtimes" | while read -r runtime; do install -m 644 "$runtime" "$work/$n
 if $emulator "$work/$name/bin/efctl" version | grep -q small; then echo "$efctl is the small build: run \`make package\`" >&2; exit 1; fi
 cp README.md deploy/*.service "$share/"
 cp -r docs deploy/examples deploy/grafana deploy/prometheus deploy/helm deploy/compose "$share/"
+tar -C deploy -cf - --exclude=target --exclude='*.wasm' --exclude=Cargo.lock functions | tar -C "$share" -xf -
 cp LICENSE "$work/$name/"
 sh deploy/licenses.sh >"$work/$name/LICENSES-of-libraries"
 tar -C "$work" --owner=0 --group=0 -czf "$out/$name.tar.gz" "$name"

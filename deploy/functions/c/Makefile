@@ -1,10 +1,11 @@
-# `make` builds functions.wasm and tests it with `efctl run`. Debian: apt install clang lld.
+# `make` builds functions.wasm and tests it with `efctl`. Debian: apt install clang lld.
 EFCTL ?= efctl
 CLANG ?= clang
 
 .PHONY: test
 test: functions.wasm
+	$(EFCTL) test episodes.test.yaml
 	$(EFCTL) run test.sql | LC_ALL=C sort | diff - test.expected && echo "the functions give what test.expected lists"
 
-functions.wasm: functions.c edgeflow.h
+functions.wasm: functions.c edgeflow.h edgeflow_process.h
 	$(CLANG) --target=wasm32 -O2 -mbulk-memory -Wall -Wno-unused-parameter -nostdlib -Wl,--no-entry -Wl,--strip-debug -o $@ functions.c

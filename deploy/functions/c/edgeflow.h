@@ -2,6 +2,7 @@
 //
 // Value widths by type: BOOLEAN 1 byte, INT 4, BIGINT 8, FLOAT 4, DOUBLE 8, DATE 4 (days since 1970),
 // TIMESTAMP(3) 8 (milliseconds since 1970). Strings and bytes are stored contiguously, see ef_text.
+// An array of numbers has the layout of BYTES: its numbers one after another.
 #pragma once
 
 #include <stdbool.h>
@@ -65,7 +66,7 @@ static inline bool ef_is_null(const ef_list *list, uint32_t index, uint32_t row)
 	return valid && !valid[row];
 }
 
-// Returns a value of type STRING or BYTES.
+// Returns a value of type STRING, BYTES or ARRAY. Its length counts bytes.
 static inline ef_text ef_text_at(const ef_list *list, uint32_t index, uint32_t row) {
 	const uint32_t *ends = (const uint32_t *)(uintptr_t)list->column[index].ends;
 	return (ef_text){EF_VALUES(uint8_t, list, index) + ends[row], ends[row + 1] - ends[row]};

@@ -1,6 +1,7 @@
-// Example user-defined functions. Replace them with your own; leave edgeflow.h unchanged.
+// Example user-defined functions. Replace them with your own; leave the headers unchanged.
 
 #include "edgeflow.h"
+#include "edgeflow_process.h"
 
 // The checksum at the end of a Modbus RTU frame.
 static uint16_t crc(ef_text frame) {
@@ -23,6 +24,26 @@ EF_EXPORT("modbus_crc") ef_column *modbus_crc(const ef_list *list, const ef_list
 			ef_set_null(result, list->rows, row);
 		} else {
 			values[row] = crc(ef_text_at(list, 0, row));
+		}
+	}
+	return result;
+}
+
+// The sum of the squares of a waveform's samples.
+EF_DECLARE("scalar energy(ARRAY<DOUBLE>) RETURNS DOUBLE");
+EF_EXPORT("energy") ef_column *energy(const ef_list *list, const ef_list *none) {
+	ef_column *result = ef_result(list->rows, sizeof(double));
+	double *sums = (double *)(uintptr_t)result->values;
+	for (uint32_t row = 0; row < list->rows; row++) {
+		if (ef_is_null(list, 0, row)) {
+			ef_set_null(result, list->rows, row);
+			continue;
+		}
+
+		ef_text array = ef_text_at(list, 0, row);
+		const double *samples = (const double *)array.bytes;
+		for (uint32_t i = 0; i < array.length / sizeof(double); i++) {
+			sums[row] += samples[i] * samples[i];
 		}
 	}
 	return result;
@@ -130,3 +151,25 @@ EF_EXPORT("spread_result") ef_column *spread_result(const ef_list *groups, const
 	}
 	return result;
 }
+
+// The state of a process table function, which reports a machine's peak once the machine has been silent for `quiet`.
+typedef struct {
+	double peak;
+} episode;
+
+static void episodes_on_row(episode *state, ef_text row, int64_t time) {
+	if (!ef_value_at(row, 0).bytes) {
+		return;
+	}
+
+	double mm_s = EF_GET(double, row, 0);
+	state->peak = mm_s > state->peak ? mm_s : state->peak;
+	ef_set_timer(EF_TEXT("quiet"), time + EF_GET(int64_t, ef_arguments, 0));
+}
+
+static void episodes_on_timer(episode *state, ef_text timer, int64_t time) {
+	EF_EMIT(EF_NUMBER(double, state->peak));
+	ef_clear_all();
+}
+
+EF_PROCESS(episodes, "(input TABLE(mm_s DOUBLE), quiet INTERVAL) RETURNS (peak DOUBLE)", episode, 1, ef_no_upgrade);

@@ -1,4 +1,4 @@
-# `make` builds functions.wasm, and tests the functions alone and with `efctl run`.
+# `make` builds functions.wasm, and tests the functions alone and with `efctl`.
 EFCTL ?= efctl
 CARGO ?= cargo
 TARGET ?= target
@@ -6,6 +6,7 @@ TARGET ?= target
 .PHONY: test
 test: functions.wasm
 	$(CARGO) test --quiet --target-dir $(TARGET)
+	$(EFCTL) test episodes.test.yaml
 	$(EFCTL) run test.sql | LC_ALL=C sort | diff - test.expected && echo "the functions give what test.expected says"
 
 functions.wasm: Cargo.toml $(wildcard src/*.rs src/*/*.rs)
