@@ -1,0 +1,11 @@
+# `make` builds the function and tests the gateway's job. Debian: apt install clang lld.
+EFCTL ?= efctl
+CLANG ?= clang
+MODULE ?= shaking.wasm
+
+.PHONY: test
+test: $(MODULE)
+	$(EFCTL) test gateway.test.yaml
+
+$(MODULE): shaking.c $(wildcard ../../functions/c/*.h)
+	$(CLANG) --target=wasm32 -O2 -mbulk-memory -Wall -nostdlib -Wl,--no-entry -Wl,--strip-debug -o $@ shaking.c
