@@ -55,6 +55,7 @@ pub fn expires_as_a_whole(scenario: &Scenario, Query(step, inputs): &Query) -> b
         Step::TopN { .. } | Step::TopTies { .. } | Step::TopCounts | Step::TopSum { .. } | Step::Limit => true,
         Step::LastRow | Step::LastArrival | Step::FirstArrival | Step::ArrivalOver(_) => true,
         Step::Regress
+        | Step::ArrivalProcess
         | Step::Outputs(Learner::ControlChart | Learner::Novelty)
         | Step::Outputs(Learner::Baseline | Learner::FixedBaseline | Learner::Classifier | Learner::Policy) => true,
         _ => false,

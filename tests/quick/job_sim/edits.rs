@@ -88,6 +88,8 @@ pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
         (Step::Over(old, _), Step::Over(new, _)) if old != new => true,
         (Step::TopN { limit: old, .. }, Step::TopN { limit: new, .. }) if old != new => true,
         (old, new) if old != new => new.pairs_rows(),
+        // functions.md: a changed `WHERE` applies from the change on.
+        (Step::Process, _) => false,
         _ => stores_rows && find_filter_limit(&old_inputs[0]) != find_filter_limit(&new_inputs[0]),
     }
 }
@@ -112,7 +114,7 @@ fn survives_union(query: &Query) -> bool {
     let keeps_state = |step: Step| {
         step.pairs_rows() && !step.is_interval_join()
             || matches!(step, Step::Scan(_) | Step::Filter(_) | Step::Group(_) | Step::Window(..) | Step::Over(..))
-            || matches!(step, Step::TopN { .. } | Step::FirstRow | Step::LastRow)
+            || matches!(step, Step::TopN { .. } | Step::FirstRow | Step::LastRow | Step::Process)
     };
     let aggregates_union = matches!(
         list_other_steps(query)[..],
@@ -126,7 +128,7 @@ fn survives_union(query: &Query) -> bool {
 fn survives_filter(query: &Query) -> bool {
     let is_stream = |input: &Query| matches!(input.0, Step::Scan(Table::A | Table::B));
     match query.0 {
-        Step::Group(_) | Step::Window(..) | Step::Filter(_) => survives_filter(&query.1[0]),
+        Step::Group(_) | Step::Window(..) | Step::Process | Step::Filter(_) => survives_filter(&query.1[0]),
         Step::Join(JoinType::Inner) => query.1.iter().all(is_stream),
         _ => is_stream(query),
     }

@@ -62,6 +62,9 @@ impl ModelInspector for SimulatedFiles {
 
     /// The second declaration gives each version its own digest.
     fn read_module(&self, path: &str) -> Result<Vec<u8>, String> {
+        if path == "native" {
+            return Ok(crate::process::declare_module());
+        }
         Ok(module::native(&[DECLARATION, &DECLARATION.replace("shift", path)]))
     }
 }

@@ -33,11 +33,23 @@ thread_local! {
     static LAST_DRAFT: Cell<Option<JobDraft>> = const { Cell::new(None) };
 }
 
+/// One job in eight may. A further family of steps would change what all seeds mean.
+pub fn may_call_process_functions(seed: u64) -> bool {
+    seed / SEEDS_PER_JOB % 8 == 2
+}
+
 fn draft_job(number: u64) -> JobDraft {
     let mut random = SmallRng::seed_from_u64(number);
     let features = features::draw_features(&mut random);
     let favorites = random.random();
-    let mut generator = Generator { random, features, favorites, reads_only_file: false, inserts: Vec::new() };
+    let mut generator = Generator {
+        random,
+        features,
+        favorites,
+        calls_process_functions: may_call_process_functions(number * SEEDS_PER_JOB),
+        reads_only_file: false,
+        inserts: Vec::new(),
+    };
 
     let has_one_insert = generator.uses(Feature::OneStep, 1.0)
         || generator.uses(Feature::Aggregations, 0.5)
@@ -132,6 +144,7 @@ struct Generator {
     features: BTreeSet<Feature>,
     /// The seeds that select the families of [`Feature::FewSteps`].
     favorites: [u64; 3],
+    calls_process_functions: bool,
     reads_only_file: bool,
     /// The INSERTs of all revisions so far.
     inserts: Vec<Insert>,

@@ -18,6 +18,7 @@ mod models;
 mod oracle;
 mod packs;
 mod planning;
+mod process;
 mod protocol;
 mod query;
 mod results;
@@ -48,7 +49,10 @@ const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 600 };
 #[test]
 fn every_seed_gives_exact_results() {
     let first = read_number("EDGEFLOW_SIM_FROM").unwrap_or(0);
-    let seeds = first..first + read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS);
+    let needs_process = read_number("EDGEFLOW_SIM_PROCESS") == Some(1);
+    let seeds = (first..)
+        .filter(|seed| !needs_process || calls_process_function(*seed))
+        .take(read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS) as usize);
     let shrunk_max = read_number("EDGEFLOW_SIM_SHRINKS").unwrap_or(1) as usize;
 
     let mut coverage = Coverage::default();
@@ -78,6 +82,10 @@ fn every_seed_gives_exact_results() {
 
     coverage.print();
     assert!(failed_seeds.is_empty(), "failed seeds: {failed_seeds:?}");
+}
+
+fn calls_process_function(seed: u64) -> bool {
+    generate::may_call_process_functions(seed) && generate_scenario(seed).job.any(Step::is_process)
 }
 
 /// Saves a scenario with its SQL, and prints where.

@@ -12,6 +12,7 @@ mod time_series;
 mod windows;
 
 use crate::inputs::{Versions, list_file_rows};
+use crate::process::QUIET_MS;
 use crate::query::{Frame, JoinType, Learner, Query, Row, Step, Table, Training, Window};
 use crate::scenario::Rollout;
 use aggregates::{aggregate, aggregate_frames};
@@ -310,10 +311,31 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, mut right: Vec<Row>, sources: 
         Step::CalendarWindow(kind) => map_groups(rows, |row| row.k, |rows| calendar::aggregate(kind, rows, end_ms)),
         Step::FreshRows => rows.into_iter().filter(|row| Some(time(row) - STEP_MS - 1) > row.watermark).collect(),
         Step::TopSum { limit } => map_groups(rows, |row| row.k, |rows| vec![rankings::sum_top(rows, limit)]),
+        Step::Process => map_groups(rows, |row| row.k, sum_until_silences),
+        Step::ArrivalProcess => {
+            map_groups(rows, |row| row.k, list_running_sums).into_iter().map(|row| Row { ts: None, ..row }).collect()
+        }
         Step::Rollup => aggregates::roll_up(rows),
         Step::EndTimes => map_groups(rows, |row| row.k, |rows| vec![aggregates::find_end_times(rows)]),
         Step::MultiLookup(kind) => rows.iter().flat_map(|row| joins::look_up_numbers(kind, row)).collect(),
     }
+}
+
+fn list_running_sums(rows: &[Row]) -> Vec<Row> {
+    let sum_up_to = |last: usize| rows[..=last].iter().map(|row| row.v.unwrap_or(1)).sum();
+    rows.iter().enumerate().map(|(index, row)| Row { v: Some(sum_up_to(index)), ..row.clone() }).collect()
+}
+
+fn sum_until_silences(rows: &[Row]) -> Vec<Row> {
+    let mut results = Vec::new();
+    for episode in rows.chunk_by(|row, next| time(next) - time(row) <= QUIET_MS) {
+        results.extend(list_running_sums(episode));
+
+        let last: Row = results[results.len() - 1].clone();
+        let end_ms = time(&last) + QUIET_MS;
+        results.push(Row { id: format!("{}!{end_ms}", last.id), x: None, ts: Some(end_ms), ..last });
+    }
+    results
 }
 
 fn list_items(row: &Row) -> Vec<Row> {

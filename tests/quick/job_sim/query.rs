@@ -300,6 +300,10 @@ pub enum Step {
     DerivedBroadcast(JoinType),
     /// A lookup in a table that has the number of its version for all other keys.
     VersionedLookup,
+    /// A process table function with ORDER BY: a running sum, which a timer reports and clears after a silence.
+    Process,
+    /// The same function without a time, and so without the timer.
+    ArrivalProcess,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -389,6 +393,10 @@ impl Step {
             )
     }
 
+    pub fn is_process(self) -> bool {
+        matches!(self, Step::Process | Step::ArrivalProcess)
+    }
+
     pub fn is_pattern(self) -> bool {
         matches!(self, Step::Climb | Step::Pattern | Step::Streak | Step::Echo | Step::Match(_))
     }
@@ -412,6 +420,7 @@ impl Step {
             || matches!(
                 self,
                 Step::FirstRow
+                    | Step::Process
                     | Step::Lag
                     | Step::Numbering
                     | Step::Ranking
@@ -462,7 +471,7 @@ impl Step {
             Step::FirstArrival | Step::LastArrival | Step::ArrivalOver(_) | Step::TopTies { .. } | Step::WindowTies => {
                 true
             }
-            Step::Regress | Step::Outputs(_) | Step::ArrivalMatch(_) => true,
+            Step::Regress | Step::Outputs(_) | Step::ArrivalMatch(_) | Step::ArrivalProcess => true,
             Step::Train(Training::ByClock) | Step::Track | Step::Crossings | Step::EndTimes => true,
             Step::Over(..) => false,
             _ => self.find_aggregate().is_some_and(Aggregate::depends_on_order),
@@ -493,6 +502,7 @@ impl Step {
                 | Step::RuleJoin(_)
                 | Step::ArrivalOver(_)
                 | Step::RunningRank
+                | Step::ArrivalProcess
                 | Step::TopTies { .. }
                 | Step::Regress
                 | Step::Outputs(_)

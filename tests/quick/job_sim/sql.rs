@@ -139,6 +139,7 @@ fn declare_helpers(scenario: &Scenario, job: &Job) -> BTreeSet<String> {
             files::write_model().display()
         )),
         Step::Function => Some(format!("CREATE FUNCTION shift AS 'module{}'", job.module)),
+        Step::Process | Step::ArrivalProcess => Some("CREATE FUNCTION running_sum AS 'native'".into()),
         Step::LookupJoin(_) => Some(format!(
             "CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"
         )),

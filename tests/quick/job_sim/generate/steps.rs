@@ -32,6 +32,10 @@ impl Generator {
         use crate::query::Window as Windows;
         use Step::*;
 
+        if self.calls_process_functions && self.random.random_bool(0.35) {
+            return self.pick(&[Process, Process, Process, ArrivalProcess]);
+        }
+
         let aggregate = self.pick_aggregate();
         let join = self.pick(&[JoinType::Inner, JoinType::Left]);
         let pairing = self.pick(&[join, join, JoinType::Right, JoinType::Full]);

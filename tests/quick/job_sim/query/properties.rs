@@ -130,6 +130,7 @@ impl Query {
             Step::WindowLeaders | Step::HopJoin(_) | Step::VersionJoin(_) | Step::ArrivalMatch(_) => untimed,
             Step::ArrivalOver(_) | Step::Regress | Step::Outputs(_) => Properties { is_rounded: true, ..untimed },
             Step::Train(_) | Step::Drift | Step::CalendarWindow(_) => Properties { is_rounded: true, ..untimed },
+            Step::ArrivalProcess => untimed,
             Step::Rollup | Step::EndTimes => updating,
             Step::MultiLookup(_) => Properties { has_ties: true, ..input },
             // sql.md: without WITHIN, "nothing waits, and a match may be late".
@@ -159,6 +160,8 @@ impl Query {
             }
             // A union keeps `window_time` as a time attribute only for equal windows.
             Step::Union if self.any(Step::aggregates_windows) => untimed,
+            // `rowtime` has milliseconds, so a union with a finer time casts it.
+            Step::Union if self.1[0].any(Step::is_process) != self.1[1].any(Step::is_process) => untimed,
             Step::Rekey(_) | Step::Unnest | Step::Items | Step::Union | Step::UnequalBroadcast(_) => {
                 Properties { has_ties: true, ..input }
             }

@@ -26,7 +26,7 @@ impl SinkCheck<'_> {
         let is_early = |row: &&Row| match query.0 {
             Step::Window(..) | Step::WindowTotal(..) => row.ts > latest_ms,
             // event-time.md: "Rows exactly at the watermark are emitted as soon as there is nothing more to read".
-            Step::Over(..) => row.ts.map(|ts| ts - 1) > latest_ms,
+            Step::Over(..) | Step::Process => row.ts.map(|ts| ts - 1) > latest_ms,
             _ => false,
         };
         let early = contents.values().flatten().find(is_early);
@@ -92,8 +92,8 @@ impl SinkCheck<'_> {
         if let Some(watermark) = active.map(|(watermark, _)| *watermark).min() {
             return watermark;
         }
-        let follows_clock =
-            silent_ms >= SILENCE_MS + REACTION_MS && (query.0.aggregates_windows() || query.0.fills_gaps());
+        let follows_clock = silent_ms >= SILENCE_MS + REACTION_MS
+            && (query.0.aggregates_windows() || query.0.fills_gaps() || query.0 == Step::Process);
         Some(watermarks.max()?? + if follows_clock { silent_ms - REACTION_MS } else { 0 })
     }
 }

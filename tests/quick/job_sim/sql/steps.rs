@@ -42,12 +42,30 @@ impl SqlWriter {
     }
 
     pub fn write_select(&mut self, Query(step, inputs): &Query) -> String {
+        if step.is_process() {
+            return self.write_process_call(*step, &inputs[0]);
+        }
+
         let inputs: Vec<String> = inputs.iter().map(|input| self.add_view(input)).collect();
         match inputs.as_slice() {
             [] => self.write_scan(*step),
             [input] => self.write_unary(*step, input),
             inputs => self.write_binary(*step, &inputs[0], &inputs[1]),
         }
+    }
+
+    fn write_process_call(&mut self, step: Step, input: &Query) -> String {
+        let uid = crc32fast::hash(format!("{step:?} {input:?}").as_bytes());
+        let input = self.add_view(input);
+        let input = self.name_view(format!("SELECT id, k, CAST(v AS BIGINT) AS v, x, ts FROM {input}"));
+
+        let (time, arguments) = match step {
+            Step::Process => ("rowtime".into(), " ORDER BY ts, TRUE, DESCRIPTOR(ts)"),
+            _ => (format!("CAST(NULL AS {})", self.time_type), ", FALSE"),
+        };
+        format!(
+            "SELECT id, k, v, x, {time} AS ts FROM running_sum(TABLE {input} PARTITION BY k{arguments}, uid => 'u{uid}')"
+        )
     }
 
     fn write_scan(&mut self, step: Step) -> String {
