@@ -6,6 +6,8 @@
   <version>1</version>
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
+    <!-- Named arguments of functions need the names of their parameters. -->
+    <maven.compiler.parameters>true</maven.compiler.parameters>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <flink>2.3.0</flink>
   </properties>
