@@ -16,7 +16,8 @@ ROCKSDB := $(call rocksdb_in,$(TARGET))
 export MALLOC_CONF ?= $(if $(wildcard /sys/kernel/mm/transparent_hugepage),thp:always)
 
 .PHONY: demo small build programs rocksdb runtime package image page bench lint lint-builds deny check test test-full test-long \
-	test-core test-binaries test-rocksdb long-test chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
+	test-core test-binaries test-rocksdb long-test chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test \
+	arm-functions-test
 
 ## builds the small efctl into target/demo, and runs the demo: simulated pumps, a model, an alarm, a kill and a resume
 demo:
@@ -104,7 +105,7 @@ test-full: test-binaries
 ## the long tier: tests/long with a new seed, and the unit tests and simulators with all their seeds
 test-long long-test: test-binaries
 	@sh deploy/setup.sh test
-	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test)"
+	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test, make arm-functions-test)"
 	$(NEW_SEED) $(PROMISES) --skip quick:: --skip full:: --skip long::other_builds:: $(SELECTED)
 	EDGEFLOW_LONG=1 PROPTEST_RNG_SEED=$$(date +%s) $(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib -- $(SELECTED)
 	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim -- $(TEST)
@@ -176,6 +177,12 @@ fleet-test: test-binaries
 ## the arm64 package of `make package FOR=aarch64` under QEMU, beside this machine's build
 arm64-test: test-binaries
 	EDGEFLOW_ARM64_PACKAGE="$(or $(PACKAGE),$(wildcard $(TARGET)/package/*-arm64.tar.gz))" $(ALONE) arm64::
+
+## builds the runtimes with WebAssembly for aarch64 and armv7, and runs a process table function in them under QEMU
+arm-functions-test: test-binaries
+	sh deploy/runtime.sh wasm aarch64
+	sh deploy/runtime.sh wasm armv7
+	EDGEFLOW_ARM_RUNTIMES="$(TARGET)/release" $(ALONE) arm_functions::
 
 ## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600

@@ -11,6 +11,7 @@ pub mod modbus;
 pub mod models;
 pub mod monitoring;
 pub mod parquet;
+pub mod process;
 pub mod recovery;
 pub mod releases;
 pub mod shipping;

@@ -2,4 +2,5 @@
 
 mod early_commits;
 mod operators;
+mod process_functions;
 mod slow_store;
