@@ -111,6 +111,10 @@ fn sample_input(args: &SampleArgs, request: &SampleRequest) -> Result<SampledTab
             Err(Error::invalid("--save records the messages of MQTT and Kafka; a test can send a file as it is"))
         }
         "filesystem" => sample::sample_files(request),
+        #[cfg(feature = "opcua")]
+        "opcua" => ef_worker::connector::opcua::sample_server(request),
+        #[cfg(not(feature = "opcua"))]
+        "opcua" => Err(Error::not_built("connector 'opcua'")),
         other => Err(Error::invalid(format!(
             "connector '{other}' cannot be sampled; accepted: 'filesystem', 'mqtt', 'kafka' and 'opcua'"
         ))),

@@ -11,7 +11,7 @@ mod run;
 mod selection;
 
 #[cfg(feature = "opcua")]
-pub use run::survey::{ServerCertificate, ServerSurvey, SurveyedNode, survey_server};
+pub use run::sample::sample_server;
 
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSource, Replacement, SourceProperties, TableDeclaration, TableTraits, TableUse,

@@ -10,12 +10,12 @@ const DEFAULT_PORT: u16 = 4840;
 const HOUR_MS: u64 = 3_600_000;
 
 const URL: OptionSpec = OptionSpec::new("url", "an address like 'opc.tcp://host:4840'", "The server.").required();
-const NODES: OptionSpec = OptionSpec::new(
+pub const NODES: OptionSpec = OptionSpec::new(
     "nodes",
     "node ids like 'ns=2;i=7' or 'nsu=urn:plant;s=Speed', separated by commas",
     "The variables to read, by id.",
 );
-const BROWSE: OptionSpec = OptionSpec::new(
+pub const BROWSE: OptionSpec = OptionSpec::new(
     "browse",
     "paths like 'Line1/*/Temperature' or 'Line1/**', separated by commas",
     "The variables to read, by their path below the folder Objects.",
@@ -47,7 +47,7 @@ pub const LIFETIME: OptionSpec = OptionSpec::new(
 const SECURITY: OptionSpec =
     OptionSpec::new("security", "'sign-and-encrypt', 'sign' or 'none'", "How messages are protected.")
         .or("sign-and-encrypt");
-const SERVER_CERTIFICATE: OptionSpec = OptionSpec::new(
+pub const SERVER_CERTIFICATE: OptionSpec = OptionSpec::new(
     "server.cert.pem",
     "PEM text",
     "The server's own certificate, or several of which it has one; required unless 'security' is 'none'.",

@@ -12,13 +12,13 @@ mod driver;
 mod identity;
 mod record;
 mod response;
+pub mod sample;
 mod services;
 mod session;
 #[cfg(test)]
 mod simulation;
 mod stored;
 mod subscription;
-pub mod survey;
 #[cfg(test)]
 mod tests;
 mod timeline;
