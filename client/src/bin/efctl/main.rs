@@ -60,6 +60,8 @@ mod site_settings;
 mod stop;
 mod submit;
 mod tail;
+#[cfg(feature = "small")]
+mod test;
 #[cfg(all(test, feature = "small"))]
 mod tests;
 mod token;
@@ -108,6 +110,12 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Sample(missing::MissingCommandArgs),
+    /// Test a job's SQL with scripted input and a simulated clock, without servers
+    #[cfg(feature = "small")]
+    Test(test::TestArgs),
+    #[cfg(not(feature = "small"))]
+    #[command(hide = true)]
+    Test(missing::MissingCommandArgs),
     /// Build a small standalone binary from a SQL file; it runs without efctl
     #[cfg(feature = "small")]
     Build(build::BuildArgs),
@@ -343,6 +351,10 @@ fn main() -> ExitCode {
         Command::Sample(args) => sample::run(args),
         #[cfg(not(feature = "small"))]
         Command::Sample(_) => Err(missing::run("sample")),
+        #[cfg(feature = "small")]
+        Command::Test(args) => test::run(args),
+        #[cfg(not(feature = "small"))]
+        Command::Test(_) => Err(missing::run("test")),
         #[cfg(feature = "small")]
         Command::Run(args) => run::run(args),
         #[cfg(feature = "small")]
