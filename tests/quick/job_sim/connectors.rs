@@ -2,19 +2,17 @@
 
 use crate::disk_store::SimulatedDiskStore;
 use crate::inputs::Inputs;
-use crate::links::{LinkSink, LinkSource, Links, find_stream};
 use crate::lookup::SimulatedLookup;
 use crate::planning::Location;
 use crate::protocol::ConnectorCalls;
+use crate::scenario::{Feature, Scenario};
 use crate::sink::{RecordingSink, SinkChange};
 use crate::source::open_topic;
-use crate::table_copy::CopySource;
-use arrow_array::{ArrayRef, RecordBatch};
+use ef_job_test::harness::Links;
 use ef_proto::connector::{KafkaTopics, SourceConnector};
-use ef_proto::plan::{self, OperatorKind};
-use ef_proto::schema::Schema;
+use ef_proto::plan;
 use ef_worker::agent::StandIns;
-use ef_worker::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext};
+use ef_worker::connector::{Sink, Source, SubtaskContext};
 use ef_worker::error::Result;
 use ef_worker::lookup::LookupTable;
 use ef_worker::state::{KeyedStateStore, StateStoreKind};
@@ -42,6 +40,27 @@ pub struct OutsideSystems {
     pub location: Location,
 }
 
+impl OutsideSystems {
+    /// The systems around the cloud.
+    pub fn new(scenario: &Scenario) -> OutsideSystems {
+        OutsideSystems {
+            inputs: Arc::new(Mutex::new(Inputs::new(scenario))),
+            pending: Arc::default(),
+            committed: Arc::default(),
+            calls: Arc::default(),
+            has_remote_connectors: scenario.has(Feature::RemoteConnectors),
+            seed: scenario.schedule,
+            spills: scenario.has(Feature::Spilling),
+            stores_watermarks: scenario.has(Feature::StoredWatermarks),
+            closes_idle_partitions: scenario.has(Feature::MonitoredFile) && scenario.partitions == 1,
+            prescans: scenario.has(Feature::Prescan),
+            rejected_value: scenario.has(Feature::OtherNotation).then_some(0),
+            links: Arc::default(),
+            location: Location::Cloud,
+        }
+    }
+}
+
 impl StandIns for OutsideSystems {
     fn open_source(
         &self,
@@ -52,23 +71,6 @@ impl StandIns for OutsideSystems {
         let topic = match &source.connector {
             SourceConnector::Filesystem(files) => files.path.clone(),
             SourceConnector::Kafka(kafka) if let KafkaTopics::Names(names) = &kafka.topics => names[0].clone(),
-            SourceConnector::Bridge(bridge) => {
-                return Ok(Box::new(LinkSource::open(
-                    self.links.clone(),
-                    bridge.stream.clone(),
-                    source.physical.clone(),
-                    positions,
-                )));
-            }
-            SourceConnector::Described(copy) => {
-                let stream = copy.connector.identity.clone();
-                return Ok(Box::new(CopySource::new(
-                    self.links.clone(),
-                    self.location,
-                    stream,
-                    source.physical.clone(),
-                )));
-            }
             _ => return ef_worker::connector::source(source, subtask, positions, Box::new(|| 0)),
         };
 
@@ -76,13 +78,6 @@ impl StandIns for OutsideSystems {
     }
 
     fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext, states: &[Vec<u8>]) -> Result<Box<dyn Sink>> {
-        if let Some(stream) = find_stream(&OperatorKind::Sink(sink.clone())) {
-            return Ok(Box::new(LinkSink {
-                links: self.links.clone(),
-                location: self.location,
-                stream: stream.into(),
-            }));
-        }
         Ok(Box::new(RecordingSink::open(self, sink, subtask, states)?))
     }
 
@@ -100,10 +95,4 @@ impl StandIns for OutsideSystems {
         let needs_disk = self.spills && store.kind() == StateStoreKind::Memory;
         Ok(if needs_disk { Box::new(SimulatedDiskStore::load(store)?) } else { store })
     }
-}
-
-/// The rows that a source has read from one partition.
-pub fn wrap_batch(lane: usize, schema: &Schema, columns: Vec<ArrayRef>) -> PollResult {
-    let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("the table's columns");
-    PollResult::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
 }

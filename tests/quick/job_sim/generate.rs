@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 const STEPS_MAX: usize = 7;
 
 /// Planning takes most of a scenario's time, so this many consecutive seeds share their SQL, with other rows and faults.
-const SEEDS_PER_JOB: u64 = 8;
+pub const SEEDS_PER_JOB: u64 = 8;
 
 /// What the seeds of one job share.
 #[derive(Clone)]

@@ -9,10 +9,10 @@ mod connectors;
 mod coverage;
 mod disk_store;
 mod edits;
+mod export;
 mod files;
 mod generate;
 mod inputs;
-mod links;
 mod lookup;
 mod models;
 mod oracle;
@@ -28,7 +28,6 @@ mod simulation;
 mod sink;
 mod source;
 mod sql;
-mod table_copy;
 
 use checks::Failure;
 use coverage::Coverage;
@@ -45,6 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Opening RocksDB takes most of a scenario's time.
 const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 600 };
+const EXPORTED_SCENARIOS: u64 = 8;
 
 #[test]
 fn every_seed_gives_exact_results() {
@@ -94,6 +94,26 @@ fn report_failure(seed: u64, FailingScenario { scenario, failure: Failure(violat
     std::fs::write(&path, scenario.format()).expect("a writable directory");
     std::fs::write(path.with_extension("sql"), sql::write_job(scenario, &scenario.job)).expect("a writable directory");
     println!("seed {seed}: {violation:?}: {message}\n  EDGEFLOW_SCENARIO={}", path.display());
+
+    let directory = path.parent().expect("a directory");
+    if let Some(test) = export::save_job_test(scenario, directory, &format!("scenario-{seed}")) {
+        println!("  efctl test {}", test.display());
+    }
+}
+
+#[test]
+fn scenarios_pass_as_job_tests() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let first = read_number("EDGEFLOW_SIM_FROM").unwrap_or(0);
+    let wanted = read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(EXPORTED_SCENARIOS) as usize;
+
+    let seeds = (first..).step_by(generate::SEEDS_PER_JOB as usize);
+    let save = |seed| export::save_job_test(&generate_scenario(seed), directory.path(), &format!("seed-{seed}"));
+    let saved = seeds.filter_map(save).take(wanted).count();
+
+    let run = ef_tests::EfctlRun::new(directory.path(), &["test"]).done_slowly();
+    let has_passed = run.stdout.ends_with(&format!("\n{saved} passed, 0 failed, 0 invalid\n"));
+    assert!(has_passed, "{}{}the tests are in {}", run.stdout, run.stderr, directory.keep().display());
 }
 
 #[test]

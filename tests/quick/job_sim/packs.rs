@@ -1,7 +1,8 @@
 //! A checkpoint store in memory that is written and read by the worker's own code, with packs at any parallelism.
 
+use ef_job_test::harness::{CheckpointStore, UploadedSnapshot};
 use ef_proto::checkpoint::SubtaskState;
-use ef_proto::ids::{Epoch, Incarnation, SubtaskId};
+use ef_proto::ids::{Epoch, Incarnation};
 use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use ef_worker::error::Result;
 use ef_worker::state::packs::PackUploader;
@@ -17,32 +18,38 @@ const LINGER: Duration = Duration::from_secs(3_600);
 pub struct PackStore {
     root: StoreRoot,
     runtime: Handle,
-}
-
-pub struct UploadedSnapshot {
-    pub subtask: SubtaskId,
-    pub state: SubtaskState,
-    /// The message for the task, if the snapshot has files.
-    pub notification: Option<TaskControlMessage>,
+    incarnation: Incarnation,
+    epoch: Epoch,
+    /// Snapshots that wait for the other subtasks of their pack.
+    unpacked: Vec<SubtaskSnapshot>,
 }
 
 impl PackStore {
     pub fn new(runtime: Handle) -> PackStore {
         let root = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full);
-        PackStore { root: root.expect("a store in memory"), runtime }
+        let root = root.expect("a store in memory");
+        PackStore { root, runtime, incarnation: Incarnation(0), epoch: Epoch(0), unpacked: Vec::new() }
+    }
+}
+
+impl CheckpointStore for PackStore {
+    fn begin_checkpoint(&mut self, incarnation: Incarnation, epoch: Epoch) {
+        self.incarnation = incarnation;
+        self.epoch = epoch;
+        self.unpacked.clear();
     }
 
-    /// Uploads the snapshots of one operator.
-    pub fn upload_snapshots(
-        &self,
-        snapshots: Vec<SubtaskSnapshot>,
-        incarnation: Incarnation,
-        epoch: Epoch,
-    ) -> Result<Vec<UploadedSnapshot>> {
+    fn upload_snapshot(&mut self, snapshot: SubtaskSnapshot, parallelism: u32) -> Result<Vec<UploadedSnapshot>> {
+        let operator = snapshot.subtask.operator;
+        self.unpacked.push(snapshot);
+        if self.unpacked.iter().filter(|other| other.subtask.operator == operator).count() < parallelism as usize {
+            return Ok(Vec::new());
+        }
+
         let (uploader, writer) = PackUploader::new(self.root.clone(), LINGER);
         let mut uploads = Vec::new();
-        for snapshot in snapshots {
-            uploads.push(self.runtime.spawn(upload_snapshot(uploader.clone(), snapshot, incarnation, epoch)));
+        for snapshot in self.unpacked.extract_if(.., |other| other.subtask.operator == operator) {
+            uploads.push(self.runtime.spawn(upload_snapshot(uploader.clone(), snapshot, self.incarnation, self.epoch)));
         }
         drop(uploader);
 
@@ -50,7 +57,7 @@ impl PackStore {
         uploads.into_iter().map(|upload| self.runtime.block_on(upload).expect("no panic")).collect()
     }
 
-    pub fn download_state(&self, state: SubtaskState, directory: PathBuf) -> Result<DownloadedState> {
+    fn download_state(&self, state: SubtaskState, directory: PathBuf) -> Result<DownloadedState> {
         self.runtime.block_on(download(&self.root, state, directory, None))
     }
 }

@@ -4,8 +4,8 @@ use crate::checks::{Checked, Failure, Violation};
 use crate::files::SimulatedFiles;
 use crate::scenario::{Feature, Job, Scenario};
 use crate::sql;
-use ef_coordinator::planner::{self, ColumnNames, JobPartSpec, PlanOptions, PlannedJob, bridges};
-use ef_proto::ids::OperatorId;
+use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob};
+use ef_job_test::harness::{StreamLineage, TOP_SITE};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, StateInheritance};
 use std::cell::RefCell;
@@ -28,17 +28,44 @@ pub enum Location {
     Cloud,
 }
 
+impl Location {
+    pub fn name_site(self) -> String {
+        match self {
+            Location::Gateway(number) => format!("north/{number}"),
+            Location::Region => "north".into(),
+            Location::Cloud => TOP_SITE.into(),
+        }
+    }
+
+    pub fn tier(self) -> Tier {
+        match self {
+            Location::Gateway(_) => Tier::Gateway,
+            Location::Region => Tier::Regional,
+            Location::Cloud => Tier::Cloud,
+        }
+    }
+}
+
+pub fn list_locations(scenario: &Scenario) -> Vec<Location> {
+    let mut locations = Vec::new();
+    if scenario.has(Feature::Tiers) {
+        locations.extend((0..scenario.partitions).map(Location::Gateway));
+        locations.extend(scenario.has(Feature::Region).then_some(Location::Region));
+    }
+    locations.push(Location::Cloud);
+    locations
+}
+
 /// A job's SQL, and what its streams between tiers have inherited from earlier SQL.
 #[derive(Clone)]
 pub struct Revision {
     pub job: Job,
-    continued: BTreeMap<OperatorId, OperatorId>,
-    columns: ColumnNames,
+    lineage: StreamLineage,
 }
 
 impl Revision {
     pub fn new(job: Job) -> Revision {
-        Revision { job, continued: BTreeMap::new(), columns: ColumnNames::new() }
+        Revision { job, lineage: StreamLineage::default() }
     }
 
     /// The next revision, whose streams continue those of this one.
@@ -50,12 +77,7 @@ impl Revision {
 
         let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
         let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
-        let (heirs, columns) = planner::inherit_state(&old.meanings, &new.meanings, &self.columns);
-        next.continued.extend(bridges::map_new_bridge_ids_to_old(
-            &bridges::replace_inherited_operator_ids(old.bridges.clone(), &heirs),
-            &new.bridges,
-        ));
-        next.columns = columns;
+        next.lineage.continue_streams(&old, &new);
         Ok(next)
     }
 
@@ -108,21 +130,10 @@ impl Revision {
         tiers.retain(|tier| *tier != Tier::Regional || scenario.has(Feature::Region));
 
         // Only a federated learner reads its site's name. Other gateways share one plan.
-        let (here, site) = match location {
-            Location::Gateway(number) if scenario.is_federated() => (Tier::Gateway, format!("north/{number}")),
-            Location::Gateway(_) => (Tier::Gateway, "north/gateway".into()),
-            Location::Region => (Tier::Regional, "north".into()),
-            Location::Cloud => (Tier::Cloud, String::new()),
+        let site = match location {
+            Location::Gateway(_) if !scenario.is_federated() => "north/gateway".into(),
+            _ => location.name_site(),
         };
-        JobPartSpec {
-            job: "job".into(),
-            tiers,
-            here,
-            site,
-            labels: BTreeMap::new(),
-            slices: true,
-            continued: self.continued.clone(),
-            columns: self.columns.clone(),
-        }
+        self.lineage.describe_part(tiers, location.tier(), site)
     }
 }

@@ -72,6 +72,12 @@ impl SinkCheck<'_> {
         find_difference(contents, &expected, is_complete).map_or(Ok(()), fail)
     }
 
+    /// The sink's final rows, if they are the same for every schedule.
+    pub fn recompute_exactly(&self) -> Option<Vec<Row>> {
+        let may_be_late = allowances::may_be_overtaken(self.scenario, &self.insert.query);
+        if may_be_late || self.depends_on_timing() || self.fills_pauses() { None } else { self.recompute(0) }
+    }
+
     /// Describes a result that contradicts [`SinkHistory::exact_since`].
     fn find_wrong_later_result(&self) -> Option<String> {
         let is_determined = !self.depends_on_timing() && !self.scenario.has(Feature::Ttl);

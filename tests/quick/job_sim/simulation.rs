@@ -9,7 +9,7 @@ use crate::checks::{Checked, Failure, Violation, read_sink};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::OutsideSystems;
 use crate::edits::SinkHistory;
-use crate::planning::{Location, Revision};
+use crate::planning::{Location, Revision, list_locations};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
@@ -35,7 +35,7 @@ pub struct Outcome {
 pub fn simulate(scenario: &Scenario) -> Checked<Outcome> {
     let run = || {
         let mut simulation = Simulation::start(scenario)?;
-        let first_plans = simulation.clusters.iter().map(|cluster| cluster.plan.clone()).collect();
+        let first_plans = simulation.clusters.iter().map(|cluster| cluster.stepped.plan.clone()).collect();
 
         scenario.events.iter().try_for_each(|event| simulation.play(event))?;
         simulation.check_progress()?;
@@ -77,18 +77,15 @@ struct Simulation<'a> {
 impl<'a> Simulation<'a> {
     fn start(scenario: &'a Scenario) -> Checked<Simulation<'a>> {
         let revision = Revision::new(scenario.job.clone());
+        let outside = OutsideSystems::new(scenario);
         let mut clusters = Vec::new();
         for location in list_locations(scenario) {
             let plan = revision.plan(scenario, scenario.parallelism, location)?;
-            let mut cluster = Cluster::new(scenario, plan.clone());
-            let shared = &clusters.first().unwrap_or(&cluster).outside;
-            cluster.outside =
-                OutsideSystems { location, pending: Default::default(), calls: Default::default(), ..shared.clone() };
-            cluster.set_plan(plan);
-            clusters.push(cluster);
+            let own =
+                OutsideSystems { location, pending: Default::default(), calls: Default::default(), ..outside.clone() };
+            clusters.push(Cluster::new(scenario, plan, own)?);
         }
 
-        let outside = clusters[0].outside.clone();
         lock(&outside.inputs).create_file(scenario.job.file);
         files::install_module(scenario.job.module);
         clusters.iter_mut().try_for_each(Cluster::restart)?;
@@ -119,7 +116,7 @@ impl<'a> Simulation<'a> {
                 self.write(write)?;
             }
             Event::Run(steps) => self.clusters.iter_mut().try_for_each(|cluster| {
-                cluster.wake_sources();
+                cluster.stepped.wake_sources();
                 cluster.run(*steps)
             })?,
             Event::Pause(seconds) => self.pause(*seconds)?,
@@ -127,12 +124,14 @@ impl<'a> Simulation<'a> {
                 self.pass_time(seconds * 1_000)?;
                 lock(&self.outside.inputs).event_time_ms -= seconds * 1_000;
             }
-            Event::Checkpoint => self.clusters.iter_mut().for_each(Cluster::trigger_checkpoint),
-            Event::AbortCheckpoint => self.clusters.iter_mut().for_each(Cluster::abort_checkpoint),
+            Event::Checkpoint => self.clusters.iter_mut().for_each(|cluster| cluster.stepped.trigger_checkpoint()),
+            Event::AbortCheckpoint => self.clusters.iter_mut().for_each(|cluster| cluster.stepped.abort_checkpoint()),
             Event::Commit => self.check_timeliness()?,
             Event::StepClock(seconds) => self.pick_victim().step_clock(seconds * 1_000),
             Event::ToggleLink(site) => {
-                lock(&self.outside.links).entry(Location::Gateway(*site)).and_modify(|link| link.is_cut ^= true);
+                if let Some(link) = lock(&self.outside.links).get_mut(&Location::Gateway(*site).name_site()) {
+                    link.offline_ms = link.offline_ms.xor(Some(0));
+                }
             }
             Event::Expire => self.expire_keys()?,
             Event::SwitchModel(rollout) => self.switch_model(*rollout)?,
@@ -164,7 +163,7 @@ impl<'a> Simulation<'a> {
             cluster.age_checkpoint();
         }
 
-        cluster.set_plan(revision.plan(scenario, parallelism, cluster.outside.location)?);
+        cluster.stepped.set_plan(revision.plan(scenario, parallelism, cluster.outside.location)?);
         cluster.restart()
     }
 
@@ -185,7 +184,7 @@ impl<'a> Simulation<'a> {
         }
 
         lock(&self.outside.inputs).write(write, self.scenario, &self.revision.job);
-        self.clusters.iter_mut().for_each(Cluster::wake_sources);
+        self.clusters.iter_mut().for_each(|cluster| cluster.stepped.wake_sources());
 
         // Two sources of one topic are such partitions too.
         let has_two_readers = has_idle_timeout && self.revision.job.any(|step| matches!(step, Step::HintedScan(_)));
@@ -253,7 +252,7 @@ impl<'a> Simulation<'a> {
 
     /// Restores all links, and commits the results of all rows so far.
     fn commit_all(&mut self) -> Checked {
-        lock(&self.outside.links).values_mut().for_each(|link| link.is_cut = false);
+        lock(&self.outside.links).values_mut().for_each(|link| link.offline_ms = None);
         lock(&self.outside.inputs).is_file_slow = false;
         if self.has_rules() && std::mem::take(&mut self.has_restarted) {
             self.pass_time(RULES_WAIT_MS)?;
@@ -263,10 +262,11 @@ impl<'a> Simulation<'a> {
 
     fn take_checkpoints(&mut self) -> Checked {
         // The cloud publishes a table, a gateway stores its copy, and only then do its rows start.
-        let has_copy = self.clusters[0].plan.operators.iter().any(|operator| operator.kind.copied_table().is_some());
+        let has_copy =
+            self.clusters[0].stepped.plan.operators.iter().any(|operator| operator.kind.copied_table().is_some());
         for _ in 0..if has_copy { 3 } else { 1 } {
             for cluster in &mut self.clusters {
-                cluster.wake_sources();
+                cluster.stepped.wake_sources();
                 cluster.settle()?;
                 cluster.complete_checkpoint()?;
             }
@@ -361,22 +361,12 @@ impl<'a> Simulation<'a> {
         scenario.features.retain(|feature| {
             !matches!(feature, Feature::Tiers | Feature::Spilling | Feature::Guard | Feature::LateTable)
         });
-        let mut cluster = Cluster::new(&scenario, Revision::new(job).plan(&scenario, 1, Location::Cloud)?);
-        cluster.outside.inputs = self.outside.inputs.clone();
+        let outside = OutsideSystems { inputs: self.outside.inputs.clone(), ..OutsideSystems::new(&scenario) };
+        let mut cluster = Cluster::new(&scenario, Revision::new(job).plan(&scenario, 1, Location::Cloud)?, outside)?;
 
         cluster.restart()?;
         cluster.settle()?;
         cluster.complete_checkpoint()?;
         Ok(cluster)
     }
-}
-
-fn list_locations(scenario: &Scenario) -> Vec<Location> {
-    let mut locations = Vec::new();
-    if scenario.has(Feature::Tiers) {
-        locations.extend((0..scenario.partitions).map(Location::Gateway));
-        locations.extend(scenario.has(Feature::Region).then_some(Location::Region));
-    }
-    locations.push(Location::Cloud);
-    locations
 }

@@ -1,11 +1,12 @@
 //! The simulated source: replayable partitions, whose messages the real formats decode.
 
-use crate::connectors::{OutsideSystems, wrap_batch};
+use crate::connectors::OutsideSystems;
 use crate::inputs::{BAD_MESSAGE, Inputs};
 use crate::planning::Location;
 use crate::protocol::{ConnectorCalls, ConnectorId, SourceCalls};
 use crate::scenario::WATERMARK_DELAY_MS;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, StringArray};
+use ef_job_test::harness::wrap_batch;
 use ef_proto::connector::SourceConnector;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::ids::Epoch;
@@ -223,11 +224,9 @@ impl Source for ScriptedSource {
             }
         }
 
-        let mut polled = wrap_batch(lane, &self.plan.physical, columns);
-        if let PollResult::Batch(batch) = &mut polled {
-            batch.errors = (!bad_messages.is_empty()).then(|| describe_errors(bad_messages));
-        }
-        Ok(polled)
+        let mut batch = wrap_batch(lane, &self.plan.physical, columns, offsets.len())?;
+        batch.errors = (!bad_messages.is_empty()).then(|| describe_errors(bad_messages));
+        Ok(PollResult::Batch(batch))
     }
 
     fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 impl Simulation<'_> {
     pub(super) fn check_results(&self) -> Checked {
         let mut counters = CounterValues::default();
-        self.clusters.iter().for_each(|cluster| counters.add(&cluster.counters));
+        self.clusters.iter().for_each(|cluster| counters.add(&cluster.stepped.sum_counters()));
 
         let late_rows = counters[Counter::LateRows];
         let may_be_late = |insert: &Insert| allowances::may_be_overtaken(self.scenario, &insert.query);
@@ -43,7 +43,7 @@ impl Simulation<'_> {
         if let [insert] = self.revision.job.inserts.as_slice()
             && insert.query.list_subqueries().len() == 2
             && !self.scenario.has(Feature::Guard)
-            && !allowances::counts_late_rows_per_window(&self.clusters[0].plan)
+            && !allowances::counts_late_rows_per_window(&self.clusters[0].stepped.plan)
             && let Some(expected) = self.inspect_sink(insert).count_late_rows()
         {
             // A restart counts replayed rows again, but a late table gets each of them once.

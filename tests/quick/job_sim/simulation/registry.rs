@@ -28,7 +28,9 @@ fn sum_counts(counts: impl Iterator<Item = (u32, i64, i64)>) -> GuardCounts {
 impl Simulation<'_> {
     pub(super) fn switch_model(&mut self, rollout: Rollout) -> Checked {
         self.commit_all()?;
-        self.clusters.iter_mut().try_for_each(|cluster| cluster.models.switch_versions(rollout, &cluster.plan))?;
+        self.clusters
+            .iter_mut()
+            .try_for_each(|cluster| cluster.versions.switch_versions(rollout, &mut cluster.stepped))?;
         self.commit_all()?;
         if self.scenario.has(Feature::LookupCache) && self.revision.job.any(|step| step == Step::VersionedLookup) {
             // The cached rows of the old version expire.
@@ -69,7 +71,7 @@ impl Simulation<'_> {
 
     fn check_guard(&self, guard: &str, expected: GuardCounts) -> Checked {
         let operators =
-            self.clusters.iter().flat_map(|cluster| &cluster.manifest).flat_map(|manifest| &manifest.operators);
+            self.clusters.iter().flat_map(|cluster| &cluster.stepped.manifest).flat_map(|manifest| &manifest.operators);
         let blobs =
             operators.flat_map(|state| &state.subtasks).filter_map(|subtask| subtask.blob.strip_prefix(TALLIES));
         let tallies = blobs.flat_map(|blob| Tallies::decode(blob).expect("counts").tallies);

@@ -41,13 +41,14 @@ impl Simulation<'_> {
         for cluster in &mut self.clusters {
             let mut plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if self.scenario.has(Feature::Upgrades) && needs_no_description(&old_job, edit) {
-                cluster.manifest.iter_mut().for_each(|manifest| manifest.state_description.clear());
+                cluster.stepped.manifest.iter_mut().for_each(|manifest| manifest.state_description.clear());
                 plan.heirs =
                     self.revision.list_heirs(&revision, self.scenario, self.parallelism, cluster.outside.location)?;
             }
 
-            changes_slices |= job.omits_x != old_job.omits_x && allowances::changes_slices(&cluster.plan, &plan);
-            if let Some(manifest) = &cluster.manifest {
+            changes_slices |=
+                job.omits_x != old_job.omits_x && allowances::changes_slices(&cluster.stepped.plan, &plan);
+            if let Some(manifest) = &cluster.stepped.manifest {
                 if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
                     let may_refuse =
                         !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
@@ -68,7 +69,7 @@ impl Simulation<'_> {
                 })?;
             }
 
-            has_warning |= cluster.manifest.is_none() && !plan.operators.is_empty();
+            has_warning |= cluster.stepped.manifest.is_none() && !plan.operators.is_empty();
             plans.push(plan);
         }
 
@@ -107,10 +108,7 @@ impl Simulation<'_> {
         self.has_restarted = true;
 
         for (cluster, plan) in self.clusters.iter_mut().zip(plans) {
-            if let Some(manifest) = &mut cluster.manifest {
-                plan_state_transfer(manifest, &plan).drop_unused(manifest);
-            }
-            cluster.set_plan(plan);
+            cluster.stepped.replace_plan(plan);
         }
         self.clusters.iter_mut().try_for_each(Cluster::restart)
     }

@@ -39,13 +39,14 @@ pub fn check_text_edit(scenario: &Scenario) -> Checked {
     let run_new_sql = || {
         let mut reference = Simulation::start(&new)?;
         reference.play_and_commit(earlier)?;
-        let plans = reference.clusters.iter().map(|cluster| cluster.plan.clone()).collect();
+        let plans = reference.clusters.iter().map(|cluster| cluster.stepped.plan.clone()).collect();
         reference.continue_with(reference.revision.clone(), plans, later)
     };
     let Ok(expected) = run_new_sql() else { return Ok(()) };
 
     let found = edited.continue_with(revision, plans, later)?;
-    let unmatched: u64 = edited.clusters.iter().map(|cluster| cluster.counters[Counter::UnmatchedRetractions]).sum();
+    let unmatched: u64 =
+        edited.clusters.iter().map(|cluster| cluster.stepped.sum_counters()[Counter::UnmatchedRetractions]).sum();
     require(unmatched == 0 && (found == expected || !keeps_all_state), Violation::Edit, || {
         let [old_sql, new_sql] = [&old, &new].map(|it| crate::sql::write_job(it, &it.job));
         let change = old_sql.lines().zip(new_sql.lines()).find(|(was, is)| was != is);
@@ -54,7 +55,7 @@ pub fn check_text_edit(scenario: &Scenario) -> Checked {
 }
 
 fn keeps_all_state(cluster: &Cluster, plan: &Plan) -> bool {
-    cluster.manifest.as_ref().map_or(plan.operators.is_empty(), |manifest| {
+    cluster.stepped.manifest.as_ref().map_or(plan.operators.is_empty(), |manifest| {
         replacement::check_state(manifest, plan, false).is_ok() && !reports_missing_rows(manifest, plan)
     })
 }
