@@ -25,21 +25,16 @@ fail() {
 
 # start ROWS_PER_SECOND: the job continues from its last checkpoint.
 start() {
-	"$efctl" run "$work/job.sql" --quiet --state-dir "$work/state" -D rate="$1" >"$work/log" 2>&1 &
+	"$efctl" run "$here/job.sql" --quiet --state-dir "$work/state" -D rate="$1" -D rows="$rows" -D day="$day" \
+		-D name="$name" -D key="$key" -D options="$options" >"$work/log" 2>&1 &
 	pid=$!
 }
 
 # write OPTIONS [KEY]: the options of the database's table, and its PRIMARY KEY.
 write() {
-	cat >"$work/job.sql" <<-END
-		SET 'execution.checkpointing.interval' = '100 ms';
-		CREATE TABLE readings (n BIGINT, ts TIMESTAMP(3)) WITH (
-		  'connector' = 'datagen', 'rows-per-second' = '\${rate}',
-		  'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '$rows',
-		  'fields.ts.event-time.start' = '$(date -u +%Y-%m-%d) 00:00:00', 'fields.ts.event-time.step' = '10 ms');
-		CREATE TABLE $name (device STRING, n BIGINT, ts TIMESTAMP(3)${2:+, PRIMARY KEY ($2) NOT ENFORCED}) WITH ($1);
-		INSERT INTO $name SELECT CONCAT('pump ', CAST(MOD(n, 7) AS STRING)), n, ts FROM readings;
-	END
+	options=$1
+	key=${2:+", PRIMARY KEY ($2) NOT ENFORCED"}
+	day=$(date -u +%Y-%m-%d)
 	# Each kill comes at a random moment within 0.1 s after the database has shown new rows.
 	pauses=$(awk -v kills="$kills" 'BEGIN { srand(); while (kills--) printf "%.3f\n", rand() / 10 }')
 	for pause in $pauses; do
