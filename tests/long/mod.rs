@@ -9,6 +9,7 @@ mod edge;
 mod examples;
 mod growth;
 mod hdfs;
+mod job_tests;
 mod kubernetes;
 mod modbus;
 mod models;

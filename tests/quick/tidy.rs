@@ -71,6 +71,7 @@ fn every_file_has_a_doc_comment_and_no_leftovers() {
         "worker/models/src",
         "worker/scan/src",
         "client/src",
+        "client/job_test/src",
         "tests",
         "benches",
     ] {

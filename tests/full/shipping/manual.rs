@@ -332,6 +332,7 @@ const OF_OTHERS: [&str; 3] = ["Address already in use", "Connection refused", "N
 fn sources() -> String {
     let packages = [
         "client",
+        "client/job_test",
         "coordinator",
         "coordinator/planner",
         "proto",

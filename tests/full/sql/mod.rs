@@ -2,6 +2,7 @@
 
 mod final_answers;
 pub mod functions;
+mod job_tests;
 pub mod ordered_aggregates;
 pub mod plant_sql;
 pub mod random_queries;

@@ -4,5 +4,6 @@ pub mod bad_input;
 pub mod command_line;
 pub mod declarations;
 pub mod demo;
+mod job_tests;
 mod questions;
 pub mod sample;

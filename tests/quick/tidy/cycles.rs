@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 /// Package, module, and the close neighbours among that module's children: the only ones that may import each other.
 const ACYCLIC_MODULES: &[(&str, &str, &[&[&str]])] = &[
+    ("client/job_test", "", &[]),
     ("proto", "connector", &[]),
     ("coordinator", "api", &[]),
     ("coordinator", "api::http", &[]),

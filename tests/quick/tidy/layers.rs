@@ -285,6 +285,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("proto/registry", &["ef_coordinator", "ef_worker", "rocksdb::"]),
     ("proto/store", &["ef_coordinator", "ef_worker", "rocksdb::"]),
     ("proto/tls", &["ef_coordinator", "ef_worker", "rocksdb::"]),
+    ("client/job_test", &["std::env", "std::net", "std::time::Instant", "SystemTime"]),
     ("coordinator", &["ef_worker"]),
     ("coordinator/planner", &["ef_coordinator", "ef_worker"]),
     ("worker", &["ef_coordinator", "datafusion_sql", "sqlparser"]),

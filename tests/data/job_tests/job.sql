@@ -1,0 +1,2 @@
+INCLUDE 'tables.sql';
+${sql};
