@@ -10,6 +10,7 @@ pub mod edge;
 pub mod modbus;
 pub mod models;
 pub mod monitoring;
+pub mod opcua;
 pub mod parquet;
 pub mod process;
 pub mod recovery;

@@ -16,6 +16,7 @@ pub mod mediamtx;
 pub mod modbus;
 #[cfg(feature = "full")]
 pub mod mosquitto;
+pub mod opcua;
 pub mod opensearch;
 pub mod pgbouncer;
 pub mod ports;

@@ -27,6 +27,11 @@ pub trait TestInput {
         "id BIGINT, ts TIMESTAMP(3)"
     }
 
+    /// The name and type of a physical column by which the table can be joined.
+    fn describe_key(&self) -> (&'static str, &'static str) {
+        ("id", "BIGINT")
+    }
+
     /// The options of a table that reads from the first row and never ends.
     fn format_options(&self) -> String;
 
@@ -152,10 +157,11 @@ fn check_unreachable(directory: &Path, input: &mut dyn TestInput) -> Result<()> 
     input.disconnect()?;
 
     let mut copy = create_copy_job(&directory.join("copy"), &declare_input(input, "", ""));
+    let (key, key_type) = input.describe_key();
     let sql = format!(
-        "{} CREATE TABLE probes (n BIGINT, proc AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
-         SELECT n, id FROM probes LEFT JOIN input FOR SYSTEM_TIME AS OF probes.proc ON n = id;",
-        declare_input(input, PRIMARY_KEY, "")
+        "{} CREATE TABLE probes (n {key_type}, proc AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
+         SELECT n, id FROM probes LEFT JOIN input FOR SYSTEM_TIME AS OF probes.proc ON n = {key};",
+        declare_input(input, &format!(", PRIMARY KEY ({key}) NOT ENFORCED"), "")
     );
     let mut join = ContractJob::new(&directory.join("join"), &sql);
     copy.start(1)?;

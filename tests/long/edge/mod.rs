@@ -6,6 +6,7 @@ mod late_joiners;
 mod long_outages;
 mod missing_sites;
 mod modbus;
+mod opcua;
 mod regions;
 mod restore;
 mod revisions;

@@ -1,0 +1,7 @@
+//! The OPC UA source against node-opcua and asyncua.
+
+mod operation;
+mod outages;
+mod recovery;
+mod sample;
+mod values;
