@@ -21,7 +21,7 @@ awk -F '|' 'NR == FNR { place = $0; sub(/.*\//, "", place); of[place] = $0; next
 cut -d '|' -f 1 "$work/crates" | tr '\n' '\0' | xargs -0 sh -c 'find "$@" -maxdepth 5 -type f \( -iname "licen[cs]e*" \
 	-o -iname "copying*" -o -iname "notice*" -o -iname "copyright*" -o -iname "unlicense*" \) -print0' sh |
 	grep -zvE '\.(c|cc|go|h|java|js|json|py|rs|sh|toml|ya?ml)$' | xargs -0 cksum | sort >"$work/texts"
-cksum LICENSE >>"$work/texts"
+cksum LICENSE deploy/async-opcua-notice.txt >>"$work/texts"
 
 awk -F '|' -v missing="$work/missing" '
 	function note(sum, name) { if (!((sum, name) in seen)) { seen[sum, name]; names[sum] = names[sum] name "\n" } }
@@ -37,6 +37,7 @@ awk -F '|' -v missing="$work/missing" '
 		path = substr($0, length(sum) + 2)
 		if (!(sum in file)) { file[sum] = path; order[++count] = sum }
 		if (path == "LICENSE") { apache = sum; next }
+		if (path == "deploy/async-opcua-notice.txt") { opcua = sum; next }
 		place = path
 		while (!(place in name) && sub(/\/[^\/]*$/, "", place)) { }
 		note(sum, name[place])
@@ -49,6 +50,7 @@ awk -F '|' -v missing="$work/missing" '
 		# A crate without a file has those of another one of its repository, or the one text of the Apache License, or those
 		# of a crate with the same owner and licence.
 		for (place in name) {
+			if (name[place] ~ /^async-opcua-/) { note(opcua, name[place]); continue }
 			if (place in has) continue
 			found = has[family[repository[place]]]
 			if (found == "" && name[place] ~ /Apache-2.0/) found = apache "|"
