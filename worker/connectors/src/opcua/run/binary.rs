@@ -53,6 +53,8 @@ const TYPE_NAMES: [&str; 26] = [
 #[derive(Clone, Copy)]
 pub struct EncodedValue<'a> {
     pub bytes: &'a [u8],
+    /// The bytes before the server's time, which may change while the value does not.
+    pub sample: &'a [u8],
     pub status: StatusCode,
     pub source_time: Option<Ticks>,
     pub server_time: Option<Ticks>,
@@ -233,10 +235,11 @@ impl<'a> BinaryReader<'a> {
         let status = self.read_if(mask & 0x02, Self::read_status)?.unwrap_or(StatusCode::Good);
         let source_time = self.read_if(mask & 0x04, Self::read_time)?.flatten();
         let _source_picoseconds = self.read_if(mask & 0x10, Self::read_fixed::<2>)?;
+        let sample = self.slice_since(start);
         let server_time = self.read_if(mask & 0x08, Self::read_time)?.flatten();
         let _server_picoseconds = self.read_if(mask & 0x20, Self::read_fixed::<2>)?;
 
-        Some(EncodedValue { bytes: &start[..start.len() - self.rest.len()], status, source_time, server_time, variant })
+        Some(EncodedValue { bytes: self.slice_since(start), sample, status, source_time, server_time, variant })
     }
 
     /// Reads a field that is present if `flag` is not 0.
@@ -260,7 +263,11 @@ impl<'a> BinaryReader<'a> {
         self.depth -= 1;
 
         self.read_if(mask & HAS_DIMENSIONS, |reader| reader.read_array(Self::read_u32))?;
-        Some(&start[..start.len() - self.rest.len()])
+        Some(self.slice_since(start))
+    }
+
+    fn slice_since(&self, start: &'a [u8]) -> &'a [u8] {
+        &start[..start.len() - self.rest.len()]
     }
 
     /// `type_id` is a position in `TYPE_NAMES`.

@@ -5,6 +5,7 @@
 
 use super::binary::{BinaryReader, Ticks, name_status};
 use super::record::{LoggedReading, LoggedReadings};
+use super::repeats::RepeatFilter;
 use super::warnings::describe_gap;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::metadata::{self, DecoderColumn};
@@ -19,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use zstd::bulk::Decompressor;
 
 /// The fields that this source adds to the position of its log.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct DecodedTimes {
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ReadingPosition {
     /// The server's time of the newest row. A worker without the log ends the values there.
     pub newest_ms: Option<i64>,
     watermark_ms: Option<i64>,
+    last_rows: RepeatFilter,
 }
 
 /// The columns and event time of the reading subtask.
@@ -33,14 +35,14 @@ pub struct ReadingDecoder {
     columns: Vec<(ReadingColumn, DecoderColumn)>,
     values: ValueWriter,
     decompressor: Decompressor<'static>,
-    times: DecodedTimes,
+    state: ReadingPosition,
     disorder_ms: i64,
     /// No backlog is older than the subscription's lifetime.
     disorder_ms_max: i64,
 }
 
 impl ReadingDecoder {
-    pub fn new(source: &plan::Source, times: DecodedTimes, lifetime_ms: u64) -> Result<ReadingDecoder> {
+    pub fn new(source: &plan::Source, state: ReadingPosition, lifetime_ms: u64) -> Result<ReadingDecoder> {
         let mut columns = Vec::new();
         for (position, field) in source.physical.fields.iter().enumerate() {
             let is_metadata = source.metadata.iter().any(|(metadata, _)| *metadata == position);
@@ -58,7 +60,7 @@ impl ReadingDecoder {
             columns,
             values: ValueWriter::default(),
             decompressor: Decompressor::new().internal(|| "cannot create a decompressor".into())?,
-            times,
+            state,
             disorder_ms: 0,
             disorder_ms_max: if source.follows_clock() { 0 } else { lifetime_ms as i64 },
         })
@@ -69,16 +71,21 @@ impl ReadingDecoder {
         let readings = logged.decompress(&mut self.decompressor)?;
         let mut reader = BinaryReader::new(&readings);
         let mut rows = 0;
+        self.state.last_rows.select_subscription(logged.resume.subscription_key);
 
         while !reader.rest.is_empty() {
             let reading = LoggedReading::read(&mut reader)?;
+            if !self.state.last_rows.admit_reading(&reading) {
+                continue;
+            }
+
             self.append_row(&reading, logged.received_ms);
             // The last reading is the newest.
             self.disorder_ms = reading.time_ms - logged.resume.complete_ms;
             rows += 1;
         }
 
-        self.times.newest_ms = Some(logged.resume.newest_ms.max(logged.resume.complete_ms));
+        self.state.newest_ms = Some(logged.resume.newest_ms.max(logged.resume.complete_ms));
         Some(rows)
     }
 
@@ -111,10 +118,10 @@ impl ReadingDecoder {
 }
 
 impl IntakeDecoder for ReadingDecoder {
-    type State = DecodedTimes;
+    type State = ReadingPosition;
 
-    fn state(&self) -> DecodedTimes {
-        self.times
+    fn state(&self) -> ReadingPosition {
+        self.state.clone()
     }
 
     fn decode_batch(&mut self, cursor: &mut IntakeCursor, _rows_max: usize) -> Result<SourceBatch> {
@@ -148,11 +155,11 @@ impl PartitionTimes for ReadingDecoder {
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
-        self.times.watermark_ms = watermarks.first().copied().filter(|ms| *ms > i64::MIN).or(self.times.watermark_ms);
+        self.state.watermark_ms = watermarks.first().copied().filter(|ms| *ms > i64::MIN).or(self.state.watermark_ms);
     }
 
     fn restored_watermark(&self, _partition: usize) -> Option<i64> {
-        self.times.watermark_ms
+        self.state.watermark_ms
     }
 }
 

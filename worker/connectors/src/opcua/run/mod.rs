@@ -11,6 +11,7 @@ mod decoder;
 mod driver;
 mod identity;
 mod record;
+mod repeats;
 mod response;
 pub mod sample;
 mod services;
@@ -29,7 +30,7 @@ use crate::Source;
 use crate::connector::SourceArguments;
 use crate::error::Result;
 use crate::intake::{IdleSubtask, IntakeCursor, IntakeSource, IntakeThread, decode_position};
-use decoder::{DecodedTimes, ReadingDecoder};
+use decoder::{ReadingDecoder, ReadingPosition};
 use driver::SubscriptionDriver;
 
 pub fn open_source(arguments: SourceArguments<'_>) -> Result<Box<dyn Source>> {
@@ -41,10 +42,10 @@ pub fn open_source(arguments: SourceArguments<'_>) -> Result<Box<dyn Source>> {
 
     let options = OpcUaOptions::parse(&mut opening.options)?;
     let cursor = IntakeCursor::open("opcua", options.log_bytes, context, restored, clock)?;
-    let times: DecodedTimes = decode_position(restored)?.unwrap_or_default();
-    let decoder = ReadingDecoder::new(source, times, options.subscription.lifetime_ms)?;
+    let position: ReadingPosition = decode_position(restored)?.unwrap_or_default();
+    let moved_at_ms = position.newest_ms.filter(|_| !cursor.is_restored());
+    let decoder = ReadingDecoder::new(source, position, options.subscription.lifetime_ms)?;
 
-    let moved_at_ms = times.newest_ms.filter(|_| !cursor.is_restored());
     let driver = SubscriptionDriver::new(options, context, cursor.log().clone(), moved_at_ms)?;
     let thread = IntakeThread::start_with_stop_signal("opcua-source", |stopped| driver.run(stopped))?;
     Ok(Box::new(IntakeSource::new(thread, cursor, decoder)))

@@ -5,7 +5,8 @@
 //! record  = version: u8 (1), received_ms: i64, subscription_key: u32, next_sequence: u32, floor_ms: i64,
 //!           complete_ms: i64, newest_ms: i64, needs_reread: u8, gap cause: u8 (0: none), gaps: u32,
 //!           size of the readings: u32, the readings as one zstd frame
-//! reading = node id: string, path: string (empty: none), time_ms: i64, the DataValue as the server has encoded it
+//! reading = node: u32, node id: string, path: string (empty: none), time_ms: i64,
+//!           the DataValue as the server has encoded it
 //! ```
 //!
 //! Numbers are little-endian. A string is its length as a u32, and its bytes.
@@ -82,6 +83,7 @@ impl ReadingRecord {
     ) -> io::Result<Vec<u8>> {
         let mut readings = Vec::with_capacity(self.readings.len() * 128);
         for reading in &self.readings {
+            readings.put_u32_le(reading.node as u32);
             for name in [&nodes[reading.node].name, &nodes[reading.node].path] {
                 readings.put_u32_le(name.len() as u32);
                 readings.put_slice(name.as_bytes());
@@ -142,6 +144,7 @@ impl<'a> LoggedReadings<'a> {
 
 /// A reading of a decompressed record.
 pub struct LoggedReading<'a> {
+    pub node: usize,
     pub node_id: &'a [u8],
     pub path: &'a [u8],
     pub time_ms: i64,
@@ -151,6 +154,7 @@ pub struct LoggedReading<'a> {
 impl<'a> LoggedReading<'a> {
     pub fn read(reader: &mut BinaryReader<'a>) -> Option<Self> {
         Some(LoggedReading {
+            node: reader.read_u32()? as usize,
             node_id: reader.read_string()?,
             path: reader.read_string()?,
             time_ms: reader.read_i64()?,

@@ -2,6 +2,7 @@
 
 use super::binary::{BinaryReader, name_status};
 use super::browse::{NODES_MAX, PatternSearch};
+use super::decoder::ReadingPosition;
 use super::record::{GapCause, LoggedReading, LoggedReadings, NodeReading, ReadingRecord, ResumePoint};
 use super::response::{ServiceResponse, create_encoding_context};
 use super::services::{ServerFacts, format_value};
@@ -136,9 +137,9 @@ fn browsing_refuses_too_many_nodes() {
 #[test]
 fn record_of_version_1_has_these_bytes() {
     let header = b"\x01\x09\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\
-                   \x01\x04\x07\0\0\0\x17\0\0\0";
-    let frame = b"\x28\xb5\x2f\xfd\x20\x17\xb9\0\0";
-    let reading = b"\x03\0\0\0i=1\x01\0\0\0A\x08\0\0\0\0\0\0\0\x01\x03\x2a";
+                   \x01\x04\x07\0\0\0\x1b\0\0\0";
+    let frame = b"\x28\xb5\x2f\xfd\x20\x1b\xd9\0\0";
+    let reading = b"\0\0\0\0\x03\0\0\0i=1\x01\0\0\0A\x08\0\0\0\0\0\0\0\x01\x03\x2a";
     let resume = ResumePoint {
         subscription_key: 2,
         next_sequence: 3,
@@ -175,4 +176,11 @@ fn files_of_version_1_are_read() {
     assert!(
         decode_file::<SessionTicket>(br#"{"version":2,"content":0}"#, "it").unwrap_err().message.contains("version 2")
     );
+}
+
+#[test]
+fn position_of_version_1_has_these_fields() {
+    let fields = r#"{"newest_ms":2,"watermark_ms":1,"last_rows":{"subscription_key":3,"hashes":"AQAAAAAAAAA="}}"#;
+    let position: ReadingPosition = serde_json::from_str(fields).unwrap();
+    assert_eq!(serde_json::to_string(&position).unwrap(), fields);
 }
