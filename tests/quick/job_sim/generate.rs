@@ -126,7 +126,9 @@ pub fn repeat_with_final_answers(scenario: &Scenario) -> Option<Scenario> {
 
     let tables: Vec<Table> = scenario.job.inserts.iter().flat_map(|insert| insert.query.list_tables()).collect();
     let is_bounded = scenario.has(Bounded) && !tables.contains(&Table::Upserts) && !tables.contains(&Table::Debezium);
-    if !is_bounded || [Tiers, Ttl, MonitoredFile].into_iter().any(|feature| scenario.has(feature)) {
+    // The recomputation follows streams, where a total of no rows has no row.
+    let has_total = scenario.job.any(|step| matches!(step, Step::Total(_) | Step::Rollup));
+    if !is_bounded || has_total || [Tiers, Ttl, MonitoredFile].into_iter().any(|feature| scenario.has(feature)) {
         return None;
     }
 

@@ -14,7 +14,7 @@ const ROW: &str =
     r#"{"s":"14.03.2026 07:00","n":1,"temp":2,"hum":3,"ok":true,"items":[4],"ts":"2026-03-14 07:00:00","ms":5}"#;
 
 const INTERNALS: [&str; 12] =
-    ["Int32", "Int64", "Float64", "Utf8", "Boolean", "Timestamp(", "List(", "coerce", "wildcard", "ef_", "__", "$0"];
+    ["Int32", "Int64", "Float64", "Utf8", "Boolean", "Timestamp(", "List(", "coerce", "wildcard", "ef_", "__", "`$0"];
 
 const FOREIGN_FUNCTIONS: &str = "\
     date_trunc time_bucket strftime strptime date_part day date datediff dateadd date_sub getdate epoch epoch_ms \

@@ -12,7 +12,7 @@
 
 use super::batches::{OUTPUT_BYTES, take_retraction_flags};
 use super::contract::{OperatorContext, OutputCollector, StreamOperator};
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::normalize_floats;
 use crate::state::{CONTINUE_SCAN, KeyedStateStore};
@@ -173,6 +173,10 @@ impl SortOperator {
 
 impl StreamOperator for SortOperator {
     fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, _context: &mut OperatorContext<'_>) -> Result<()> {
+        if self.is_input_complete {
+            return Err(Error::new(ErrorCode::Internal, "rows arrived after the final answer"));
+        }
+
         // SQL compares -0.0 and 0.0 as equal, and sorts every NaN last.
         let sort_columns: Vec<ArrayRef> =
             self.plan.order.iter().map(|key| normalize_floats(batch.column(key.column))).collect();
@@ -193,24 +197,27 @@ impl StreamOperator for SortOperator {
         Ok(())
     }
 
-    fn on_watermark(&mut self, watermark: i64, _context: &mut OperatorContext<'_>) -> Result<()> {
-        self.is_input_complete = watermark == END_OF_TIME;
-        Ok(())
-    }
-
-    /// The answer waits for this call, because operators upstream may flush rows after the final watermark.
-    fn on_end(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if !self.is_input_complete {
+    fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark != END_OF_TIME {
             return Ok(());
         }
 
+        self.is_input_complete = true;
         if self.has_stored_rows {
             self.move_counts_to_disk(context.store)?;
         }
         if self.plan.retracting {
             self.check_retractions_matched(context.store)?;
         }
-        self.emit_answer(context.store, context.out)
+        self.emit_answer(context.store, context.out)?;
+
+        // A later checkpoint must not emit the answer again.
+        self.counts.clear();
+        self.bytes = 0;
+        if std::mem::take(&mut self.has_stored_rows) {
+            context.store.delete_range(&KEY_GROUP, &NEXT_KEY_GROUP)?;
+        }
+        Ok(())
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

@@ -33,6 +33,8 @@ pub struct BoundInsert {
     pub plan: LogicalPlan,
     /// The position of the statement in the SQL file.
     pub span: SqlSpan,
+    /// The position of the outermost ORDER BY, if there is one.
+    pub order_span: SqlSpan,
 }
 
 /// Where a query's rows are written: the table of an INSERT, or standard output for a bare SELECT.

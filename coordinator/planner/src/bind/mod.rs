@@ -324,7 +324,12 @@ impl Binder<'_> {
             .and_then(analyze)
             .and_then(|plan| self.optimize_insert_plan(plan))
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        self.script.inserts.push(BoundInsert { target: InsertTarget::Stdout, plan, span });
+        self.script.inserts.push(BoundInsert {
+            target: InsertTarget::Stdout,
+            plan,
+            span,
+            order_span: name_spans.order,
+        });
         Ok(())
     }
 
@@ -353,7 +358,12 @@ impl Binder<'_> {
         let plan = analyze(plan)
             .and_then(|plan| self.optimize_insert_plan(plan))
             .map_err(|error| name_spans.convert_and_locate_error(error, span))?;
-        self.script.inserts.push(BoundInsert { target: InsertTarget::Table(name.text), plan, span });
+        self.script.inserts.push(BoundInsert {
+            target: InsertTarget::Table(name.text),
+            plan,
+            span,
+            order_span: name_spans.order,
+        });
         Ok(())
     }
 }

@@ -50,7 +50,7 @@ pub struct LoweredPlan {
 
 pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
     let settings = config::PlannerSettings::parse(&script.config, options)?;
-    let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans } =
+    let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans, .. } =
         build_job_graph(&script, &settings, options)?;
 
     let ids = id::compute_operator_ids(&graph);
@@ -137,6 +137,8 @@ struct JobGraph {
     table_parallelisms: Vec<(NodeId, u32)>,
     /// For each operator, the SQL position of the statement that it was created for.
     statement_spans: Vec<SqlSpan>,
+    /// The indexes of the INSERTs that write only their final answer.
+    final_inserts: Vec<usize>,
 }
 
 fn build_job_graph(
@@ -148,13 +150,31 @@ fn build_job_graph(
         return Err(nothing_to_run_error(script));
     }
 
+    // A final answer changes how its aggregates are lowered, but only the lowered query shows whether it needs one.
+    let draft = lower_inserts(script, settings, options, &[])?;
+    if draft.final_inserts.is_empty() {
+        Ok(draft)
+    } else {
+        lower_inserts(script, settings, options, &draft.final_inserts)
+    }
+}
+
+fn lower_inserts(
+    script: &BoundScript,
+    settings: &config::PlannerSettings,
+    options: &PlanOptions,
+    known_final_inserts: &[usize],
+) -> Result<JobGraph, PlannerError> {
     let catalog = &script.catalog;
     let sources = SourceLowering::new(&script.inserts, catalog, settings, options.cut.as_ref())?;
     let mut lowering = RelationLowering::new(settings, sources);
     let mut sinks = SinkLowering::default();
     let mut statement_spans = Vec::new();
+    let mut final_inserts = Vec::new();
 
-    for insert in &script.inserts {
+    for (index, insert) in script.inserts.iter().enumerate() {
+        lowering.has_final_answer = known_final_inserts.contains(&index);
+        lowering.order_span = insert.order_span;
         lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
         // A model guard judges predictions by their true labels, so it needs rows whose labels are final.
         lowering.needs_labels = is_model_guard(&insert.target, script);
@@ -162,6 +182,7 @@ fn build_job_graph(
         let answer = relation::sink::choose_final_answer(&insert.target, catalog, options);
         let relation =
             lowering.lower_query(&insert.plan, answer).map_err(|error| error.with_fallback_span(insert.span))?;
+        final_inserts.extend(lowering.is_final_answer(&relation).then_some(index));
         sinks
             .add_insert(insert, relation, &mut lowering.graph)
             .map_err(|error| error.with_fallback_span(insert.span))?;
@@ -189,7 +210,7 @@ fn build_job_graph(
         .filter_map(|(node, common)| Some((*node, common.sink_parallelism?)))
         .chain(sources.declared_parallelisms())
         .collect();
-    Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans })
+    Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans, final_inserts })
 }
 
 fn is_model_guard(target: &InsertTarget, script: &BoundScript) -> bool {

@@ -39,7 +39,8 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
         "CREATE FUNCTION",
         "CREATE FUNCTION fahrenheit AS 'functions.wasm'; SELECT fahrenheit(v) FROM t;",
         Differs(
-            "takes [WebAssembly modules](functions.md) instead of Java, Scala or Python classes; they run sandboxed, even on the smallest gateway",
+            "takes [WebAssembly modules](functions.md) instead of Java, Scala or Python classes; they run sandboxed, even on the smallest gateway. \
+             A [process table function](functions.md#process-table-functions) takes one insert-only table",
         ),
     ),
     (

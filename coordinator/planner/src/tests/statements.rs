@@ -236,7 +236,7 @@ fn a_union_all_takes_columns_by_position_and_widens_types() {
     assert_eq!(types(query), [DataType::String, DataType::Float64]);
     assert_eq!(names(query), ["a", "b"]);
     let error = refused(&format!("{TABLES}SELECT k FROM s UNION ALL\nSELECT k, n FROM s;"));
-    assert!(error.message.contains("UNION queries have different number of columns"), "{error}");
+    assert!(error.message.contains("the queries of UNION have different numbers of columns"), "{error}");
 }
 
 #[test]

@@ -19,9 +19,9 @@ use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Aggregate as DfAggregate, Expr as DfExpr};
-use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{
-    AggregateFunction, AggregationPhase, GroupAggregate, OperatorKind, TimeDomain, WindowAggregate, WindowKind,
+    AggregateFunction, AggregationPhase, GroupAggregate, OperatorKind, Sort, TimeDomain, WindowAggregate, WindowKind,
     bound_types,
 };
 use ef_proto::schema::{DataType, Field, Schema};
@@ -196,11 +196,22 @@ impl RelationLowering<'_> {
         // `'late.table'` output.
         relation.stop_forwarding_late_row_columns();
 
+        let is_final_total = self.has_final_answer && keys.is_empty() && self.versioned_side.is_none();
+        if is_final_total {
+            for call in &mut calls {
+                call.filter.get_or_insert_with(|| Expr::literal(LiteralValue::Boolean(true), DataType::Boolean));
+            }
+        }
+
         let retracting = relation.is_changelog;
         let ttl_ms = self.state_ttl_ms(&relation);
         let mut input_exprs = grouping.keys.clone();
         push_call_inputs(&mut input_exprs, &calls);
-        let input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
+        let mut input = relation.materialize_columns(&input_exprs, &mut self.graph)?;
+        if is_final_total {
+            // In SQL, a total of no rows has a row too. This one creates the group, and passes no call's filter.
+            input.ports.extend(self.add_row_of_nulls(&input.schema, retracting)?);
+        }
 
         let schema = build_aggregate_schema(&grouping.keys, &calls);
         let kind = OperatorKind::GroupAggregate(GroupAggregate {
@@ -214,6 +225,10 @@ impl RelationLowering<'_> {
         let mut output = PendingRelation::new_changelog(vec![port], schema);
         output.select_base_columns(grouping.positions.into_iter().chain(key_count..key_count + calls.len()));
         output.names = list_output_fields(keys, calls);
+        if is_final_total {
+            // A count of 0 before the first row could fail a division downstream.
+            return self.add_final_sort(output, &DFSchema::empty(), &[], Sort::default());
+        }
         Ok(output)
     }
 }

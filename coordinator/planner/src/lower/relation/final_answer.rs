@@ -3,6 +3,7 @@
 //! A query that can run as a stream keeps its streaming plan, unless the caller asks for the final answer.
 
 use super::rel::{PendingRelation, ProjectionBuilder};
+use super::roles::FinalAnswer;
 use super::{RelationLowering, expr};
 use crate::lower::graph::materialize::has_volatile_columns;
 use crate::lower::graph::{OperatorGraph, OutputPort};
@@ -13,20 +14,6 @@ use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{OperatorKind, Sort, SortColumn};
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
-
-/// When a bounded query emits only its final answer. Each case includes those before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FinalAnswer {
-    /// For subqueries, and for targets that need event time.
-    #[default]
-    Never,
-    /// If it has an ORDER BY that no stream can follow.
-    IfSorted,
-    /// If it updates rows, because its target takes only insertions.
-    IfUpdating,
-    /// If it has any ORDER BY.
-    Requested,
-}
 
 impl RelationLowering<'_> {
     /// Lowers the whole query of a statement.
@@ -47,6 +34,11 @@ impl RelationLowering<'_> {
             relation.drop_needless_row_kind(&mut self.graph)?;
         }
         Ok(relation)
+    }
+
+    pub fn is_final_answer(&self, relation: &PendingRelation) -> bool {
+        let upstream = self.graph.list_ancestors(relation.ports.iter().map(|port| port.node));
+        upstream.iter().any(|node| matches!(self.graph.nodes[node.0].kind, OperatorKind::Sort(_)))
     }
 
     pub fn is_bounded(&self, relation: &PendingRelation) -> bool {

@@ -52,10 +52,9 @@ use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection};
 use ef_proto::expr::{ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
-use final_answer::FinalAnswer;
 use numbering::PendingRowNumber;
 use rel::PendingRelation;
-use roles::UpdatingWindow;
+use roles::{FinalAnswer, UpdatingWindow};
 use side_outputs::SideOutputs;
 use source::SourceLowering;
 use std::collections::BTreeMap;
@@ -90,6 +89,10 @@ pub struct RelationLowering<'a> {
     pub updating_window: UpdatingWindow,
     /// Applies to the outermost ORDER BY or LIMIT of the current statement, which takes it.
     pub final_answer: FinalAnswer,
+    /// Whether the current statement is known to write only its final answer.
+    pub has_final_answer: bool,
+    /// The position of the current statement's outermost ORDER BY.
+    pub order_span: SqlSpan,
     /// The position and the operator of the first call of a process table function with each uid.
     process_calls: BTreeMap<String, (SqlSpan, NodeId)>,
 }
@@ -111,6 +114,8 @@ impl<'a> RelationLowering<'a> {
             uses_geometries: false,
             updating_window: UpdatingWindow::default(),
             final_answer: FinalAnswer::Never,
+            has_final_answer: false,
+            order_span: SqlSpan::UNKNOWN,
             process_calls: BTreeMap::new(),
         }
     }

@@ -7,8 +7,8 @@
 //! operator yet; *materializing* it creates that operator.
 
 use super::aggregate_call::lower_aggregate_call;
-use super::final_answer::FinalAnswer;
 use super::rel::{PendingRelation, ProjectionBuilder};
+use super::roles::FinalAnswer;
 use super::{RelationLowering, convert_fields, expr};
 use crate::functions::LIBRARY;
 use crate::logical::time::{TimeAttributeKind, column_time_attribute, sort_time_attribute, unsupported_order_by_error};
@@ -173,8 +173,7 @@ impl RelationLowering<'_> {
             return self.add_final_sort(relation, sort.input.schema(), &sort.expr, plan::Sort::default());
         }
 
-        let span = sort.expr.first().map_or(SqlSpan::UNKNOWN, |key| first_column_span(&key.expr));
-        let time_column = time_column.ok_or_else(|| unsupported_order_by_error(span))?;
+        let time_column = time_column.ok_or_else(|| unsupported_order_by_error(self.order_span))?;
         relation.stop_forwarding_late_row_columns();
 
         let visible_count = relation.columns.len();

@@ -1,4 +1,4 @@
-//! Tracks which columns are time attributes or window bounds.
+//! Tracks which columns are time attributes or window bounds, and what a consumer accepts from its input.
 
 use ef_proto::plan::WindowKind;
 
@@ -52,4 +52,18 @@ pub enum UpdatingWindow {
     Accepted,
     /// The GROUP BY's input has turned out to be a window TVF over a changelog.
     Found,
+}
+
+/// When a bounded query emits only its final answer. Each case includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FinalAnswer {
+    /// For subqueries, and for targets that need event time.
+    #[default]
+    Never,
+    /// If it has an ORDER BY that no stream can follow.
+    IfSorted,
+    /// If it updates rows, because its target takes only insertions.
+    IfUpdating,
+    /// If it has any ORDER BY.
+    Requested,
 }

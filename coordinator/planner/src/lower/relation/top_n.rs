@@ -8,11 +8,10 @@
 
 mod operator;
 
-use super::final_answer::FinalAnswer;
 use super::numbering::PendingRowNumber;
 use super::over;
 use super::rel::{PendingRelation, ProjectionBuilder};
-use super::roles::{ColumnTimeRole, RelationWindowing};
+use super::roles::{ColumnTimeRole, FinalAnswer, RelationWindowing};
 use super::{RelationLowering, convert_fields, expr};
 use crate::logical::time::{TimeAttributeKind, column_time_attribute, unsupported_order_by_error};
 use crate::text::diagnose::first_column_span;
@@ -100,7 +99,7 @@ impl RelationLowering<'_> {
             return self.add_final_sort(relation, input.schema(), order, range);
         }
 
-        let row_count = row_count.ok_or_else(|| unsupported_order_by_error(SqlSpan::UNKNOWN))?;
+        let row_count = row_count.ok_or_else(|| unsupported_order_by_error(self.order_span))?;
         let visible_count = relation.columns.len();
         let names = relation.names.clone();
         let mut relation = self.add_pending_row_number(relation, input.schema(), &[], order, SqlSpan::UNKNOWN)?;

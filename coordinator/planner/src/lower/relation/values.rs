@@ -3,8 +3,8 @@
 
 use super::rel::PendingRelation;
 use super::{RelationLowering, convert_fields, expr};
-use crate::lower::graph::VALUES_TABLE;
 use crate::lower::graph::columns::build_equality;
+use crate::lower::graph::{OutputPort, VALUES_TABLE};
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
@@ -40,6 +40,18 @@ impl RelationLowering<'_> {
         relation.columns.clear();
         relation.names.clear();
         relation
+    }
+
+    /// One row with NULL in each column, to be united with other rows of this schema.
+    pub fn add_row_of_nulls(&mut self, schema: &Schema, is_changelog: bool) -> Result<Vec<OutputPort>, PlannerError> {
+        let mut row = self.add_sequence_source(1);
+        for field in &schema.fields {
+            row.columns.push(Expr::literal(LiteralValue::Null, field.ty.clone()));
+            row.names.push(Field { nullable: true, ..field.clone() });
+        }
+
+        row.materialize(&mut self.graph)?;
+        Ok(if is_changelog { self.graph.add_insert_row_kind(row.ports, &row.base) } else { row.ports })
     }
 
     pub fn lower_values(&mut self, values: &Values) -> Result<PendingRelation, PlannerError> {

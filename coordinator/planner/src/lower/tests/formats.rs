@@ -100,7 +100,9 @@ fn changes_without_an_aggregate_reach_only_sinks_that_take_them() {
         assert!(plan.edges.iter().all(|edge| edge.changelog));
     }
     for format in ["json", "csv"] {
-        let error = refused(&into(format)).to_string();
+        assert!(planned(&into(format), 1).has_final_answer());
+        let unbounded = into(format).replace("'path' = 'cdc'", "'path' = 'cdc', 'source.monitor-interval' = '1 s'");
+        let error = refused(&unbounded).to_string();
         assert!(error.contains("`o`") && error.contains("'debezium-json'"), "{error}");
     }
     let plain = "CREATE TABLE s (id BIGINT) WITH ('connector' = 'datagen'); \

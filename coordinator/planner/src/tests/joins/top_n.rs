@@ -213,7 +213,7 @@ fn scalar_subqueries_are_joins_with_one_row() {
         assert_eq!((strict.count(), kinds(&plan, "Join").len()), (rows, joins), "{sql}");
     }
     for (sql, expected) in [
-        ("SELECT (SELECT k, n FROM s) FROM s;", "should only return one column"),
+        ("SELECT (SELECT k, n FROM s) FROM s;", "the subquery selects more than one column"),
         (
             "CREATE TABLE c (a INT, b AS (SELECT MAX(n) FROM s)) WITH ('connector' = 'print');",
             "a subquery in this place",

@@ -11,8 +11,8 @@ use crate::lower::config::PlannerSettings;
 use crate::lower::graph::columns::select_all_columns;
 use crate::lower::graph::materialize::{UpsertMaterialize, has_volatile_columns};
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
-use crate::lower::relation::final_answer::FinalAnswer;
 use crate::lower::relation::model_guard::build_model_guard;
+use crate::lower::relation::roles::FinalAnswer;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
 use ef_proto::plan::{Calc, Guard, OperatorKind, Sink};
@@ -38,7 +38,7 @@ pub fn choose_final_answer(target: &InsertTarget, catalog: &SqlCatalog, options:
     };
 
     match catalog.tables.get(name) {
-        // A bridge forwards watermarks, and the answer follows the last one.
+        // A bridge forwards watermarks, behind which the answer would be late.
         Some(table) if table.connector_name() == "bridge" => FinalAnswer::Never,
         Some(table) if !takes_updates(table, catalog) => FinalAnswer::IfUpdating,
         _ => FinalAnswer::IfSorted,
