@@ -66,3 +66,17 @@ fn silent_connections_are_closed_for_a_sender_but_a_request_in_progress_is_not()
     slow.write_all(b"=2i").expect("it is open");
     assert_eq!(read_head(&slow)[0], "HTTP/1.1 204 No Content");
 }
+
+#[test]
+fn only_the_first_undecodable_message_is_logged() {
+    let job = WebhookJob::new("n INT", "'format' = 'json'");
+    let mut running = job.start(&[]);
+
+    for body in ["first", "second", "{\"n\": 1}"] {
+        job.deliver_text(body);
+    }
+    await_rows(&mut running, 1);
+
+    let logged = running.logged();
+    assert!(logged.contains("`first`, is not a valid row") && !logged.contains("`second`, is not"), "{logged}");
+}
