@@ -234,6 +234,7 @@ fn recording_keeps_its_bytes() {
         assert_eq!(read_recording(&file).expect("valid"), messages);
     }
 
+    assert!(is_recording(format!("// edited\n{stored}").as_bytes()));
     assert!(!is_recording(b"{\"offset_ms\":0,\"payload\":\"1\"}"));
     for (old, new, cause) in [
         (":1}", ":2}", "line 1: expected"),

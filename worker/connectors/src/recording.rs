@@ -57,9 +57,10 @@ struct MessageLine {
     payload_base64: Option<String>,
 }
 
-/// Whether a file that begins with these bytes is a recording, of any version.
+/// Whether a file that begins with these bytes is a recording, even a damaged one or one of another version.
 pub fn is_recording(file: &[u8]) -> bool {
-    read_version(file).is_some()
+    let head = document(&file[..file.len().min(HEADER_BYTES_MAX)]);
+    head.is_ok_and(|head| memchr::memmem::find(&head, b"\"edgeflow_recording\"").is_some())
 }
 
 /// Parses a whole file. Errors name the line; the caller adds the file's name.
@@ -107,8 +108,7 @@ fn read_version(file: &[u8]) -> Option<u64> {
 }
 
 fn parse_message(line: &[u8], previous_ms: u64) -> std::result::Result<RecordedMessage, String> {
-    let line: MessageLine =
-        parse_line(line)?;
+    let line: MessageLine = parse_line(line)?;
 
     let offset_ms = line.offset_ms.unwrap_or(previous_ms);
     if offset_ms < previous_ms {

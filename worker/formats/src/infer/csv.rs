@@ -75,13 +75,16 @@ impl CsvInference {
             Some(header) => self.adopt_header(&split, header),
             None => self.number_fields(&split)?,
         };
-        let typed = split.list_typed_fields();
-        if header.is_some() && typed.is_empty() && !self.given.header {
-            self.dialect
-                .notes
-                .push("the first line is taken as the header; if it is a row, set 'csv.header' = 'false'".into());
+
+        // No rule can distinguish a header from a row of words, such as `m1,ERR`.
+        if let Some(header) = header.filter(|_| !self.given.header) {
+            self.dialect.notes.push(format!(
+                "line {} is taken as the header; if it is a row, run efctl sample --with csv.header=false",
+                header.number
+            ));
         }
 
+        let typed = split.list_typed_fields();
         self.header = names;
         for (field, name) in fields {
             let values = ScalarSummary::default();
@@ -92,12 +95,11 @@ impl CsvInference {
 
     /// Returns the index and the column name of each field that is read.
     fn adopt_header(&mut self, split: &SplitHead, header: &HeadLine) -> Vec<(usize, String)> {
-        // InfluxDB writes annotations above each of its tables.
-        if split.lines.iter().any(|line| line.number < header.number && line.fields[0] == "#datatype") {
+        if split.lines.iter().any(|line| line.number < header.number && line.is_annotation()) {
             self.dialect.suggest_option("csv.allow-comments", "true");
         }
 
-        let rows = || split.lines.iter().filter(|line| line.number > header.number && !line.fields[0].starts_with('#'));
+        let rows = || split.lines.iter().filter(|line| line.number > header.number && !line.is_annotation());
         let has_values = |field: usize| rows().any(|row| row.fields.get(field).is_some_and(|value| !value.is_empty()));
 
         let all: Vec<(usize, String)> = header.fields.iter().map(|name| make_declarable(name)).enumerate().collect();

@@ -24,6 +24,11 @@ pub(super) struct HeadLine {
 }
 
 impl HeadLine {
+    /// InfluxDB writes annotations above each of its tables.
+    pub fn is_annotation(&self) -> bool {
+        ["#group", "#datatype", "#default"].contains(&self.fields[0].as_str())
+    }
+
     fn collect_names(&self) -> BTreeSet<&String> {
         let words = self.fields.iter().zip(&self.kinds).filter(|(_, kind)| **kind == FieldKind::Word);
         words.map(|(field, _)| field).collect()
@@ -82,7 +87,8 @@ impl SplitHead {
     /// `is_certain`: the options state that there is a header.
     pub fn find_header(&self, is_certain: bool) -> Option<&HeadLine> {
         let typed = self.list_typed_fields();
-        let lines = || self.lines.iter().take(TITLES).filter(|line| line.fields.len() >= self.filled);
+        let lines =
+            || self.lines.iter().take(TITLES).filter(|line| line.fields.len() >= self.filled && !line.is_annotation());
         let first_full_line = lines().find(|line| line.filled >= self.filled);
         let Some(first_typed) = typed.first() else {
             return first_full_line.or(lines().next()).filter(|line| is_certain || !self.resembles_row(line));

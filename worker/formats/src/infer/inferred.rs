@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The planner accepts no wider table.
 pub(super) const COLUMNS_MAX: usize = 4_000;
 
-/// A table's options as written in SQL. Inference reads those of the format, and never overrides one.
+/// A table's options as written in SQL. Inference reads those of the format.
 pub type FormatOptions = BTreeMap<String, String>;
 
 #[derive(Debug)]

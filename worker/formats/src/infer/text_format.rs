@@ -42,7 +42,7 @@ pub fn infer_raw_format(payloads: &[&[u8]], options: &FormatOptions) -> Inferred
     let mut inferred = InferredFormat::new(options);
     let is_binary = |payload: &&[u8]| str::from_utf8(payload).is_err() || payload.iter().any(|byte| *byte < b'\t');
     if payloads.iter().any(is_binary) {
-        let comment = Some("binary; `efctl connectors` lists the formats that may decode it".into());
+        let comment = Some("binary; `efctl get connectors` lists the formats that may decode it".into());
         inferred.columns.push(InferredColumn { name: "payload".into(), ty: DataType::Bytes, comment });
         return inferred;
     }
