@@ -14,6 +14,7 @@ pub mod memory_pool;
 pub mod operator;
 #[cfg(feature = "program")]
 mod probes;
+pub mod sample;
 pub mod state;
 pub mod task;
 #[cfg(test)]

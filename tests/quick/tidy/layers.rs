@@ -272,6 +272,7 @@ const WORKER: &[(&str, &[&str])] = &[
     ("agent", &["config", "barrier", "memory_pool", "model", "state", "operator", "exchange", "task", "clock"]),
     ("faults", &["config"]),
     ("probes", &[]),
+    ("sample", &[]),
     ("command_line", &["agent", "clock", "config", "faults", "model", "probes"]),
     ("testing", &[]),
 ];

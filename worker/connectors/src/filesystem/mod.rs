@@ -30,7 +30,7 @@ mod pending;
 mod position;
 mod prescan;
 mod reader;
-pub(crate) mod sampled_files;
+mod sampled_files;
 pub mod sink;
 mod source;
 #[cfg(test)]
@@ -38,5 +38,7 @@ mod source_tests;
 mod splits;
 mod survey;
 
+pub use self::parquet::read_parquet_columns;
 pub(crate) use connector::FilesystemConnector;
+pub use sampled_files::{FileContent, SampledFile};
 pub use source::FilesystemSource;

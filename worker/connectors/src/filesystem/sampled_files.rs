@@ -8,7 +8,7 @@ use ef_proto::connector::TableOptions;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-pub(crate) struct SampledFile(ListedFile);
+pub struct SampledFile(ListedFile);
 
 impl SampledFile {
     pub fn list(mut options: TableOptions) -> Result<Vec<SampledFile>> {
@@ -37,7 +37,7 @@ impl SampledFile {
 }
 
 /// The content of a file. A truncated archive just ends: the source reports it, or keeps its rows if the options allow that.
-pub(crate) struct FileContent {
+pub struct FileContent {
     reader: DecompressingReader,
     codec: FileCodec,
     has_content: bool,

@@ -1,17 +1,29 @@
-//! Infers the declaration of a table from its input, for `efctl`. Jobs never infer schemas.
-//!
-//! `ef_formats::infer` chooses the types. This module supplies it with `files`, or with the `messages` that `capture` has
-//! received, and then decodes the sample with the declaration. That validates it, and measures the `disorder` of its times.
+//! The request and the result of `efctl sample`, which the worker's crate or a connector carries out.
 
-mod capture;
-mod disorder;
-mod files;
-mod messages;
-mod request;
 mod table;
 
-pub use capture::{CapturedMessages, capture_messages};
-pub use files::{infer_file_table, sample_files};
-pub use messages::infer_message_table;
-pub use request::{SampleClock, SampleRequest};
 pub use table::{SampledColumn, SampledTable, SuggestedWatermark};
+
+use crate::SubtaskContext;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Returns the time in Unix milliseconds.
+pub type SampleClock = Arc<dyn Fn() -> i64 + Send + Sync>;
+
+pub struct SampleRequest {
+    /// The table's options as far as the user knows them, with `connector`.
+    pub options: BTreeMap<String, String>,
+    /// Has the table's name, the secrets and temporary directories. Its job id must be unique, because servers identify
+    /// sessions by it.
+    pub context: SubtaskContext,
+    pub clock: SampleClock,
+    /// The number of rows or messages to read; `u64::MAX` for all.
+    pub limit: u64,
+}
+
+impl SampleRequest {
+    pub fn find_option(&self, key: &str) -> Option<&str> {
+        self.options.get(key).map(String::as_str)
+    }
+}

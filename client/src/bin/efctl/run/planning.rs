@@ -7,7 +7,7 @@ use ef_client::output::tell;
 use ef_coordinator::planner::PlanOptions;
 use ef_proto::job_config::find_recovery_path;
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_worker::connector::sample::infer_file_table;
+use ef_worker::sample::infer_file_table;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -11,7 +11,7 @@ use ef_proto::connector::TableOptions;
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// Returns the union of the columns of the first `files_max` files.
-pub(crate) fn read_columns(
+pub fn read_parquet_columns(
     mut options: TableOptions,
     context: &SubtaskContext,
     files_max: usize,

@@ -36,7 +36,7 @@ mod store;
 mod table_log;
 
 #[cfg(feature = "parquet")]
-pub(crate) use columns::read_columns;
+pub use columns::read_parquet_columns;
 
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
@@ -54,7 +54,7 @@ pub const INFO: ConnectorInfo = ConnectorInfo {
 pub struct ParquetConnector;
 
 #[cfg(not(feature = "parquet"))]
-pub(crate) fn read_columns(
+pub fn read_parquet_columns(
     _: TableOptions,
     _: &crate::SubtaskContext,
     _: usize,

@@ -1,16 +1,15 @@
 //! Infers the table of a file, directory or glob, and validates it with the real source.
 
+use super::declaration::{add_format, declare_table, open_source, parse_options, try_inferences};
 use super::disorder::DisorderMeter;
-use super::request::{SampleRequest, try_inferences};
-use super::table::SampledTable;
 use crate::error::{Error, Result};
-use crate::filesystem::parquet::read_columns;
-use crate::filesystem::sampled_files::SampledFile;
 use crate::format::infer::{
     FormatInference, InferredColumn, InferredFormat, ObservedRows, TextInput, detect_text_format, is_declarable,
 };
-use crate::recording::is_recording;
-use crate::{PollResult, SubtaskContext};
+use ef_connectors::filesystem::{SampledFile, read_parquet_columns};
+use ef_connectors::recording::is_recording;
+use ef_connectors::sample::{SampleRequest, SampledTable};
+use ef_connectors::{PollResult, SubtaskContext};
 use ef_proto::schema::{DataType, Field};
 use std::io::Read;
 use std::path::Path;
@@ -27,12 +26,20 @@ const NOTES_MAX: usize = 32;
 /// examined, so no later row can contradict a type. Numbers are DOUBLE, except for ids and very large integers. The
 /// caller shows the table's `notes`.
 pub fn infer_file_table(name: &str, path: &str) -> Result<SampledTable> {
-    sample_files(&SampleRequest {
+    let mut table = sample_files(&SampleRequest {
         options: [("connector".into(), "filesystem".into()), ("path".into(), path.into())].into(),
         context: SubtaskContext::for_table("sample", name),
         clock: Arc::new(|| 0),
         limit: u64::MAX,
-    })
+    })?;
+
+    // The user sees no declaration, but must know of numbers or dates that are compared as strings.
+    for column in table.columns.iter().filter(|column| !column.ty.is_timestamp()) {
+        if let Some(comment) = &column.comment {
+            table.notes.push(format!("column `{}` is {}: {comment}", column.name, column.format_type()));
+        }
+    }
+    Ok(table)
 }
 
 pub fn sample_files(request: &SampleRequest) -> Result<SampledTable> {
@@ -42,7 +49,7 @@ pub fn sample_files(request: &SampleRequest) -> Result<SampledTable> {
         return sample_parquet(request);
     }
 
-    let all_files = SampledFile::list(request.parse_options(&request.options))?;
+    let all_files = SampledFile::list(parse_options(request, &request.options))?;
     let files = &all_files[..all_files.len().min(count_files_max(request))];
     let format = match request.find_option("format") {
         Some(format) => format,
@@ -52,7 +59,7 @@ pub fn sample_files(request: &SampleRequest) -> Result<SampledTable> {
     let mut table = match format {
         "parquet" => sample_parquet(request)?,
         "raw" => sample_known_columns(request, "raw", vec![Field::new("line", DataType::String, true)])?,
-        _ => try_inferences(&request.add_format(format), &|inference| sample_text(request, files, inference))?,
+        _ => try_inferences(&add_format(request, format), &|inference| sample_text(request, files, inference))?,
     };
     if files.len() < all_files.len() {
         table.notes.push(format!("only the first {} of {} files were examined", files.len(), all_files.len()));
@@ -122,7 +129,7 @@ fn sample_text(
     }
 
     let path = request.find_option("path").unwrap_or_default();
-    let declared = inference.infer_format().and_then(|inferred| request.declare_table(inferred));
+    let declared = inference.infer_format().and_then(|inferred| declare_table(request, inferred));
     let mut table = declared.map_err(|error| error.with_message(format!("path \"{path}\": {error}")))?;
     if parts.iter().any(|(_, observed)| *observed != ObservedRows::All) {
         table.notes.push(format!("only the first {rows_max} rows of a file were examined; --limit examines more"));
@@ -133,13 +140,13 @@ fn sample_text(
 }
 
 fn sample_parquet(request: &SampleRequest) -> Result<SampledTable> {
-    let options = request.parse_options(&request.add_format("parquet"));
-    let fields = read_columns(options, &request.context, count_files_max(request))?;
+    let options = parse_options(request, &add_format(request, "parquet"));
+    let fields = read_parquet_columns(options, &request.context, count_files_max(request))?;
     sample_known_columns(request, "parquet", fields)
 }
 
 fn sample_known_columns(request: &SampleRequest, format: &str, fields: Vec<Field>) -> Result<SampledTable> {
-    let mut inferred = InferredFormat { options: request.add_format(format), ..InferredFormat::default() };
+    let mut inferred = InferredFormat { options: add_format(request, format), ..InferredFormat::default() };
     for Field { name, ty, .. } in fields {
         if is_declarable(&name) && has_declarable_fields(&ty) {
             inferred.columns.push(InferredColumn { name, ty, comment: None });
@@ -154,7 +161,7 @@ fn sample_known_columns(request: &SampleRequest, format: &str, fields: Vec<Field
     let has_times = inferred.columns.iter().any(|column| column.ty.is_timestamp());
     let observed = ObservedRows::First(if has_times { request.limit } else { FILE_ROWS_MIN });
 
-    let mut table = request.declare_table(inferred)?;
+    let mut table = declare_table(request, inferred)?;
     validate_table(request, &mut table, &[(request.find_option("path").unwrap_or_default(), observed)])?;
     Ok(table)
 }
@@ -198,7 +205,7 @@ fn decode_rows(
         bounded.options.insert("source.split-size".into(), "1024 gb".into());
     }
 
-    let mut source = request.open_source(&bounded)?;
+    let mut source = open_source(request, &bounded)?;
     let mut notes = Vec::new();
     let mut rows = 0;
     while !matches!(observed, ObservedRows::First(rows_max) if rows >= rows_max) {

@@ -1,7 +1,7 @@
 //! Measures how far the times of a sample are out of order, and suggests a watermark.
 
-use super::table::{SampledTable, SuggestedWatermark};
 use arrow_array::{Array, RecordBatch};
+use ef_connectors::sample::{SampledTable, SuggestedWatermark};
 use ef_proto::schema::DataType;
 
 /// A column with more disorder is not the time of its rows, but something like a due date.

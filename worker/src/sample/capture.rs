@@ -1,15 +1,15 @@
 //! Receives undecoded messages from MQTT or Kafka through the real source.
 
-use super::request::SampleRequest;
-use super::table::{SampledColumn, SampledTable};
+use super::declaration::{add_format, open_source};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::encode;
 use crate::metrics::OperatorMetrics;
-use crate::mqtt::explain_star_in_topic;
-use crate::recording::RecordedMessage;
-use crate::{FORMATS, PollResult, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, RecordBatch};
+use ef_connectors::mqtt::explain_star_in_topic;
+use ef_connectors::recording::RecordedMessage;
+use ef_connectors::sample::{SampleRequest, SampledColumn, SampledTable};
+use ef_connectors::{FORMATS, PollResult, Source};
 use ef_proto::counters::Counter;
 use ef_proto::schema::{DataType, Field, Schema};
 use serde_json::Value;
@@ -35,7 +35,7 @@ pub struct CapturedMessages {
 /// Reads up to the request's limit, or until `should_stop`. It is an error if no message arrives.
 pub fn capture_messages(request: &SampleRequest, should_stop: &dyn Fn() -> bool) -> Result<CapturedMessages> {
     let table = declare_raw_table(request);
-    let mut source = request.open_source(&table)?;
+    let mut source = open_source(request, &table)?;
     let mut captured = CapturedMessages::default();
     let mut first_arrival_ms = None;
     let mut bytes = 0;
@@ -71,7 +71,7 @@ pub fn capture_messages(request: &SampleRequest, should_stop: &dyn Fn() -> bool)
 fn declare_raw_table(request: &SampleRequest) -> SampledTable {
     let is_of_format =
         |key: &str| key.split_once('.').is_some_and(|(prefix, _)| FORMATS.iter().any(|it| it.name == prefix));
-    let mut options = request.add_format("raw");
+    let mut options = add_format(request, "raw");
     options.retain(|key, _| !is_of_format(key) && !OMITTED_OPTIONS.iter().any(|prefix| key.starts_with(prefix)));
 
     let mut columns = vec![SampledColumn::new(PAYLOAD, DataType::Bytes)];

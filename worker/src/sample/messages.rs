@@ -1,13 +1,13 @@
 //! Infers the table of a topic from its messages, and validates it with the format's decoder.
 
+use super::declaration::{add_format, declare_table, plan_source, try_inferences};
 use super::disorder::DisorderMeter;
-use super::request::{SampleRequest, try_inferences};
-use super::table::{SampledColumn, SampledTable, SuggestedWatermark};
 use crate::error::{Error, Result};
 use crate::format::infer::{FormatInference, TextInput, detect_text_format, infer_raw_format};
 use crate::format::{DecodeError, MessageDecoder, NulledFieldErrors, inflate, is_gzip};
-use crate::format_factory;
-use crate::recording::RecordedMessage;
+use ef_connectors::format_factory;
+use ef_connectors::recording::RecordedMessage;
+use ef_connectors::sample::{SampleRequest, SampledColumn, SampledTable, SuggestedWatermark};
 use ef_proto::connector::OnError;
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::borrow::Cow;
@@ -22,17 +22,17 @@ pub fn infer_message_table(request: &SampleRequest, messages: &[RecordedMessage]
     }
 
     let format = request.find_option("format").unwrap_or_else(|| detect_commonest_format(request, &payloads));
-    let mut options = request.add_format(format);
+    let mut options = add_format(request, format);
     if format == "csv" && payloads.iter().all(|payload| !decompress(payload).trim_ascii().contains(&b'\n')) {
         options.entry("csv.header".into()).or_insert_with(|| "false".into());
     }
 
     let mut table = if format == "raw" {
-        validate_table(request, request.declare_table(infer_raw_format(&payloads, &options))?, messages)?
+        validate_table(request, declare_table(request, infer_raw_format(&payloads, &options))?, messages)?
     } else {
         try_inferences(&options, &|inference| {
             observe_payloads(request, format, &payloads, inference)?;
-            validate_table(request, request.declare_table(inference.infer_format()?)?, messages)
+            validate_table(request, declare_table(request, inference.infer_format()?)?, messages)
         })?
     };
 
@@ -93,7 +93,7 @@ fn validate_table(
     mut table: SampledTable,
     messages: &[RecordedMessage],
 ) -> Result<SampledTable> {
-    let format = request.plan_source(&table)?.format.expect("a table of messages has a format");
+    let format = plan_source(request, &table)?.format.expect("a table of messages has a format");
     let mut decoder = format_factory::decoder(&format, &table.build_schema(), &request.context)?;
     let mut meter = DisorderMeter::new(&table);
     let mut failures = Vec::new();
