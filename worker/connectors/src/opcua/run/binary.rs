@@ -1,7 +1,7 @@
 //! Reads values in the binary encoding of OPC UA (part 6, section 5.2), without copying them.
 //!
-//! The library decodes a message as a whole, so one string that is not UTF-8 would cost all its values. Here, the end of
-//! a value is found without interpreting it. Every method returns None for malformed bytes.
+//! The library decodes a message as a whole, so one string that is not UTF-8 would cost all its values. Here, the end
+//! of a value is found without interpreting it. Every method returns None for malformed bytes.
 
 use crate::format::{Cell, write_cell_list};
 use opcua_types::{StatusCode, SubStatusCode};

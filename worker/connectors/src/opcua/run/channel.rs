@@ -1,8 +1,8 @@
 //! A secure channel over one TCP connection to the configured address (OPC UA part 6, sections 6.7 and 7.1).
 //!
 //! The library encodes, signs and encrypts. Receiving is done here, because the library's client buffers chunks of any
-//! announced size, panics on short ones, and does not check a handshake chunk against the server's certificate. After an
-//! error, the channel must be dropped.
+//! announced size, panics on short ones, and does not check a handshake chunk against the server's certificate. After
+//! an error, the channel must be dropped.
 
 use super::binary::{BinaryReader, name_status};
 use super::identity::{ClientIdentity, generate_random_number};
@@ -36,10 +36,18 @@ const CHUNK_HEADER_BYTES: usize = 12;
 /// The chunk header and the id of the keys.
 const SYMMETRIC_HEADER_BYTES: usize = 16;
 const SEQUENCE_HEADER_BYTES: usize = 8;
+/// The longest padding that a chunk can announce, with its length byte.
+const PADDING_BYTES_MAX: usize = 256;
+/// How many chunks may arrive without completing a response. This is enough to skip one that is too large.
+const CHUNKS_WITHOUT_RESPONSE_MAX: usize = 4 * MESSAGE_BYTES_MAX / MIN_CHUNK_SIZE;
+/// A handshake response needs about three RSA blocks. Each one is decrypted before the sender is verified.
+const HANDSHAKE_BLOCKS_MAX: usize = 8;
 /// Chunk numbers may wrap when they are this close to their maximum, to a number below this.
 const WRAP_MARGIN: u32 = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The largest response takes this long at about 220 kbit/s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 const KEY_LIFETIME_MS: u32 = 3_600_000;
 
 /// How a channel is secured, and between whom.
@@ -71,6 +79,7 @@ pub struct OpcUaChannel {
     outgoing: SendBuffer,
     incoming: BytesMut,
     last_chunk: Option<u32>,
+    chunks_without_response: usize,
     last_handle: u32,
     renew_at: Instant,
     pending: BTreeMap<u32, PendingResponse>,
@@ -89,6 +98,7 @@ impl OpcUaChannel {
             outgoing: SendBuffer::new(CHUNK_BYTES, MESSAGE_BYTES_MAX, 0, true),
             incoming: BytesMut::new(),
             last_chunk: None,
+            chunks_without_response: 0,
             // A late response to a request of the session's previous channel must not match one of this channel.
             last_handle: generate_random_number() / 4,
             renew_at: Instant::now(),
@@ -196,7 +206,7 @@ impl OpcUaChannel {
                 return Err(report_malformed_chunk());
             }
             self.cipher.set_remote_nonce(response.server_nonce.as_ref());
-            self.cipher.derive_keys();
+            suppress_logs(|| self.cipher.derive_keys());
         }
         Ok(())
     }
@@ -206,11 +216,11 @@ impl OpcUaChannel {
         let id = request.request_header().request_handle;
         let is_handshake = matches!(request, RequestMessage::OpenSecureChannel(_));
         self.pending.insert(id, PendingResponse { is_handshake, ..PendingResponse::default() });
-        self.outgoing.write(id, request, &self.cipher).unavailable(failed)?;
+        suppress_logs(|| self.outgoing.write(id, request, &self.cipher)).unavailable(failed)?;
 
         loop {
             if self.outgoing.should_encode_chunks() {
-                self.outgoing.encode_next_chunk(&self.cipher).unavailable(failed)?;
+                suppress_logs(|| self.outgoing.encode_next_chunk(&self.cipher)).unavailable(failed)?;
             }
             if !self.outgoing.can_read() {
                 return Ok(id);
@@ -219,15 +229,17 @@ impl OpcUaChannel {
         }
     }
 
-    /// The timeout applies to each chunk, so that a large response can cross a slow link.
+    /// Each chunk has a short timeout and the response a long one, so that a large response can cross a slow link.
     async fn await_response(&mut self, request: u32) -> Result<ServiceResponse> {
-        loop {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        while Instant::now() < deadline {
             match limit_wait(self.read_chunk()).await? {
                 Some((id, response)) if id == request => return Ok(response),
                 Some((_, response)) => self.queued.push_back(response),
                 None => {}
             }
         }
+        Err(connection_error(format!("no complete response within {} s", CALL_TIMEOUT.as_secs())))
     }
 
     async fn read_frame(&mut self) -> Result<Bytes> {
@@ -252,6 +264,11 @@ impl OpcUaChannel {
     /// Returns the response that the next chunk completes, with the id of its request.
     async fn read_chunk(&mut self) -> Result<Option<(u32, ServiceResponse)>> {
         let frame = self.read_frame().await?;
+        self.chunks_without_response += 1;
+        if self.chunks_without_response > CHUNKS_WITHOUT_RESPONSE_MAX {
+            return Err(connection_error(format!("no complete response in {CHUNKS_WITHOUT_RESPONSE_MAX} chunks")));
+        }
+
         let is_handshake = frame.starts_with(b"OPN");
         let content = if is_handshake { self.unseal_handshake(&frame) } else { self.unseal_message(&frame) };
         let content = content.ok_or_else(report_malformed_chunk)?;
@@ -282,6 +299,7 @@ impl OpcUaChannel {
     }
 
     fn finish_response(&mut self, id: u32, fault: Option<StatusCode>) -> ServiceResponse {
+        self.chunks_without_response = 0;
         let message = self.pending.remove(&id).unwrap_or_default().bytes;
         let now_ms = DateTime::now().as_chrono().timestamp_millis();
         let response = match fault {
@@ -301,7 +319,11 @@ impl OpcUaChannel {
             return None;
         }
 
-        let chunk = self.cipher.verify_and_remove_security(frame.clone()).ok()?.data;
+        if self.cipher.security_mode() == MessageSecurityMode::SignAndEncrypt {
+            return decrypt_message(&self.cipher, frame);
+        }
+
+        let chunk = suppress_logs(|| self.cipher.verify_and_remove_security(frame.clone())).ok()?.data;
         Some(chunk.slice_ref(chunk.get(SYMMETRIC_HEADER_BYTES..)?))
     }
 
@@ -316,9 +338,10 @@ impl OpcUaChannel {
             return Some(frame.slice_ref(reader.rest));
         };
 
-        // Decrypting only when a response is due denies a peer the many measurements that a timing attack needs.
+        // Decrypting only a short response that is due limits the measurements for a timing attack.
         let is_expected = self.pending.values().any(|pending| pending.is_handshake);
-        if !is_expected || !reader.rest.len().is_multiple_of(client.key.size()) {
+        let is_short = reader.rest.len() <= HANDSHAKE_BLOCKS_MAX * client.key.size();
+        if !is_expected || !is_short || !reader.rest.len().is_multiple_of(client.key.size()) {
             return None;
         }
 
@@ -334,13 +357,32 @@ impl OpcUaChannel {
     }
 }
 
+/// Decrypts and verifies a chunk that is long enough for its headers and signature. The library panics if the announced
+/// padding starts before its buffer, so the chunk is placed behind a margin, which is not signed.
+fn decrypt_message(cipher: &SecureChannel, frame: &[u8]) -> Option<Bytes> {
+    let token = BinaryReader::new(&frame[CHUNK_HEADER_BYTES..]).read_u32()?;
+    let sealed = [&[0; PADDING_BYTES_MAX][..], frame].concat();
+    let content_start = PADDING_BYTES_MAX + SYMMETRIC_HEADER_BYTES;
+    let signed = PADDING_BYTES_MAX..sealed.len() - cipher.security_policy().symmetric_signature_size();
+    let encrypted = content_start..sealed.len();
+
+    let mut plain = vec![0; sealed.len()];
+    let content_end =
+        suppress_logs(|| cipher.symmetric_decrypt_and_verify(&sealed, signed, encrypted, token, &mut plain)).ok()?;
+    (content_start <= content_end).then(|| Bytes::from(plain).slice(content_start..content_end))
+}
+
+/// At the level `trace`, the library logs keys and unencrypted chunks, which may contain a password.
+fn suppress_logs<T>(work: impl FnOnce() -> T) -> T {
+    tracing::dispatcher::with_default(&tracing::Dispatch::none(), work)
+}
+
 fn create_cipher(security: Option<&ChannelSecurity>) -> SecureChannel {
-    // The constructor looks for key files, and logs errors without them. Our keys may be secrets, which stay off the disk.
+    // The constructor looks for key files, and logs errors without them. Our keys may be secrets, which stay off the
+    // disk.
     let no_files = Arc::new(RwLock::new(CertificateStore::new("/dev/null".as_ref())));
     let context = Arc::new(RwLock::new(create_encoding_context()));
-    let mut cipher = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
-        SecureChannel::new(no_files, Role::Client, context)
-    });
+    let mut cipher = suppress_logs(|| SecureChannel::new(no_files, Role::Client, context));
 
     if let Some(security) = security {
         cipher.set_security_policy(security.policy);
@@ -387,4 +429,56 @@ fn report_malformed_chunk() -> Error {
 fn report_server_error(frame: &[u8]) -> Error {
     let status = BinaryReader::new(&frame[FRAME_HEADER_BYTES..]).read_status().unwrap_or(StatusCode::Bad);
     connection_error(format!("the server has closed the connection with {}", name_status(status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    #[test]
+    fn signed_chunk_with_more_padding_than_content_is_refused() {
+        // Equal nonces give both directions the same keys.
+        let mut cipher = create_cipher(None);
+        cipher.set_security_policy(SecurityPolicy::Basic256Sha256);
+        cipher.set_security_mode(MessageSecurityMode::SignAndEncrypt);
+        cipher.set_local_nonce(&[1; 32]);
+        cipher.set_remote_nonce(&[1; 32]);
+        cipher.derive_keys();
+
+        for padding in 0..=u8::MAX {
+            // The headers, the content with its padding, and room for the signature.
+            let mut plain = [vec![0; 16], vec![padding; 16], vec![0; 32]].concat();
+            let mut frame = [0; 128];
+            let size = cipher.symmetric_sign_and_encrypt(&mut plain, 0..32, 16..64, &mut frame).unwrap();
+
+            let content = decrypt_message(&cipher, &frame[..size]);
+            assert_eq!(content.map(|bytes| bytes.len()), 15_usize.checked_sub(usize::from(padding)));
+        }
+    }
+
+    fn encode_frame(kind: &[u8], words: &[u32]) -> Vec<u8> {
+        let size = (FRAME_HEADER_BYTES + size_of_val(words)) as u32;
+        let mut frame = [kind, &size.to_le_bytes()[..]].concat();
+        frame.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+        frame
+    }
+
+    #[tokio::test]
+    async fn endless_chunks_fail_a_call() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(&encode_frame(b"ACKF", &[0, 65_536, 65_536, 0, 0])).await.unwrap();
+            let mut number = 1;
+            while stream.write_all(&encode_frame(b"MSGC", &[0, 0, number, 0])).await.is_ok() {
+                number += 1;
+            }
+        });
+
+        let address = EndpointAddress { url: format!("opc.tcp://127.0.0.1:{port}"), host: "127.0.0.1".into(), port };
+        let error = OpcUaChannel::open(&address, None).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("no complete response in"), "{error}");
+    }
 }

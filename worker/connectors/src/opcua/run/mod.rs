@@ -9,6 +9,7 @@ mod browse;
 mod channel;
 mod decoder;
 mod driver;
+mod endpoint;
 mod identity;
 mod record;
 mod repeats;

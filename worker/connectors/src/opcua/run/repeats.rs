@@ -1,5 +1,5 @@
-//! Recognizes a reading that only repeats its node's last row. Servers such as node-opcua send the last values again, in
-//! a new message, when a session is reactivated.
+//! Recognizes a reading that only repeats its node's last row. Servers such as node-opcua send the last values again,
+//! in a new message, when a session is reactivated.
 //!
 //! The state is part of the source's position, because the log may no longer have a quiet node's last row. It is stored
 //! as `"subscription_key"` and `"hashes"`: in base64, one little-endian u64 for each node.

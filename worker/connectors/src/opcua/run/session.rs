@@ -1,27 +1,23 @@
 //! Opens and closes the one session of a source.
 //!
-//! Small servers allow only a few sessions, and keep an abandoned one until its timeout. So a new connection first tries
-//! to reactivate the previous session. This also keeps the subscription at servers that cannot transfer it.
+//! Small servers allow only a few sessions, and keep an abandoned one until its timeout. So a new connection first
+//! tries to reactivate the previous session. This also keeps the subscription at servers that cannot transfer it.
 
 use super::binary::is_bad;
 use super::channel::{ChannelSecurity, OpcUaChannel};
+use super::endpoint::{choose_endpoint, choose_password_login, confirm_endpoint, identify_protection};
 use super::identity::{SessionCredentials, parse_leaf};
 use super::response::{MESSAGE_BYTES_MAX, ServiceResponse, connection_error};
 use super::stored::SessionTicket;
 use crate::error::{Error, ErrorContext, Result};
-use crate::opcua::options::{MessageSecurity, OpcUaServerOptions};
+use crate::opcua::options::OpcUaServerOptions;
 use opcua_crypto::{SecurityPolicy, X509, create_signature_data, legacy_encrypt_secret, verify_signature_data};
 use opcua_types::{
     ActivateSessionRequest, ActivateSessionResponse, AnonymousIdentityToken, ApplicationDescription, ApplicationType,
     CloseSessionRequest, CreateSessionRequest, CreateSessionResponse, EndpointDescription, ExtensionObject,
-    GetEndpointsRequest, GetEndpointsResponse, MessageSecurityMode, NodeId, SignatureData, UserNameIdentityToken,
-    UserTokenType,
+    GetEndpointsRequest, GetEndpointsResponse, NodeId, SignatureData, UserNameIdentityToken, UserTokenType,
 };
-use std::collections::BTreeSet;
 
-/// The accepted policies, best first. The older ones rely on SHA-1.
-const POLICIES: [SecurityPolicy; 3] =
-    [SecurityPolicy::Aes256Sha256RsaPss, SecurityPolicy::Basic256Sha256, SecurityPolicy::Aes128Sha256RsaOaep];
 const PRODUCT_URI: &str = "urn:edgeflow";
 const NONCE_BYTES: usize = 32;
 const COUNTED_TOKEN_MAX: u32 = 1 << 20;
@@ -64,33 +60,6 @@ pub async fn discover_endpoint(options: &OpcUaServerOptions) -> Result<EndpointD
     choose_endpoint(&response.endpoints.unwrap_or_default(), options.security)
 }
 
-fn choose_endpoint(endpoints: &[EndpointDescription], security: MessageSecurity) -> Result<EndpointDescription> {
-    let (mode, policies) = match security {
-        MessageSecurity::SignAndEncrypt => (MessageSecurityMode::SignAndEncrypt, &POLICIES[..]),
-        MessageSecurity::Sign => (MessageSecurityMode::Sign, &POLICIES[..]),
-        MessageSecurity::None => (MessageSecurityMode::None, &[SecurityPolicy::None][..]),
-    };
-    for policy in policies {
-        let mut with_mode = endpoints.iter().filter(|endpoint| endpoint.security_mode == mode);
-        if let Some(endpoint) = with_mode.find(|endpoint| endpoint.security_policy_uri.as_ref() == policy.to_uri()) {
-            return Ok(endpoint.clone());
-        }
-    }
-
-    let offered: BTreeSet<String> = endpoints.iter().map(describe_security).collect();
-    let offered = Vec::from_iter(offered).join(", ");
-    Err(connection_error(format!("no supported endpoint matches the option 'security'; the server offers {offered}")))
-}
-
-fn describe_security(endpoint: &EndpointDescription) -> String {
-    let policy = endpoint.security_policy_uri.as_ref().rsplit('#').next().unwrap_or_default().escape_debug();
-    match endpoint.security_mode {
-        MessageSecurityMode::SignAndEncrypt => format!("'sign-and-encrypt' ({policy})"),
-        MessageSecurityMode::Sign => format!("'sign' ({policy})"),
-        MessageSecurityMode::None | MessageSecurityMode::Invalid => "'none'".into(),
-    }
-}
-
 pub fn read_server_certificate(endpoint: &EndpointDescription) -> Result<X509> {
     parse_leaf(endpoint.server_certificate.as_ref())
         .ok_or_else(|| connection_error("the server has no certificate with an RSA key of 2048 to 4096 bits"))
@@ -107,8 +76,8 @@ pub async fn open_session(request: SessionRequest<'_>) -> Result<OpenedSession> 
         return Ok(OpenedSession { channel: handshake.channel, ticket, is_reactivated: true });
     }
 
-    let nonce = handshake.create_session().await?;
-    match handshake.activate_session(&nonce).await.and_then(|response| handshake.issue_ticket(&response)) {
+    let created = handshake.create_session().await?;
+    match handshake.activate_new_session(created).await {
         Ok(ticket) => Ok(OpenedSession { channel: handshake.channel, ticket, is_reactivated: false }),
         Err(error) => {
             close_session(handshake.channel, true).await;
@@ -174,8 +143,7 @@ impl SessionHandshake<'_> {
         Ok(None)
     }
 
-    /// Returns the server's nonce.
-    async fn create_session(&mut self) -> Result<Vec<u8>> {
+    async fn create_session(&mut self) -> Result<CreateSessionResponse> {
         let client = self.request.credentials.client.as_ref();
         let nonce = opcua_crypto::random::byte_string(NONCE_BYTES);
         let request = CreateSessionRequest {
@@ -201,11 +169,26 @@ impl SessionHandshake<'_> {
             verify_signature_data(&response.server_signature, *policy, server, &client.certificate, nonce.as_ref())
                 .unavailable(|| "the server's signature is wrong".into())?;
         }
-        self.channel.session_token = response.authentication_token;
-        Ok(response.server_nonce.as_ref().into())
+        self.channel.session_token = response.authentication_token.clone();
+        Ok(response)
+    }
+
+    async fn activate_new_session(&mut self, created: CreateSessionResponse) -> Result<SessionTicket> {
+        if self.security.is_some() {
+            let signed = created.server_endpoints.as_deref().unwrap_or_default();
+            confirm_endpoint(&self.endpoint, signed, self.request.options.security)?;
+        }
+
+        let response = self.activate_session(created.server_nonce.as_ref()).await?;
+        self.issue_ticket(&response)
     }
 
     async fn activate_session(&mut self, nonce: &[u8]) -> Result<ServiceResponse> {
+        // The nonce keeps the signature and the encrypted password from being replayed.
+        if self.security.is_some() && nonce.len() < NONCE_BYTES {
+            return Err(connection_error(format!("the server's nonce is shorter than {NONCE_BYTES} bytes")));
+        }
+
         let client_signature = match &self.security {
             Some(ChannelSecurity { policy, client, server, .. }) => {
                 create_signature_data(&client.key, *policy, &server.as_byte_string(), &nonce.into())
@@ -230,11 +213,8 @@ impl SessionHandshake<'_> {
             return Ok(ExtensionObject::new(AnonymousIdentityToken { policy_id: policy.policy_id.clone() }));
         };
 
-        let offered = self.endpoint.user_identity_tokens.iter().flatten();
-        let policy = offered
-            .filter(|policy| policy.token_type == UserTokenType::UserName)
-            .min_by_key(|policy| !POLICIES.iter().any(|known| known.to_uri() == policy.security_policy_uri.as_ref()))
-            .ok_or_else(|| connection_error("the server accepts no login with a password"))?;
+        let policy = choose_password_login(&self.endpoint)
+            .ok_or_else(|| connection_error("the server accepts no supported login with a password"))?;
 
         let channel_policy = self.security.as_ref().map_or(SecurityPolicy::None, |security| security.policy);
         let is_plain = ["", SecurityPolicy::None.to_uri()].contains(&policy.security_policy_uri.as_ref());
@@ -262,8 +242,10 @@ impl SessionHandshake<'_> {
         })
     }
 
+    /// Reactivation lists no endpoints, so it needs the protection that was confirmed for the session.
     fn compute_scope(&self) -> u64 {
         let user = self.request.credentials.login.as_ref().map_or("", |(user, _)| user.expose());
-        ef_proto::keys::hash_bytes(format!("{} {user}", self.request.options.address.url).as_bytes())
+        let protection = identify_protection(&self.endpoint);
+        ef_proto::keys::hash_bytes(format!("{} {protection} {user}", self.request.options.address.url).as_bytes())
     }
 }

@@ -52,7 +52,7 @@ pub struct MonitoredNode {
 /// What a client needs, besides its key and login, to activate its session on a new connection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SessionTicket {
-    /// A hash of the server's URL and the user. The token is sent to no other server.
+    /// A hash of the server's URL, the security policies and the user. The token is sent to no other server.
     pub scope: u64,
     pub token: String,
     pub nonce: Vec<u8>,

@@ -1,9 +1,9 @@
 //! The rules of one subscription, without I/O or a clock: every message is logged once and in order, or a gap is logged
 //! in its place.
 //!
-//! The server keeps a message until it is acknowledged, which happens only after its record is durable. After a crash or
-//! a lost connection, the subscription is transferred to the present session, and the messages from the logged sequence
-//! number on are republished. If the server no longer has them or the subscription, there is a gap.
+//! The server keeps a message until it is acknowledged, which happens only after its record is durable. After a crash
+//! or a lost connection, the subscription is transferred to the present session, and the messages from the logged
+//! sequence number on are republished. If the server no longer has them or the subscription, there is a gap.
 //!
 //! The driver makes the records of a step durable, and then sends its requests. It waits for the response to at most
 //! one of them, which is the next event unless the connection fails.
