@@ -291,6 +291,11 @@ impl<'a> Simulation<'a> {
             && !self.scenario.has(Feature::Ttl)
             && !self.scenario.has(Feature::FutureRows)
             && self.revision.job.inserts.iter().any(|insert| fires_in_pause(&insert.query));
+        // A final answer has no rows before the end.
+        if self.scenario.has(Feature::FinalAnswers) {
+            return Ok(());
+        }
+
         self.check_timeliness()?;
         if allowances::may_hold_late_rows(self.scenario) {
             return Ok(());
