@@ -46,6 +46,8 @@ pub struct IntakeCursor {
     snapshots: VecDeque<(Epoch, u64)>,
     floors: VecDeque<u64>,
     retained: usize,
+    /// No retained checkpoint needs the records before this one.
+    released: u64,
     pub(super) notices: Vec<SourceNotice>,
 }
 
@@ -86,6 +88,7 @@ impl IntakeCursor {
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
             retained: context.retained.max(RETAINED),
+            released: 0,
             notices: Vec::new(),
         };
         if position.is_some() && !cursor.is_restored {
@@ -155,15 +158,14 @@ impl IntakeCursor {
 
         self.floors.push_back(next);
         if self.floors.len() >= self.retained {
-            self.log.trim(self.floors.pop_front().unwrap_or(0));
+            self.released = self.floors.pop_front().unwrap_or(0);
+            self.log.trim(self.released);
         }
     }
 
-    /// Whether the log is full, and a checkpoint would free space.
+    /// Whether the log is full, and further checkpoints would free space.
     pub(super) fn wants_checkpoint(&self) -> bool {
-        self.snapshots.is_empty()
-            && self.floors.front() != Some(&self.next)
-            && self.log.is_short.swap(false, Ordering::Relaxed)
+        self.snapshots.is_empty() && self.released < self.next && self.log.is_short.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -179,5 +181,28 @@ fn take_over_log(directory: &Path, id: u64) -> Result<()> {
             Err(Error::new(ErrorCode::Conflict, format!("job {job} still uses the ingest log; stop it first")))
         }
         LogTakeover::Own | LogTakeover::Moved { .. } | LogTakeover::Missing => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_log_requests_checkpoints_until_it_has_space() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let context = SubtaskContext { scratch: directory.path().into(), ..SubtaskContext::for_table("job", "t") };
+        let mut cursor = IntakeCursor::open("log", 1 << 20, &context, &[], Box::new(|| 0)).expect("it opens");
+        let record = vec![0; 300 << 10];
+        while cursor.log.append(&record).is_ok() {
+            cursor.advance();
+        }
+
+        for epoch in [1, 2] {
+            assert!(cursor.log.append(&record).is_err() && cursor.wants_checkpoint(), "before checkpoint {epoch}");
+            cursor.begin_checkpoint(Epoch(epoch));
+            cursor.complete_checkpoint(Epoch(epoch));
+        }
+        assert!(cursor.log.append(&record).is_ok() && !cursor.wants_checkpoint());
     }
 }
