@@ -54,6 +54,8 @@ mod reason;
 #[cfg(feature = "mqtt")]
 mod retained;
 #[cfg(feature = "mqtt")]
+pub mod rules;
+#[cfg(feature = "mqtt")]
 mod shared;
 #[cfg(feature = "mqtt")]
 mod sharing;
@@ -83,12 +85,3 @@ pub use sink::MqttSinkWriter;
 #[cfg(feature = "mqtt")]
 pub use source::MqttSourceReader;
 pub use star::explain_star_in_topic;
-
-/// The rules without I/O that job tests apply in place of the connector.
-#[cfg(feature = "mqtt")]
-pub mod rules {
-    pub use super::dedup::MqttDeduplicator;
-    pub use super::options::covers_sparkplug_nodes;
-    pub use super::options::topic::covers;
-    pub use super::sink::append_topic_value;
-}
