@@ -179,7 +179,7 @@ fn lower_inserts(
         // A model guard judges predictions by their true labels, so it needs rows whose labels are final.
         lowering.needs_labels = is_model_guard(&insert.target, script);
 
-        let answer = relation::sink::choose_final_answer(&insert.target, catalog, options);
+        let answer = relation::sink::operator::choose_final_answer(&insert.target, catalog, options);
         let relation =
             lowering.lower_query(&insert.plan, answer).map_err(|error| error.with_fallback_span(insert.span))?;
         final_inserts.extend(lowering.is_final_answer(&relation).then_some(index));

@@ -1,10 +1,8 @@
 //! Lowers sinks. Each target has one sink operator for the whole job, which all INSERTs into that table feed. A sink's
 //! rejected rows are one more input of its `'error.table'`.
 
-mod operator;
+pub mod operator;
 mod updates;
-
-pub use operator::choose_final_answer;
 
 use super::rel::PendingRelation;
 use super::side_table;
