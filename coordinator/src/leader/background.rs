@@ -23,6 +23,8 @@ pub use describe::describe_stored_state;
 pub use explain::explain;
 pub use replace::plan_replacement;
 pub use rescale::plan_rescale;
+pub use site_state::check_site_keeps_state;
+pub use site_streams::{check_buffered_rows_reach_tables, check_no_new_required_column};
 pub use submit::plan_submission;
 pub use tier_split::TierSplitContext;
 

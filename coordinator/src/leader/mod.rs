@@ -36,6 +36,13 @@ pub mod texts {
     pub use super::stores::{CheckpointLocation, CheckpointStores};
 }
 
+/// The checks of new SQL for a job with sites, exported for job tests.
+pub mod site_checks {
+    pub use super::background::{
+        check_buffered_rows_reach_tables, check_no_new_required_column, check_site_keeps_state,
+    };
+}
+
 // Released names that applications reach through `ef_client`.
 #[deprecated(note = "renamed to `LeaderHandle`")]
 pub type Handle = LeaderHandle;

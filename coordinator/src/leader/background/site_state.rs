@@ -46,21 +46,21 @@ pub async fn find_changed_site_operators(
             return Ok(ChangedSiteOperators::new());
         };
         let new_part = plan_for_location(new, location, local_part).await?;
-        changes.push((location.clone(), list_changed_operators(old_part, &new_part)));
+        changes.push((location.clone(), list_changed_operators(&old_part, &new_part)));
     }
     Ok(changes)
 }
 
 /// Lists the stateful operators of `old` that do not continue unchanged in `new`.
-fn list_changed_operators(old: PlannedJob, new: &PlannedJob) -> Vec<ChangedOperator> {
-    let restore = PredictedRestore::from_plans(&old, new);
+fn list_changed_operators(old: &PlannedJob, new: &PlannedJob) -> Vec<ChangedOperator> {
+    let restore = PredictedRestore::from_plans(old, new);
 
     let mut changed = Vec::new();
-    for operator in old.plan.operators {
+    for operator in &old.plan.operators {
         let is_unchanged = new.plan.operator(operator.id).is_some() && restore.keeps_own_state(operator.id);
-        if has_state_to_lose(&operator) && !is_unchanged {
+        if has_state_to_lose(operator) && !is_unchanged {
             let successor = restore.find_successor(operator.id).cloned();
-            changed.push(ChangedOperator { operator, successor });
+            changed.push(ChangedOperator { operator: operator.clone(), successor });
         }
     }
     changed
@@ -140,6 +140,12 @@ pub fn check_no_site_state_lost(changes: &ChangedSiteOperators) -> Result<()> {
         lost.into_iter().collect::<Vec<_>>().join(", ")
     ))
     .or_kind(ErrorKind::StateLoss))
+}
+
+/// Rejects the new plan of one edge site if it would drop operator state there.
+pub fn check_site_keeps_state(old: &PlannedJob, new: &PlannedJob) -> Result<()> {
+    let changes = vec![(PlacementConstraint::default(), list_changed_operators(old, new))];
+    check_no_site_state_lost(&changes)
 }
 
 /// Lists the state that each edge site would lose, or pass to another operator, if the job's SQL were replaced. Based
