@@ -171,6 +171,7 @@ fn later_of_two_overlapping_applies_wins() {
 #[test]
 fn wrong_and_foreign_files_do_not_hold_back_the_others() {
     let jobs = Jobs::start();
+    jobs.write("first.test.yaml", "job: first.sql\ntests: [{name: ticks, steps: []}]\n");
     jobs.write("kustomization.yaml", "resources: [settings.yaml]\n");
     jobs.write("settings.yaml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\n");
     jobs.write("first.sql", &format!("SET 'pipeline.name' = 'named'; {TICKS}"));

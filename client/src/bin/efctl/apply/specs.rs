@@ -37,6 +37,8 @@ struct Metadata {
 struct DocumentType {
     api_version: String,
     kind: String,
+    /// Only the files of `efctl test` have this field.
+    tests: Option<IgnoredAny>,
 }
 
 impl DocumentType {
@@ -169,6 +171,11 @@ fn collect(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), St
     entries.iter().try_for_each(|entry| collect(entry, depth + 1, files))
 }
 
+fn is_job_test(text: &str) -> bool {
+    let types: Vec<DocumentType> = serde_saphyr::from_multiple(text).unwrap_or_default();
+    matches!(types.as_slice(), [only] if only.tests.is_some() && only.api_version.is_empty() && only.kind.is_empty())
+}
+
 /// Parses the StreamJobs of a file, and adds its other Kubernetes documents to `skipped`.
 fn parse_documents(path: &Path, text: &str, skipped: &mut Vec<String>) -> Result<Vec<StreamJobDocument>, String> {
     // This file may omit its type.
@@ -208,6 +215,11 @@ pub fn read(paths: &[PathBuf]) -> Result<SpecFiles, String> {
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
         let text = text_of(path)?;
+        // A test that is named in place of its job is an error, because --prune would stop that job.
+        if !paths.contains(path) && is_job_test(&text) {
+            continue;
+        }
+
         let documents = parse_documents(path, &text, &mut contents.skipped).map_err(wrong)?;
         for StreamJobDocument { api_version, kind, metadata: Metadata { name }, mut spec, .. } in documents {
             if (api_version.as_str(), kind.as_str()) != (API_VERSION, "StreamJob") {
