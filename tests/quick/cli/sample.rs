@@ -175,6 +175,7 @@ fn unusable_input_names_the_cause_and_no_password() {
         ("two", "select the files of one table"),
         ("two/a.csv --with csv.heder=true", "csv.header"),
         ("two/a.csv two/b.csv", "put a glob in quotes"),
+        ("127.0.0.1:1883/plant/+", "begins with mqtt://"),
         ("two/a.csv --save copy", "--save records"),
         ("mqtt://me:hunter2/x@127.0.0.1/a", "EDGEFLOW_SECRET_PASSWORD"),
         ("--with connector=mqtt --with password=hunter2", "EDGEFLOW_SECRET_PASSWORD"),

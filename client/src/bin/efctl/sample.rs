@@ -74,7 +74,8 @@ pub fn run(args: SampleArgs) -> Result<(), Exit> {
 
 fn build_request(args: &SampleArgs, scratch: &Path) -> Result<SampleRequest, Exit> {
     if args.input.len() > 1 {
-        return Err(Exit::Usage("found several inputs, expected one; put a glob in quotes, as in 'data/*.csv'".into()));
+        let remedy = "sample each table separately, or put a glob in quotes, as in 'data/*.csv'";
+        return Err(Exit::Usage(format!("found several inputs, expected one; {remedy}")));
     }
 
     let options = input::build_options(args.input.first().map(String::as_str), &args.with).map_err(Exit::Usage)?;

@@ -17,6 +17,7 @@ pub fn build_options(input: Option<&str>, given: &[(String, String)]) -> Result<
     let url = options.get("url").cloned().filter(|_| !options.contains_key("connector"));
     if let Some(input) = input {
         check_no_login(input)?;
+        check_address_has_scheme(input)?;
         parse_input(input)?.into_iter().try_for_each(|(key, value)| add_option(&mut options, key, value))?;
     } else if let Some(url) = url {
         add_option(&mut options, "connector", parse_input(&url)?[0].1)?;
@@ -70,6 +71,18 @@ fn add_option(options: &mut Options, key: &str, value: &str) -> Result<(), Strin
         Some(earlier) if earlier != value => Err(format!("option '{key}' is given twice, with different values")),
         _ => Ok(()),
     }
+}
+
+/// Rejects `HOST:PORT/TOPIC`, which would otherwise be reported as a missing file.
+fn check_address_has_scheme(input: &str) -> Result<(), String> {
+    let first_part = input.split('/').next().unwrap_or(input);
+    let has_port = first_part.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let is_glob = first_part.contains(['*', '?']);
+
+    if has_port && !is_glob && !std::path::Path::new(first_part).exists() {
+        return Err("there is no such file; a server's address begins with mqtt://, kafka:// or opc.tcp://".into());
+    }
+    Ok(())
 }
 
 /// A password may contain a slash, so an `@` counts unless a valid host and port precede the first slash.
