@@ -11,6 +11,7 @@ pub mod context;
 pub mod declare;
 mod describe;
 mod implied_keys;
+mod mistakes;
 pub mod model;
 pub mod multiset;
 mod operators;
@@ -211,6 +212,7 @@ impl Binder<'_> {
         self.table_declarations.insert(name.text.clone(), statement.clone());
 
         let mut table = bind_create_table(&self.script.catalog, statement, span)?;
+        self.script.notices.extend(mistakes::warn_of_computed_columns(&self.table_declarations[&name.text], &table));
         embed_protobuf_descriptors(&mut table, self.inspector)?;
         self.script.catalog.tables.insert(table.name.clone(), Arc::new(table));
 

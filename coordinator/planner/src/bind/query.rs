@@ -5,7 +5,7 @@
 
 use super::context::StatementContext;
 use super::output_names::name_values_columns;
-use super::{array_subquery, implied_keys};
+use super::{array_subquery, implied_keys, mistakes};
 use crate::logical::catalog::SqlCatalog;
 use crate::logical::{lookup, size, subquery, time, unnest, using};
 use crate::rewrite;
@@ -35,7 +35,7 @@ fn plan_query_once(
     span: SqlSpan,
 ) -> Result<(LogicalPlan, NameSpans), PlannerError> {
     let mut query = original.clone();
-    let (calls, name_spans) = rewrite::rewrite_query(&mut query, catalog)?;
+    let (calls, mut name_spans) = rewrite::rewrite_query(&mut query, catalog)?;
     let to_logical_plan = |query, calls| {
         SqlToRel::new(&StatementContext::new(catalog, calls, &name_spans))
             .sql_statement_to_plan(ast::Statement::Query(Box::new(query)))
@@ -57,6 +57,8 @@ fn plan_query_once(
 
     let plan = resolve_joins_and_subqueries(plan, &name_spans, span)?;
     let plan = name_values_columns(plan).map_err(|error| name_spans.convert_and_locate_error(error, span))?;
+
+    name_spans.notices.extend(mistakes::warn_of_likely_mistakes(original, &plan, span));
     Ok((plan, name_spans))
 }
 

@@ -7,6 +7,7 @@ mod joins;
 mod kafka;
 mod lookup;
 mod manual;
+mod mistakes;
 mod models;
 mod pathological;
 mod patterns;

@@ -247,6 +247,11 @@ impl MqttCommonOptions {
         let client_id = CLIENT_ID.read(options, |text| {
             (!text.is_empty() && text.len() <= 65_000 && !text.contains('\0')).then(|| text.to_owned())
         })?;
+
+        // By spelling alone, the closest option would be 'tier'.
+        if options.peek("user").is_some() {
+            return Err(options.error("user", "unknown option 'user', did you mean 'username'".into()));
+        }
         let username = USERNAME.template(options)?;
         let password = PASSWORD.secret(options)?;
         if username.is_none() && password.is_some() && version == MqttVersion::V311 {

@@ -1,0 +1,123 @@
+//! Warns of expressions that are valid, but almost never mean what their author intended.
+
+use crate::logical::catalog::{CatalogTable, ColumnKind};
+use crate::statement::tree::{ColumnDefKind, CreateTable};
+use crate::text::build::{as_string_literal, unnamed_arguments};
+use crate::text::error::SqlSpan;
+use arrow_schema::DataType as Arrow;
+use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion_common::{DFSchema, ScalarValue};
+use datafusion_expr::utils::merge_schema;
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
+use datafusion_sql::sqlparser::ast::{self, BinaryOperator, Spanned};
+use ef_proto::function::Builtin;
+use ef_proto::schema::Schema;
+use std::ops::ControlFlow;
+
+/// The functions whose second argument is a date pattern.
+const PATTERN_FUNCTIONS: [&str; 6] =
+    ["DATE_FORMAT", "FROM_UNIXTIME", "TO_DATE", "TO_TIMESTAMP", "TO_TIMESTAMP_LTZ", "UNIX_TIMESTAMP"];
+const STRFTIME_FIELDS: [&str; 7] = ["%Y", "%y", "%m", "%d", "%H", "%M", "%S"];
+const READS_AT_ZERO: &str = "reads an array at [0], which is NULL; arrays start at [1]";
+
+/// Lists the warnings for a query as it was written. `span` is the position of its statement.
+pub(super) fn warn_of_likely_mistakes(query: &ast::Query, plan: &LogicalPlan, span: SqlSpan) -> Vec<String> {
+    let mut notices = warn_of_syntax(query);
+    if reads_array_at_zero(plan) {
+        notices.push(format!("line {}: the query {READS_AT_ZERO}", span.line));
+    }
+    notices
+}
+
+/// Lists the warnings for the computed columns of `statement`, which declares `table`.
+pub(super) fn warn_of_computed_columns(statement: &CreateTable, table: &CatalogTable) -> Vec<String> {
+    let build_schema = || {
+        let fields: Vec<_> = table.columns.iter().map(|column| column.field.clone()).collect();
+        DFSchema::try_from(Schema::new(fields).to_arrow()).unwrap_or_else(|_| DFSchema::empty())
+    };
+
+    let mut notices = Vec::new();
+    for (written, bound) in statement.columns.iter().zip(&table.columns) {
+        let ColumnDefKind::Computed { expr, span } = &written.kind else { continue };
+        notices.extend(warn_of_syntax(expr));
+
+        if let ColumnKind::Computed { expr, .. } = &bound.kind
+            && expr.exists(|expr| Ok(is_array_at_zero(expr, build_schema))).unwrap_or(false)
+        {
+            notices.push(format!("line {}: column `{}` {READS_AT_ZERO}", span.line, written.name.text));
+        }
+    }
+    notices
+}
+
+fn warn_of_syntax(tree: &impl ast::Visit) -> Vec<String> {
+    let mut notices = Vec::new();
+    let _ = ast::visit_expressions(tree, |expr| {
+        notices.extend(warn_of_null_comparison(expr));
+        notices.extend(warn_of_strftime_pattern(expr));
+        ControlFlow::<()>::Continue(())
+    });
+    notices.dedup();
+    notices
+}
+
+fn warn_of_null_comparison(expr: &ast::Expr) -> Option<String> {
+    let ast::Expr::BinaryOp { left, op, right } = expr else { return None };
+    let remedy = match op {
+        BinaryOperator::Eq => "IS NULL",
+        BinaryOperator::NotEq => "IS NOT NULL",
+        _ => return None,
+    };
+
+    let line = find_null_line(right).or_else(|| find_null_line(left))?;
+    Some(format!("line {line}: `{op} NULL` is never true; write `{remedy}`"))
+}
+
+fn find_null_line(expr: &ast::Expr) -> Option<u64> {
+    match expr {
+        ast::Expr::Value(ast::ValueWithSpan { value: ast::Value::Null, span }) => Some(span.start.line),
+        _ => None,
+    }
+}
+
+fn warn_of_strftime_pattern(expr: &ast::Expr) -> Option<String> {
+    let ast::Expr::Function(call) = expr else { return None };
+    let name = call.name.to_string().to_uppercase();
+    if !PATTERN_FUNCTIONS.contains(&name.as_str()) {
+        return None;
+    }
+
+    let arguments = unnamed_arguments(call)?;
+    let pattern = as_string_literal(arguments.get(1)?)?;
+    let field = STRFTIME_FIELDS.into_iter().find(|field| pattern.contains(*field))?;
+    let line = call.name.span().start.line;
+    Some(format!("line {line}: {name} does not know `{field}`; write a pattern such as 'yyyy-MM-dd HH:mm:ss'"))
+}
+
+/// This check needs the plan's types, because 0 is a valid key of a map.
+fn reads_array_at_zero(plan: &LogicalPlan) -> bool {
+    let mut is_found = false;
+    let _ = plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            is_found |= expr.exists(|expr| Ok(is_array_at_zero(expr, || merge_schema(&node.inputs()))))?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    });
+    is_found
+}
+
+fn is_array_at_zero(expr: &Expr, build_schema: impl FnOnce() -> DFSchema) -> bool {
+    let Expr::ScalarFunction(call) = expr else { return false };
+    let [collection, index] = call.args.as_slice() else { return false };
+
+    call.func.name() == Builtin::ElementAt.name()
+        && is_zero(index)
+        && matches!(collection.get_type(&build_schema()), Ok(Arrow::List(_)))
+}
+
+fn is_zero(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast(cast) => is_zero(&cast.expr),
+        _ => matches!(expr, Expr::Literal(ScalarValue::Int32(Some(0)) | ScalarValue::Int64(Some(0)), _)),
+    }
+}

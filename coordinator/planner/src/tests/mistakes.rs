@@ -1,0 +1,46 @@
+//! Tests the warnings and remedies for typical mistakes.
+
+use super::{TABLES, bound, refused};
+
+fn list_notices(expression: &str) -> Vec<String> {
+    bound(&format!("{TABLES}SELECT {expression} AS x FROM s")).notices
+}
+
+#[test]
+fn likely_mistakes_get_a_warning() {
+    for (expression, warning) in [
+        ("k = NULL", "line 8: `= NULL` is never true; write `IS NULL`"),
+        ("NULL <> k", "line 8: `<> NULL` is never true; write `IS NOT NULL`"),
+        ("date_format(ts, '%Y-%m')", "line 8: DATE_FORMAT does not know `%Y`"),
+        ("tags[0]", "line 8: the query reads an array at [0]"),
+    ] {
+        let notices = list_notices(expression);
+        assert!(notices.len() == 1 && notices[0].starts_with(warning), "{expression}: {notices:?}");
+    }
+}
+
+#[test]
+fn similar_correct_expressions_get_no_warning() {
+    for expression in ["k IS NULL", "DATE_FORMAT(ts, 'yyyy-MM')", "k LIKE '%Y'", "tags[1]", "(MAP[0, k])[0]"] {
+        assert!(list_notices(expression).is_empty(), "{expression}");
+    }
+}
+
+#[test]
+fn mqtt_option_user_is_corrected_to_username() {
+    let error = refused(
+        "CREATE TABLE t (k STRING) WITH (
+           'connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1', 'topic' = 't', 'format' = 'json', 'user' = 'me');
+         SELECT k FROM t",
+    );
+    assert!(error.message.contains("did you mean 'username'"), "{error}");
+}
+
+#[test]
+fn computed_columns_get_the_same_warnings() {
+    for (expression, warning) in [("k = NULL", "`IS NULL`"), ("TO_DATE(k, '%y')", "`%y`"), ("tags[0]", "`x` reads")] {
+        let table = format!("CREATE TABLE t (k STRING, tags ARRAY<INT>, x AS {expression})");
+        let notices = bound(&format!("{table} WITH ('connector' = 'datagen'); SELECT x FROM t")).notices;
+        assert!(notices.len() == 1 && notices[0].contains(warning), "{expression}: {notices:?}");
+    }
+}
