@@ -57,6 +57,16 @@ pub trait TestInput {
         true
     }
 
+    /// Whether no row may be repeated, even if the declared guarantee is weaker because rows can be missed.
+    fn forbids_duplicates(&self) -> bool {
+        false
+    }
+
+    /// Whether a job must wait for an unreachable input, instead of failing.
+    fn is_retried_forever(&self) -> bool {
+        false
+    }
+
     /// Whether the table is a changelog, which needs a PRIMARY KEY.
     fn is_updating(&self) -> bool {
         false
@@ -104,6 +114,7 @@ fn deliver_rows(job: &mut ContractJob, directory: &Path, input: &mut dyn TestInp
 fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     let mut job = create_copy_job(directory, &declare_input(input, "", ""));
     let guarantee = job.find_declared_guarantee()?;
+    let uniqueness = if input.forbids_duplicates() { SinkGuarantee::ExactlyOnce } else { guarantee };
 
     job.start(1)?;
     deliver_rows(&mut job, directory, input, 0..10)?;
@@ -120,7 +131,7 @@ fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
         job.await_ok(|| check_present(&read_ids(directory), 0..40))?;
     }
     job.stop()?;
-    check_unique(&read_ids(directory), guarantee)?;
+    check_unique(&read_ids(directory), uniqueness)?;
 
     job.restore(&["state", "out"])?;
     job.start(2)?;
@@ -129,7 +140,7 @@ fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
         job.await_ok(|| check_present(&read_ids(directory), 0..50))?;
     }
     job.stop()?;
-    check_unique(&read_ids(directory), guarantee)
+    check_unique(&read_ids(directory), uniqueness)
 }
 
 fn create_window_job(directory: &Path, table: &str) -> ContractJob {
@@ -170,6 +181,11 @@ fn check_unreachable(directory: &Path, input: &mut dyn TestInput) -> Result<()> 
     copy.await_report()?;
     wait::until(UNREACHABLE_TIME, || join.process().ended());
 
+    if input.is_retried_forever() {
+        for job in [&mut copy, &mut join] {
+            ensure!(!job.process().ended(), "the job did not wait for its input\n{}", job.read_log());
+        }
+    }
     ensure!(!copy.process().ended() || !copy.await_end()?, "the job finished without its input");
     ensure!(join.process().printed().is_empty(), "the join took the table as empty");
     Ok(())
