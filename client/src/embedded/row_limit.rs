@@ -5,6 +5,7 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
 use ef_worker::agent::SharedTaskMetrics;
+use ef_worker::connector::ResultFormat;
 use ef_worker::connector::sync::lock;
 
 /// The LIMIT through which all results of a job pass.
@@ -27,8 +28,10 @@ impl RowLimit {
         let OperatorKind::TopN(top) = &operator.kind else { return None };
 
         let keeps_first_rows = top.inserts && top.keys.is_empty() && top.time.is_none() && !top.strict;
+        // The exit code and the summary of a piped job file cover all of its input, and must not depend on timing.
+        let is_piped_job = !plan.config.contains_key(ResultFormat::KEY);
         // Only the end of the input marks a job's state as finished, and prints the header of an empty result.
-        let awaits_end = plan.is_bounded(sink.id) && (is_resumable || top.limit == 0);
+        let awaits_end = plan.is_bounded(sink.id) && (is_piped_job || is_resumable || top.limit == 0);
         (keeps_first_rows && !has_other_effects && !awaits_end).then(|| RowLimit {
             operator: operator.id,
             rows: top.limit,

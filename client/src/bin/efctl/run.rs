@@ -53,7 +53,7 @@ pub struct RunArgs {
 pub fn run(args: RunArgs) -> Result<(), Exit> {
     let file = read_sql(&args).map_err(Exit::Usage)?;
     let mut plan = plan_job(&args, &file).map_err(Exit::Usage)?;
-    set_result_format(&mut plan, args.output).map_err(Exit::Usage)?;
+    set_result_format(&mut plan, args.output, args.execute.is_some()).map_err(Exit::Usage)?;
     if args.allow_non_restored_state {
         plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
     }

@@ -15,7 +15,7 @@ pub enum ResultOutput {
 }
 
 /// Records the format in the plan, if it can show the result.
-pub fn set_result_format(plan: &mut Plan, output: Option<ResultOutput>) -> Result<(), String> {
+pub fn set_result_format(plan: &mut Plan, output: Option<ResultOutput>, is_inline_sql: bool) -> Result<(), String> {
     let Some(result) = plan.operators.iter().find(|operator| is_printed_result(operator)) else {
         let refusal = "--output formats the result of a SELECT at the end of the SQL, and there is none; \
                        --summary-json FILE writes the summary of the run";
@@ -28,6 +28,7 @@ pub fn set_result_format(plan: &mut Plan, output: Option<ResultOutput>) -> Resul
         Some(ResultOutput::Csv) => check_fits_csv(result).map(|()| ResultFormat::Csv)?,
         Some(ResultOutput::Json) => ResultFormat::Json,
         None if stdout().is_terminal() => table,
+        None if is_inline_sql => ResultFormat::Json,
         None | Some(ResultOutput::Changelog) => return Ok(()),
     };
     // The plan of an earlier edition takes the place of this one if only it fits the restored state.
@@ -45,7 +46,7 @@ fn check_fits_csv(result: &PlanOperator) -> Result<(), String> {
     if matches!(&result.kind, OperatorKind::Sink(sink) if sink.changelog) {
         return Err(
             "CSV cannot show updates, and this query over an unbounded table has no final answer; use -o json \
-                    or -o table, or GROUP BY window_start, window_end"
+             or -o table, or GROUP BY window_start, window_end"
                 .into(),
         );
     }
