@@ -64,7 +64,7 @@ pub fn plan_part(
             .collect();
 
         let LoweredPlan { plan, tiers, bridges, meanings, notices: plan_notices } =
-            lower::lower_script(bound, &options).map_err(|error| opaque::prepare_error_for_display(error, sql))?;
+            lower::lower_script(&bound, &options).map_err(|error| opaque::prepare_error_for_display(error, sql))?;
         notices.extend(plan_notices);
         notices.extend(config::list_disabled_checkpoint_notices(&plan));
 

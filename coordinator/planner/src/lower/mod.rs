@@ -27,7 +27,7 @@ use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator, reword_generated_names};
-use graph::{NodeId, OperatorGraph, id, labels, narrow, time_zone};
+use graph::{FillerColumn, NodeId, OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
 use place::images::adapt;
 use relation::RelationLowering;
@@ -48,10 +48,20 @@ pub struct LoweredPlan {
     pub notices: Vec<String>,
 }
 
-pub fn lower_script(script: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
+pub fn lower_script(script: &BoundScript, options: &PlanOptions) -> Result<LoweredPlan, PlannerError> {
+    let has_residency = script.catalog.tables.values().any(|table| table.options.contains_key("residency.columns"));
+
+    // The first column may have to stay in its tier. A constant changes operator ids, so only a refused job gets it.
+    match lower_job(script, options, FillerColumn::FirstOfInput) {
+        Err(_) if has_residency && options.cut.is_some() => lower_job(script, options, FillerColumn::Constant),
+        lowered => lowered,
+    }
+}
+
+fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) -> Result<LoweredPlan, PlannerError> {
     let settings = config::PlannerSettings::parse(&script.config, options)?;
     let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans, .. } =
-        build_job_graph(&script, &settings, options)?;
+        build_job_graph(script, &settings, options, filler)?;
 
     let ids = id::compute_operator_ids(&graph);
     let notices = labels::list_unbounded_label_join_notices(&graph);
@@ -145,17 +155,18 @@ fn build_job_graph(
     script: &BoundScript,
     settings: &config::PlannerSettings,
     options: &PlanOptions,
+    filler: FillerColumn,
 ) -> Result<JobGraph, PlannerError> {
     if script.inserts.is_empty() {
         return Err(nothing_to_run_error(script));
     }
 
     // A final answer changes how its aggregates are lowered, but only the lowered query shows whether it needs one.
-    let draft = lower_inserts(script, settings, options, &[])?;
+    let draft = lower_inserts(script, settings, options, filler, &[])?;
     if draft.final_inserts.is_empty() {
         Ok(draft)
     } else {
-        lower_inserts(script, settings, options, &draft.final_inserts)
+        lower_inserts(script, settings, options, filler, &draft.final_inserts)
     }
 }
 
@@ -163,11 +174,13 @@ fn lower_inserts(
     script: &BoundScript,
     settings: &config::PlannerSettings,
     options: &PlanOptions,
+    filler: FillerColumn,
     known_final_inserts: &[usize],
 ) -> Result<JobGraph, PlannerError> {
     let catalog = &script.catalog;
     let sources = SourceLowering::new(&script.inserts, catalog, settings, options.cut.as_ref())?;
     let mut lowering = RelationLowering::new(settings, sources);
+    lowering.graph.filler = filler;
     let mut sinks = SinkLowering::default();
     let mut statement_spans = Vec::new();
     let mut final_inserts = Vec::new();
@@ -231,13 +244,13 @@ fn nothing_to_run_error(script: &BoundScript) -> PlannerError {
 }
 
 fn assemble_plan(
-    script: BoundScript,
+    script: &BoundScript,
     settings: &config::PlannerSettings,
     operators: Vec<PlanOperator>,
     edges: Vec<PlanEdge>,
     deferred_options: Vec<DeferredOptions>,
 ) -> Plan {
-    let mut config = config::normalize_settings(script.config);
+    let mut config = config::normalize_settings(script.config.clone());
     config::apply_site_defaults(&mut config, &operators, settings.is_at_site);
     config::apply_camera_defaults(&mut config, &operators);
 

@@ -85,6 +85,14 @@ impl GraphNode {
     }
 }
 
+/// The column that rows keep for an operator that reads none, such as COUNT(*), so that they can be counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FillerColumn {
+    #[default]
+    FirstOfInput,
+    Constant,
+}
+
 /// A job's operators in topological order, before their parallelism is decided.
 #[derive(Debug, Default)]
 pub struct OperatorGraph {
@@ -92,6 +100,7 @@ pub struct OperatorGraph {
     /// Raw table options, by node, that workers must parse again after filling in site labels or secrets; see
     /// [`DeferredOptions`].
     pub deferred_options: BTreeMap<NodeId, DeferredOptions>,
+    pub filler: FillerColumn,
     /// Each node by the text of its operator and inputs, for finding an equal one.
     by_content: HashMap<String, NodeId>,
 }

@@ -10,9 +10,8 @@ use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::{LogicalPlan, SortExpr};
-use ef_proto::expr::{Expr, LiteralValue};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::plan::{OperatorKind, Sort, SortColumn};
-use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
 impl RelationLowering<'_> {
@@ -55,15 +54,22 @@ impl RelationLowering<'_> {
     ) -> Result<PendingRelation, PlannerError> {
         relation.stop_forwarding_late_row_columns();
         relation.drop_needless_row_kind(&mut self.graph)?;
+
+        let values = order_by.iter().map(|key| expr::lower_expr(&key.expr, schema)).collect::<Result<Vec<_>, _>>()?;
+        if relation.is_changelog && values.iter().any(|value| has_division(&relation.inline_projection(value.clone())))
+        {
+            // A divisor such as SUM(n) may be 0 in a row that is updated later, so only the final rows are divided.
+            relation = self.add_final_sort(relation, schema, &[], Sort::default())?;
+        }
+
         // A changelog is projected after the sort, because a retraction with another NOW() would not match its row.
         if !relation.is_changelog {
             relation.materialize(&mut self.graph)?;
         }
 
         let (mut stored, results) = split_projection(&relation);
-        for key in order_by {
-            let value = relation.inline_projection(expr::lower_expr(&key.expr, schema)?);
-            let column = stored.get_or_add_column(value, "order");
+        for (key, value) in order_by.iter().zip(values) {
+            let column = stored.get_or_add_column(relation.inline_projection(value), "order");
             sort.order.push(SortColumn { column, descending: !key.asc, nulls_first: key.nulls_first });
         }
 
@@ -83,6 +89,11 @@ impl RelationLowering<'_> {
     }
 }
 
+fn has_division(value: &Expr) -> bool {
+    matches!(value.kind, ExprKind::Binary { op: BinaryOp::Div | BinaryOp::Mod, .. })
+        || value.children().into_iter().any(has_division)
+}
+
 /// Splits the pending projection into the input columns that it reads, and its expressions over only those.
 fn split_projection(relation: &PendingRelation) -> (ProjectionBuilder, Vec<Expr>) {
     let mut read = ProjectionBuilder { exprs: Vec::new(), names: Vec::new() };
@@ -95,8 +106,7 @@ fn split_projection(relation: &PendingRelation) -> (ProjectionBuilder, Vec<Expr>
     }
 
     if read.exprs.is_empty() {
-        // Rows without columns could not be counted.
-        read.get_or_add_column(Expr::literal(LiteralValue::Int(0), DataType::Int32), "row");
+        read.add_constant_filler();
     }
     let results = relation.columns.iter().map(|result| result.clone().map_columns(&|index| positions[&index]));
     (read, results.collect())

@@ -13,9 +13,9 @@ use super::expr::is_cheap_to_evaluate;
 use super::numbering::PendingRowNumber;
 use super::roles::{ColumnTimeRole, RelationWindowing, WINDOW_ROLES};
 use crate::lower::graph::columns::{as_column_index, reads_only_columns_before, select_all_columns};
-use crate::lower::graph::{OperatorGraph, OutputPort};
+use crate::lower::graph::{FillerColumn, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
-use ef_proto::expr::{DEPTH_MAX, Expr, ExprKind};
+use ef_proto::expr::{DEPTH_MAX, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
@@ -115,6 +115,11 @@ impl ProjectionBuilder {
     pub fn get_or_add_column(&mut self, expr: Expr, name: &str) -> usize {
         let field = Field::new(name, expr.ty.clone(), true);
         self.get_or_add_field(expr, field)
+    }
+
+    /// Rows without columns could not be counted.
+    pub fn add_constant_filler(&mut self) {
+        self.get_or_add_column(Expr::literal(LiteralValue::Int(0), DataType::Int32), "row");
     }
 
     pub fn get_or_add_field(&mut self, expr: Expr, field: Field) -> usize {
@@ -398,6 +403,15 @@ impl PendingRelation {
             ProjectionBuilder { exprs: forwarded.iter().map(|index| self.base.column(*index)).collect(), names };
         let positions =
             exprs.iter().map(|(expr, name)| projection.get_or_add_field(expr.clone(), name.clone())).collect();
+        if projection.exprs.is_empty() && !self.base.is_empty() {
+            match graph.filler {
+                FillerColumn::FirstOfInput => {
+                    projection.get_or_add_field(self.base.column(0), self.base.fields[0].clone());
+                }
+                FillerColumn::Constant => projection.add_constant_filler(),
+            }
+        }
+
         self.columns = projection.exprs;
         self.names = projection.names;
         self.materialize(graph)?;
@@ -417,10 +431,6 @@ impl PendingRelation {
         let mut forwarded: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| as_column_index(expr)).collect();
         if let Some(late_columns) = &self.late_row_columns {
             forwarded.extend(&late_columns.columns);
-        }
-        if forwarded.is_empty() && exprs.is_empty() && !self.base.is_empty() {
-            // Keep at least one column, so that rows can be counted.
-            forwarded.insert(0);
         }
         forwarded
     }

@@ -161,6 +161,8 @@ fn what_keeps_values_in_their_tier_is_accepted() {
     for (query, options) in [
         ("INSERT INTO above SELECT lane, 1.0, 2 FROM cars WHERE plate = 'x' AND speed > 90".into(), ""),
         ("INSERT INTO below SELECT plate, speed, 2 FROM cars".into(), ""),
+        ("INSERT INTO below (t) SELECT plate FROM cars; SELECT COUNT(*) FROM cars".into(), ""),
+        ("SELECT COUNT(*) FROM cars WHERE plate = 'x'".into(), ""),
         (windows("'', 1.0, COUNT(*)", "", ""), ""),
         (windows("lane, 1.0, COUNT(DISTINCT plate)", "lane, ", ""), ""),
         (windows("lane, AVG(speed) / 2, COUNT(*)", "lane, ", " HAVING COUNT(speed) >= 10"), MIN_ROWS),
