@@ -43,11 +43,8 @@ struct Args {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://, hdfs://
-    #[arg(long, value_name = "DIR|URL", group = "store", required_unless_present = "state")]
-    state_dir: Option<PathBuf>,
-    // An alias would not be read from EDGEFLOW_STATE.
-    #[arg(long, hide = true, group = "store")]
-    state: Option<PathBuf>,
+    #[arg(long, alias = "state", value_name = "DIR|URL")]
+    state_dir: PathBuf,
     /// Start with a new data directory although --state-dir has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
@@ -238,7 +235,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let has_place = args.place.site.is_some() || !labels.is_empty();
     let membership =
         MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone(), seeds: args.peer.clone() };
-    let state = state_place(args.state_dir.as_ref().or(args.state.as_ref()).expect("clap requires one of them"))?;
+    let state = state_place(&args.state_dir)?;
     let mut flags = args.place.given(labels, args.tls.files(), args.insecure);
     let is_founder = args.founder.is_some() && args.founder == args.id;
     if args.restore.is_some() && !args.peer.is_empty() && args.founder.is_none() {

@@ -36,7 +36,12 @@ fn from_environment(
     let (Some(command), Some(given)) = (command, given) else { return Ok(Vec::new()) };
     let mut added = Vec::new();
 
-    for (argument, flag) in command.get_arguments().filter_map(|argument| Some((argument, argument.get_long()?))) {
+    // A renamed flag keeps its earlier name as an alias, and with it that name's variable.
+    let spellings = command.get_arguments().flat_map(|argument| {
+        let aliases = argument.get_all_aliases().unwrap_or_default();
+        argument.get_long().into_iter().chain(aliases).map(move |flag| (argument, flag))
+    });
+    for (argument, flag) in spellings {
         let name = format!("EDGEFLOW_{}", flag.to_ascii_uppercase().replace('-', "_"));
         let is_given = given.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine);
         let Some(value) = variable(&name).filter(|value| !value.is_empty() && !is_given) else { continue };
@@ -72,7 +77,7 @@ mod tests {
 
     #[derive(Parser)]
     struct Args {
-        #[arg(long)]
+        #[arg(long, alias = "data")]
         data_dir: String,
         #[arg(long, default_value = "1")]
         slots: u32,
@@ -101,5 +106,12 @@ mod tests {
         assert_eq!(flags, ["--data-dir=--odd dir", "--label=a=1", "--label=b=2", "--insecure"]);
         assert_eq!(added(&[], &[("EDGEFLOW_INSECURE", "false"), ("EDGEFLOW_SLOTS", "")]), Some(Vec::new()));
         assert_eq!(added(&[], &[("EDGEFLOW_INSECURE", "of")]), None);
+    }
+
+    #[test]
+    fn command_line_takes_precedence_under_either_name_of_a_flag() {
+        assert_eq!(added(&[], &[("EDGEFLOW_DATA", "a")]).expect("valid"), ["--data=a"]);
+        assert_eq!(added(&["--data-dir", "b"], &[("EDGEFLOW_DATA", "a")]), Some(Vec::new()));
+        assert_eq!(added(&["--data", "b"], &[("EDGEFLOW_DATA_DIR", "a")]), Some(Vec::new()));
     }
 }

@@ -38,16 +38,13 @@ pub struct ServeArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Checkpoint storage: a directory, or s3://, gs://, az://, abfs://, hdfs:// (default: state in the data directory)
-    #[arg(long, value_name = "DIR|URL", group = "store")]
+    #[arg(long, alias = "state", value_name = "DIR|URL")]
     state_dir: Option<String>,
-    // An alias would not be read from EDGEFLOW_STATE.
-    #[arg(long, hide = true, group = "store")]
-    state: Option<String>,
     /// Start with a new data directory although --state-dir has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
     /// Fill an empty data directory from the copy of the metadata in --state-dir; FILE is a copy of `cluster.key`
-    #[arg(long, value_name = "FILE", requires = "store", conflicts_with = "new_cluster")]
+    #[arg(long, value_name = "FILE", requires = "state_dir", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
     /// Restore even if the cluster is still running; its coordinators then stop
     #[arg(long, requires = "restore")]
@@ -143,7 +140,7 @@ async fn serve(
     let budget = Budget { memory: args.memory.as_deref(), disk: disk.as_deref(), slots: args.slots };
     let mut service = Service::open(&args.data_dir, budget, clock, logs)?;
     let launched = launcher.map(|(keys, state)| LaunchedProcess { keys, state, free_bytes: service.free_bytes() });
-    let state = state_place(&args.state_dir.or(args.state).map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;
+    let state = state_place(&args.state_dir.map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;
     let nonce = service.nonce;
     let labels = args.place.labels.read()?;
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
