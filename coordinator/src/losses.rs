@@ -4,7 +4,7 @@
 use ef_proto::clock::format_timestamp;
 use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
+use ef_proto::plan::{AggregationPhase, OperatorKind, Plan, reword_generated_names};
 use ef_proto::rpc::{InputWarning, SiteAbsence, SiteRewind, SubtaskLoad};
 use std::collections::BTreeSet;
 
@@ -126,20 +126,20 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
                 };
                 let advice =
                     if is_of_clock { String::new() } else { format!("; a greater delay in WATERMARK FOR {helps}") };
-                format!(" arrived after {what} ({}){first}{advice}", op.name)
+                format!(" arrived after {what} ({}){first}{advice}", reword_generated_names(&op.name))
             }
             (_, Some((end, reached))) => format!(
                 " are in no window ({}); the last window of the first late row had ended at {end}, and event \
                  time was at {reached}",
-                op.name
+                reword_generated_names(&op.name)
             ),
-            (_, None) => format!(" are in no window ({})", op.name),
+            (_, None) => format!(" are in no window ({})", reword_generated_names(&op.name)),
         };
 
         let late = if is_of_clock { late + "; check the clocks of the senders" } else { late };
         notice("late rows", sum(Counter::LateRows), late);
         let null_time = sum(Counter::NullTimeRows);
-        notice("rows without a time", null_time, format!(" are in no window ({})", op.name));
+        notice("rows without a time", null_time, format!(" are in no window ({})", reword_generated_names(&op.name)));
     }
     notices
 }

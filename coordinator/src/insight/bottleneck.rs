@@ -5,7 +5,9 @@ use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{format_count_with_noun, percent, quote_for_shell};
 use super::subtask_rates::{RecentRates, SubtaskRates};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, PlanTask, TaskGraph};
+use ef_proto::plan::{
+    ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, PlanTask, TaskGraph, reword_generated_names,
+};
 use ef_proto::wire::generated::control::Finding;
 use std::collections::BTreeSet;
 
@@ -143,7 +145,7 @@ impl<'a> JobLoad<'a> {
     pub fn explain_why_scaling_cannot_help(&self, parallelism: u32) -> Option<String> {
         let is_sink = |op: &&PlanOperator| matches!(op.kind, OperatorKind::Sink(_));
         let slow = |op: &PlanOperator| {
-            Some(format!("`{}` waits for its server or disk, and more subtasks would add to their load", op.name))
+            Some(format!("`{}` waits for its server or disk, and more subtasks would add to their load", label(op)))
         };
         let is_last = |load: &&TaskLoad<'_>| load.pace.blocked >= BLOCKED && self.downstream(load.task).is_empty();
         if let Some(load) = self.loads.iter().find(is_last) {
@@ -157,11 +159,11 @@ impl<'a> JobLoad<'a> {
             return slow(op);
         }
         if load.is_skewed() {
-            return Some(format!("the rows of `{}` are skewed: {}", op.name, hot_subtask(load)));
+            return Some(format!("the rows of `{}` are skewed: {}", label(op), hot_subtask(load)));
         }
 
         (load.task.parallelism < parallelism)
-            .then(|| format!("`{}` has a fixed parallelism of {}", op.name, load.task.parallelism))
+            .then(|| format!("`{}` has a fixed parallelism of {}", label(op), load.task.parallelism))
     }
 
     /// Diagnoses the job's bottleneck or, if there is none, a data skew that does not limit throughput yet.
@@ -181,7 +183,7 @@ impl<'a> JobLoad<'a> {
 
         let load = self.loads.iter().rfind(|load| load.is_skewed() && self.key(load.task).is_some())?;
         let op = self.plan.operator(load.task.root)?;
-        let text = format!("`{}` keeps up, but its keys are skewed: {}.", op.name, hot_subtask(load));
+        let text = format!("`{}` keeps up, but its keys are skewed: {}.", label(op), hot_subtask(load));
         let finding = job.build_finding(FindingSeverity::Notice, "skew", text, &self.skew_remedy(load.task), &[]);
         Some(Finding { operator: op.id.to_string(), subtask: Some(load.hottest.0), ..finding })
     }
@@ -191,8 +193,8 @@ impl<'a> JobLoad<'a> {
         let (id, share) = *shares.first()?;
         let op = self.plan.operator(id)?;
         let mut text = match shares.len() {
-            1 => format!("`{}` is the bottleneck: it is busy {} of the time", op.name, percent(load.pace.busy)),
-            _ => format!("`{}` is the bottleneck: it takes {} of the time of its task", op.name, percent(share)),
+            1 => format!("`{}` is the bottleneck: it is busy {} of the time", label(op), percent(load.pace.busy)),
+            _ => format!("`{}` is the bottleneck: it takes {} of the time of its task", label(op), percent(share)),
         };
         let waits = |other: &&TaskLoad<'_>| {
             other.pace.blocked >= BLOCKED && self.downstream(other.task).contains(&load.task.root)
@@ -238,7 +240,7 @@ impl<'a> JobLoad<'a> {
             Some(_) => (
                 format!(
                     "`{}` is the bottleneck: its task waits {share} of the time for this sink to accept rows.",
-                    op.name
+                    label(op)
                 ),
                 remedy(op),
             ),
@@ -246,7 +248,7 @@ impl<'a> JobLoad<'a> {
                 format!(
                     "The exchange after `{}` is the bottleneck: its task is blocked {share} of the time, and \
                      no task downstream is busy.",
-                    op.name
+                    label(op)
                 ),
                 "Check the network between the workers, and whether checkpoint alignment takes long.",
             ),
@@ -292,6 +294,11 @@ fn hot_subtask(load: &TaskLoad<'_>) -> String {
     let (index, rows) = load.hottest;
     let all = format_count_with_noun(load.measured.into(), "subtask");
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
+}
+
+/// The operator's name, with its expressions as SQL.
+fn label(op: &PlanOperator) -> String {
+    reword_generated_names(&op.name)
 }
 
 fn remedy(op: &PlanOperator) -> &'static str {

@@ -26,7 +26,7 @@ use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator, reword_generated_names};
+use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator};
 use graph::{FillerColumn, NodeId, OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
 use place::images::adapt;
@@ -89,11 +89,8 @@ fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) 
     narrow::prune_unread_row_fields(&mut part.graph);
 
     let overrides = collect_parallelism_overrides(options, table_parallelisms, &ids, &part.ids);
-    let (mut operators, edges) =
+    let (operators, edges) =
         spread::parallelize_graph(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
-    for operator in &mut operators {
-        operator.name = reword_generated_names(&operator.name);
-    }
 
     // Workers parse these table options again, after filling in site labels and secrets.
     let deferred_options = deferred_by_node

@@ -12,7 +12,7 @@ use crate::meta::{JobRecord, JobState, MetaCommand, PlanChange};
 use ef_proto::compact::CompactSort;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, OperatorId};
-use ef_proto::plan::{Plan, PlanOperator, TaskGraph};
+use ef_proto::plan::{Plan, PlanOperator, TaskGraph, reword_generated_names};
 use ef_proto::wire::generated::control::{RescaleJobRequest, RescaleJobResponse, Rescaled};
 
 /// A job's plans before and after a rescale.
@@ -156,16 +156,21 @@ impl PlannedRescale {
 }
 
 fn resolve_operator_id(id_or_name: &str, plan: &Plan, job: &JobRecord) -> Result<OperatorId, Error> {
-    let matches: Vec<&PlanOperator> = plan
+    let mut matches: Vec<&PlanOperator> = plan
         .operators
         .iter()
         .filter(|operator| operator.name == id_or_name || operator.id.to_string() == id_or_name)
         .collect();
+    // Messages show the expressions in a name as SQL.
+    if matches.is_empty() {
+        matches.extend(plan.operators.iter().filter(|operator| reword_generated_names(&operator.name) == id_or_name));
+    }
 
     match matches[..] {
         [operator] => Ok(operator.id),
         [] => {
-            let names: Vec<String> = plan.operators.iter().map(|operator| format!("`{}`", operator.name)).collect();
+            let names: Vec<String> =
+                plan.operators.iter().map(|operator| format!("`{}`", reword_generated_names(&operator.name))).collect();
             let message = format!("job `{}` has no operator `{id_or_name}`; it has {}", job.name, names.join(", "));
             Err(Error::new(ErrorCode::NotFound, message))
         }
