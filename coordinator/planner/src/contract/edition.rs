@@ -57,6 +57,8 @@ pub enum PlannerEdition {
     /// - A GROUP BY above a temporal join or an UNNEST has exactly the written keys, also if it reads another GROUP BY.
     /// - Images in any format stay in their tier, and so does whatever depends on their content. A patch memory over
     ///   them learns at the sites, and they are deduplicated there.
+    /// - Beside ROLLUP, CUBE and GROUPING SETS, an OVER window is refused instead of computed for each set, and a sort
+    ///   key with an aggregate or GROUPING means the column that selects it.
     #[default]
     Fourth,
 }

@@ -6,7 +6,6 @@
 //!
 //! Each `is_edition_at_least` check guards a planner fix. A job whose state predates the fix keeps its old plan.
 
-use super::named_windows::contains_over_call;
 use super::normalizer::ExprNormalizer;
 use super::scope::{FromTables, RelationScope};
 use crate::contract::edition::{PlannerEdition, is_edition_at_least};
@@ -16,23 +15,19 @@ use crate::text::error::PlannerError;
 use crate::text::limits::GROUPING_SETS_MAX as SETS_MAX;
 use crate::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    Distinct, Expr, Function, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr, SetOperator,
-    SetQuantifier, Spanned, Value, VisitMut, VisitorMut, visit_expressions,
+    self, Distinct, Expr, Function, FunctionArguments, GroupByExpr, Ident, OrderBy, OrderByKind, Query, Select,
+    SelectItem, SetExpr, SetOperator, SetQuantifier, Spanned, Value, VisitMut, Visitor, VisitorMut, visit_expressions,
 };
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 type GroupingSetExprs = Vec<Expr>;
 
-pub fn expand_grouping_sets(
-    body: &mut SetExpr,
-    scope: &mut RelationScope<'_>,
-    notices: &mut Vec<String>,
-) -> Result<(), PlannerError> {
+pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), PlannerError> {
     let select = match body {
         SetExpr::SetOperation { left, right, .. } => {
-            expand_grouping_sets(left, scope, notices)?;
-            return expand_grouping_sets(right, scope, notices);
+            expand_grouping_sets(left, scope)?;
+            return expand_grouping_sets(right, scope);
         }
         SetExpr::Select(select) => select,
         _ => return Ok(()),
@@ -53,7 +48,10 @@ pub fn expand_grouping_sets(
         return Err(unsupported(construct, select.group_by.span(), accepted));
     };
 
-    notices.extend(warn_of_window_over_sets(select));
+    if sets.len() > 1 {
+        check_no_over_window(select)?;
+    }
+
     let normalizer = ExprNormalizer::new(select);
     let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.normalize(expr)).collect();
     let selects =
@@ -64,15 +62,88 @@ pub fn expand_grouping_sets(
     Ok(())
 }
 
-/// Warns that each set is planned as a SELECT of its own, so that an OVER window sees only the rows of one.
-fn warn_of_window_over_sets(select: &Select) -> Option<String> {
-    contains_over_call(&select.projection).then(|| {
-        format!(
-            "line {}: an OVER window beside GROUPING SETS, ROLLUP or CUBE is computed for each grouping set \
-             separately; to compute it over all rows, move the GROUP BY into a subquery",
-            select.select_token.0.span.start.line
-        )
-    })
+/// Refuses an OVER window, which would see only the rows of one grouping set.
+fn check_no_over_window(select: &Select) -> Result<(), PlannerError> {
+    match find_outside_subqueries(&select.projection, is_over_call) {
+        Some(call) if is_edition_at_least(PlannerEdition::Fourth) => {
+            let accepted = "accepted: the GROUP BY in a subquery, and the OVER window in the query around it";
+            Err(unsupported("an OVER window with GROUPING SETS, ROLLUP or CUBE", call.span(), accepted))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Replaces each sort key that has an aggregate or GROUPING by its position in the SELECT list. ORDER BY will sort the
+/// union of the grouping sets, which has only the selected columns.
+pub fn resolve_aggregate_sort_keys(query: &mut Query) -> Result<(), PlannerError> {
+    let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &mut query.order_by else { return Ok(()) };
+    let SetExpr::Select(select) = &*query.body else { return Ok(()) };
+    let GroupByExpr::Expressions(items, _) = &select.group_by else { return Ok(()) };
+    if combine_grouping_sets(items).is_none_or(|sets| sets.len() < 2) {
+        return Ok(());
+    }
+
+    for key in order {
+        let aggregate = find_outside_subqueries(&key.expr, |expr| !is_over_call(expr) && classify_call(expr).is_some());
+        if aggregate.is_none() || !is_edition_at_least(PlannerEdition::Fourth) {
+            continue;
+        }
+
+        let Some(index) = find_selected_index(select, &key.expr) else {
+            let construct = "with GROUPING SETS, ROLLUP or CUBE, ORDER BY an aggregate that is not selected";
+            let accepted = "accepted: the sort key in the SELECT list with an alias, and ORDER BY that alias";
+            return Err(unsupported(construct, key.expr.span(), accepted));
+        };
+        key.expr = build::number_literal(index as i64 + 1);
+    }
+    Ok(())
+}
+
+/// The index of the result column that selects `wanted`. The indexes after a `*` are not known yet.
+fn find_selected_index(select: &Select, wanted: &Expr) -> Option<usize> {
+    let normalizer = ExprNormalizer::new(select);
+    let wanted = normalizer.normalize(wanted);
+
+    let mut selected = select.projection.iter().map_while(|item| match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        _ => None,
+    });
+    selected.position(|expr| normalizer.normalize(expr) == wanted)
+}
+
+fn is_over_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if function.over.is_some())
+}
+
+fn find_outside_subqueries(node: &impl ast::Visit, is_wanted: fn(&Expr) -> bool) -> Option<Box<Expr>> {
+    ast::Visit::visit(node, &mut OuterExprSearch { is_wanted, subquery_depth: 0 }).break_value()
+}
+
+/// A syntax tree visitor that stops at the first wanted expression outside of subqueries.
+struct OuterExprSearch {
+    is_wanted: fn(&Expr) -> bool,
+    subquery_depth: usize,
+}
+
+impl Visitor for OuterExprSearch {
+    type Break = Box<Expr>;
+
+    fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<Self::Break> {
+        self.subquery_depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<Self::Break> {
+        self.subquery_depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Self::Break> {
+        if self.subquery_depth == 0 && (self.is_wanted)(expr) {
+            return ControlFlow::Break(Box::new(expr.clone()));
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 fn is_grouping_set_syntax(item: &Expr) -> bool {

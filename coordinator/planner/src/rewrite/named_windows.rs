@@ -3,7 +3,7 @@
 use crate::text::error::PlannerError;
 use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
-    self, Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Select, VisitMut, VisitorMut, WindowSpec, WindowType,
+    Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Select, VisitMut, VisitorMut, WindowSpec, WindowType,
     visit_expressions,
 };
 use std::collections::HashMap;
@@ -41,8 +41,8 @@ pub fn inline_named_windows(select: &mut Select) -> Result<(), PlannerError> {
     Ok(())
 }
 
-pub fn contains_over_call(node: &impl ast::Visit) -> bool {
-    visit_expressions(node, |expr| match expr {
+fn contains_over_call(window: &NamedWindowExpr) -> bool {
+    visit_expressions(window, |expr| match expr {
         Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     })

@@ -43,9 +43,8 @@ impl VisitorMut for QueryRewriter<'_> {
 
         break_on_error(
             check::check_query_supported(query, is_top_level)
-                .and_then(|()| {
-                    grouping::expand_grouping_sets(&mut query.body, &mut self.scope, &mut self.name_spans.notices)
-                })
+                .and_then(|()| grouping::resolve_aggregate_sort_keys(query))
+                .and_then(|()| grouping::expand_grouping_sets(&mut query.body, &mut self.scope))
                 .and_then(|()| sets::rewrite_except_and_intersect_all(&mut query.body, self)),
         )
     }

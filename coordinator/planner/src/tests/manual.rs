@@ -88,7 +88,7 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
         "SELECT k, COUNT(DISTINCT n) FILTER (WHERE n > 1) FROM t GROUP BY k HAVING COUNT(*) > 1;",
         Same,
     ),
-    ("GROUPING SETS, ROLLUP, CUBE", "SELECT k, n, COUNT(*) FROM t GROUP BY CUBE (k, n);", Same),
+    ("GROUPING SETS, ROLLUP, CUBE", "SELECT k, n, COUNT(*) FROM t GROUP BY CUBE (k, n);", Differs("an OVER window needs the GROUP BY in a subquery; an aggregate in ORDER BY must be selected")),
     ("window aggregates over a changelog table",
 "CREATE TABLE changes (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) \
          WITH ('connector' = 'filesystem', 'path' = 'p', 'format' = 'debezium-json'); \

@@ -85,6 +85,19 @@ fn ids_of_the_second_edition_never_change() {
 }
 
 #[test]
+fn only_earlier_editions_plan_an_over_window_beside_a_rollup() {
+    let sample = Sample {
+        tables: "CREATE TABLE t (s STRING, n INT) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'json');",
+        query: "SELECT s, ROW_NUMBER() OVER (ORDER BY SUM(n)) FROM t GROUP BY ROLLUP (s)",
+        operators: vec![],
+        mark: "",
+    };
+
+    assert_eq!(sample.lost(PlannerEdition::Third), None);
+    assert!(sample.lost(PlannerEdition::Fourth).is_some_and(|error| error.contains("an OVER window with GROUPING")));
+}
+
+#[test]
 fn plans_of_all_operator_kinds_match_golden_file() {
     let ids = text();
     let kept = samples(&ids).into_iter().filter(|sample| sample.mark != "corrected");
