@@ -107,3 +107,26 @@ fn misnamed_column_is_reported_with_the_name_in_the_file() {
         assert_contains(&read_with("Temperature", format).success().stdout, &["21.5"]);
     }
 }
+
+fn select_from_json(record: &str, columns: &str, selected: &str) -> FinishedRun {
+    let work = write_files(&[("t.json", record.as_bytes())]);
+    let options = "'connector' = 'filesystem', 'path' = 't.json', 'format' = 'json'";
+    let sql = format!("CREATE TABLE t ({columns}) WITH ({options}); SELECT {selected} FROM t");
+    EfctlRun::new(work.path(), &["run", "-e", &sql]).env("RUST_LOG", "warn").done()
+}
+
+#[test]
+fn epoch_in_the_other_unit_gets_one_warning() {
+    for (epoch, digits, result, warnings) in [
+        ("1798880000", 3, "1970-01-21", 1),
+        ("1798880000000", 0, "null", 1),
+        ("1798880000", 0, "2027-01-02", 0),
+        ("1798880000000", 3, "2027-01-02", 0),
+    ] {
+        let call = format!("TO_TIMESTAMP_LTZ(n, {digits}) AS ts");
+        let run = select_from_json(&format!("{{\"n\":{epoch}}}\n"), "n BIGINT", &call).success();
+
+        assert_contains(&run.stdout, &[result]);
+        assert_eq!(run.stderr.matches("looks like epoch").count(), warnings, "{}", run.stderr);
+    }
+}

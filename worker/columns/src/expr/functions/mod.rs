@@ -6,6 +6,7 @@ mod arrays;
 pub mod bitmaps;
 mod bits;
 mod codec;
+mod epoch_unit;
 #[cfg(feature = "geo")]
 pub mod geo;
 mod hashing;

@@ -1,6 +1,7 @@
 //! Functions of dates, times and timestamps, in UTC. Units are named as in SQL: YEAR to NANOSECOND.
 
 use super::LiteralArguments;
+use super::epoch_unit::add_unit_check;
 use super::time_strings::{self, has_offset};
 use crate::expr::decimal;
 use crate::expr::value::{ColumnOrConstant, Kernel, build, from_longs, longs};
@@ -8,6 +9,7 @@ use crate::time::civil::{self, MILLIS_PER_DAY, to_seconds_and_nanos};
 use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
 use arrow_buffer::IntervalMonthDayNano;
+use ef_proto::features;
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, TimestampUnit};
 use ef_proto::zone::{WallClock, ZoneRules};
@@ -88,7 +90,14 @@ pub(super) fn kernel(
     let types = types.to_vec();
     let ty = ty.clone();
     Ok(match function {
-        Builtin::ToTimestampLtz if types[0] != DataType::String => to_timestamp_ltz(types, ty, literals)?,
+        Builtin::ToTimestampLtz if types[0] != DataType::String => {
+            let checked_type = features::CLUSTER.then(|| types[0].clone());
+            let kernel = to_timestamp_ltz(types, ty, literals)?;
+            match checked_type {
+                Some(argument_type) => add_unit_check(kernel, argument_type, literals.int(1) == Some(0)),
+                None => kernel,
+            }
+        }
         Builtin::ToTimestampLtz | Builtin::ToTimestamp | Builtin::ToLocalTimestamp => {
             time_strings::to_timestamp(function, &types, ty, literals)?
         }
