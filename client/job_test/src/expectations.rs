@@ -149,7 +149,11 @@ impl ExpectedSink {
         let sinks: Vec<_> = covered.flat_map(|(_, part)| list_sinks(&part.plan)).collect();
         let Some((_, fields)) = sinks.iter().find(|(name, _)| *name == table) else {
             let suffix = &label[table.len()..];
-            return Err(TestError::unknown("sink", label, sinks.iter().map(|(name, _)| format!("{name}{suffix}"))));
+            let mut error = TestError::unknown("sink", label, sinks.iter().map(|(name, _)| format!("{name}{suffix}")));
+            if matches!(label, "table" | "rows") {
+                error.message += "; unlike in `send`, the sink's name is the key: write `{SINK: [ROW, …]}`";
+            }
+            return Err(error);
         };
 
         let mut codec = RowCodec::new(fields)?;

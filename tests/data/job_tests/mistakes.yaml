@@ -26,6 +26,7 @@ tests:
   - {name: "invalid: `result` is null", steps: [expect: {result: }]}
   - {name: "invalid: would match any result", steps: [expect: {result: [{}]}]}
   - {name: "invalid: unknown sink `alarms`; accepted: `result`", steps: [expect: {alarms: []}]}
+  - {name: "invalid: the sink's name is the key", steps: [expect: {table: result, rows: []}]}
   - {name: "invalid: unknown column `V`", steps: [expect: {result: [V: 1]}]}
   - {name: "invalid: unknown counter `late`", steps: [expect: {late: 1}]}
   - {name: "invalid: unknown sink or counter", ignore: [results], steps: [*nothing]}

@@ -130,3 +130,15 @@ fn epoch_in_the_other_unit_gets_one_warning() {
         assert_eq!(run.stderr.matches("looks like epoch").count(), warnings, "{}", run.stderr);
     }
 }
+
+#[test]
+fn wrong_column_type_gets_a_remedy() {
+    assert_contains(&select_from_json("{\"n\":85.5}\n", "n INT", "n").stderr, &["DOUBLE or DECIMAL"]);
+    assert_contains(&select_from_json("{\"m\":{\"n\":1}}\n", "n INT", "n").stderr, &["needs a ROW column"]);
+}
+
+#[test]
+fn abbreviated_setting_is_completed() {
+    let run = explain_job("SET 'checkpoint.interval' = '10 s'; SELECT 1", b"").success();
+    assert_contains(&run.stderr, &["did you mean 'execution.checkpointing.interval'?"]);
+}

@@ -10,6 +10,8 @@ use crate::literal;
 use crate::time::civil::{self, SECONDS_PER_DAY};
 use crate::time::lenient::{self, ParsedDateTime};
 use ef_proto::connector::{self, DateOrder, EpochUnit};
+use ef_proto::features;
+use ef_proto::function::decimal::is_integer;
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -343,9 +345,16 @@ impl ValueNotation {
                 let or = other_than_number(text.trim_ascii());
                 format!("a number whose unit is set by '{format}.epoch-unit' = 's', 'ms', 'us' or 'ns'{or}").into()
             }
+            _ if features::CLUSTER && is_integer(ty) && has_fraction(text) => {
+                format!("{} (for fractions, declare the column as DOUBLE or DECIMAL)", literal::expected(ty)).into()
+            }
             _ => literal::expected(ty).into(),
         }
     }
+}
+
+fn has_fraction(text: &[u8]) -> bool {
+    String::from_utf8_lossy(text).trim().parse::<f64>().is_ok_and(|number| number.fract().abs() > 0.0)
 }
 
 /// A hint for the error about a rejected number that is more likely a date.

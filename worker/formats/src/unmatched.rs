@@ -46,7 +46,7 @@ fn describe_column(parent: &str, name: &str, keys: &JsonKeyIndex) -> Option<Inpu
     let similar = keys.list_seen().find(|key| normalize(key) == normalize(name.as_bytes()));
     let remedy = match similar {
         Some(key) => format!("Names must match exactly: rename the column to {}.", quote_key(key)),
-        None => "Check the column's name, unless the key is optional.".into(),
+        None => "Check the column's name, unless the key is optional. A nested key needs a ROW column.".into(),
     };
     Some(InputWarning {
         subject: format!("column `{parent}{name}` has matched no key"),

@@ -224,7 +224,16 @@ fn find_similar_key(key: &str) -> Option<&'static str> {
     let max_distance = (key.chars().count() / 6).max(2);
 
     let closest = known_setting_keys().min_by_key(|known_key| edit_distance(known_key, &lowercase))?;
-    (edit_distance(closest, &lowercase) <= max_distance).then_some(closest)
+    (edit_distance(closest, &lowercase) <= max_distance).then_some(closest).or_else(|| find_abbreviated_key(&lowercase))
+}
+
+/// The only known key that contains every part of `key` and has the same last part.
+fn find_abbreviated_key(key: &str) -> Option<&'static str> {
+    let mut candidates = known_setting_keys()
+        .filter(|known_key| known_key.rsplit('.').next() == key.rsplit('.').next())
+        .filter(|known_key| key.split(['.', '-', '_']).all(|part| known_key.contains(part)));
+    let first = candidates.next()?;
+    candidates.next().is_none().then_some(first)
 }
 
 /// Warnings about how disabling periodic checkpoints affects this plan.
