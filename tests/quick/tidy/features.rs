@@ -19,13 +19,18 @@ fn crates(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn small_and_full_build_share_the_features_of_their_dependencies() {
-    let (small, full) = (crates(SMALL), crates(FULL));
-    let is_shared = |line: &&String| !line.starts_with("ef-") || line.starts_with("ef-proto ");
-    let different: Vec<&String> = small.difference(&full).filter(is_shared).collect();
-    assert!(
-        small.len() > 200 && different.is_empty(),
-        "add the full build's features to proto/features: {different:#?}"
-    );
+    // A build script's copy of a crate can hide that the binary's copy differs.
+    for edges in [&[][..], &["--edges", "no-build,no-proc-macro"]] {
+        let small = crates(&[SMALL, edges].concat());
+        let full = crates(&[FULL, edges].concat());
+
+        let is_shared = |line: &&String| !line.starts_with("ef-") || line.starts_with("ef-proto ");
+        let different: Vec<&String> = small.difference(&full).filter(is_shared).collect();
+        assert!(
+            small.len() > 200 && different.is_empty(),
+            "add the full build's features to proto/features: {different:#?}"
+        );
+    }
 }
 
 #[test]
