@@ -447,7 +447,7 @@ mod tests {
         cipher.derive_keys();
 
         for padding in 0..=u8::MAX {
-            // The headers, the content with its padding, and room for the signature.
+            // The headers, the content with its padding, and space for the signature.
             let mut plain = [vec![0; 16], vec![padding; 16], vec![0; 32]].concat();
             let mut frame = [0; 128];
             let size = cipher.symmetric_sign_and_encrypt(&mut plain, 0..32, 16..64, &mut frame).unwrap();
