@@ -50,6 +50,11 @@ impl Simulation<'_> {
             return Ok(());
         }
 
+        // The sink of a final answer is still empty. The scenario that this one repeats has checked the guards.
+        if self.scenario.has(Feature::FinalAnswers) {
+            return Ok(());
+        }
+
         if self.scenario.has(Feature::Guard) && allowances::guards_same_rows(self.scenario, &insert.query) {
             let count_row = |row: &Row| (row.v.unwrap_or(0) as u32 % 3, 1, (row.k == Some(1)).into());
             self.check_guard("wrong", sum_counts(self.list_rows(insert)?.iter().map(count_row)))?;
