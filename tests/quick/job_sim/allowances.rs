@@ -1,5 +1,6 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
+use crate::inputs::SLOW_FILE_MS;
 use crate::query::{Frame, JoinType, Learner, Query, Step, Table, Window};
 use crate::scenario::{Edit, Event, Feature, Job, Scenario};
 use ef_proto::plan::{OperatorKind, Plan};
@@ -115,6 +116,11 @@ pub fn has_exact_idleness(scenario: &Scenario, query: &Query) -> bool {
     let has_other_delays =
         [Feature::Tiers, Feature::Backlog, Feature::FutureRows].into_iter().any(|feature| scenario.has(feature));
     !has_other_delays && !scenario.has_restarts() && query.1.iter().all(Query::is_local)
+}
+
+/// event-time.md: "Time spent waiting for a broadcast table may not count" as idle time.
+pub fn find_uncounted_silence_ms(scenario: &Scenario, query: &Query) -> i64 {
+    if scenario.has(Feature::SlowFile) && query.any(|step| step.broadcasts_file()) { SLOW_FILE_MS } else { 0 }
 }
 
 /// evaluation.md: "an interval join that feeds a guard […] holds every row until the watermark has passed its horizon". A guard

@@ -19,7 +19,7 @@ pub const BAD_MESSAGE: &str = "broken";
 const SKEW_MS: i64 = 4_000;
 
 /// The time after which a slow file is complete at the latest.
-const SLOW_FILE_MS: i64 = 12_000;
+pub const SLOW_FILE_MS: i64 = 12_000;
 
 /// What Debezium sends for a large value that an update has not changed.
 const UNAVAILABLE: &str = "__debezium_unavailable_value";

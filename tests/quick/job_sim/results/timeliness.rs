@@ -92,6 +92,8 @@ impl SinkCheck<'_> {
         if let Some(watermark) = active.map(|(watermark, _)| *watermark).min() {
             return watermark;
         }
+
+        let silent_ms = silent_ms - allowances::find_uncounted_silence_ms(self.scenario, query);
         let follows_clock = silent_ms >= SILENCE_MS + REACTION_MS
             && (query.0.aggregates_windows() || query.0.fills_gaps() || query.0 == Step::Process);
         Some(watermarks.max()?? + if follows_clock { silent_ms - REACTION_MS } else { 0 })
