@@ -51,6 +51,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/guides/recommendations.md", "sh deploy", "Kafka and Redis; the example has a test of its own"),
     ("docs/guides/reinforcement-learning.md", "sh deploy", "SUMO and Mosquitto; the example has a test of its own"),
     ("docs/guides/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
+    ("docs/guides/testing.md", "", "the SQL of a job; tests/quick/cli/job_tests.rs runs such files"),
     ("docs/guides/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
     ("docs/operate/run.md", "sudo", "systemd"),
     ("docs/operate/security.md", "", "a network with several machines"),
