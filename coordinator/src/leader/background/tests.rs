@@ -504,7 +504,7 @@ async fn compatible_state_carries_over_to_a_new_revision() {
 
 #[tokio::test]
 async fn new_count_of_updated_rows_is_refused_unless_its_input_is_reset() {
-    let nested = "SELECT n, COUNT(*) FROM (SELECT k, COUNT(*) AS n FROM a GROUP BY k) GROUP BY n";
+    let nested = "SELECT n AS k, COUNT(*) FROM (SELECT k, COUNT(*) AS n FROM a GROUP BY k) GROUP BY n";
     let nested = text(SQL.replace("SELECT k, COUNT(*) FROM a GROUP BY k", nested));
     let error = replaced(nested.clone()).await.expect_err("rows would be taken back that were never counted");
     assert!(error.message.starts_with("`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would"), "{error}");
