@@ -2,7 +2,7 @@
 //! root is dropped once every member has a certificate from the new one.
 
 use super::exit::Exit;
-use super::format::{DescribeFormat, OutputArgs, shown};
+use super::format::{DescribeFormat, OutputArgs, format_output};
 use super::session::CliSession;
 use super::wait::{self, WaitArgs, dry};
 use clap::Subcommand;
@@ -53,14 +53,14 @@ pub async fn run(args: CaArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.what {
         CaCommand::Status { output } => {
             let now_ms = session.now_ms();
-            session.print(&shown(&authority, output, |authority| access::authority(authority, now_ms)))
+            session.print(&format_output(&authority, output, |authority| access::authority(authority, now_ms)))
         }
         CaCommand::Replace { force, dry_run, wait, output } => {
             session.format = output.format;
             replace(authority, force, dry_run, wait, session).await
         }
         CaCommand::Export(output) => {
-            session.print(&shown(&authority, output.format, |authority| authority.roots.clone()))
+            session.print(&format_output(&authority, output.format, |authority| authority.roots.clone()))
         }
     }
 }

@@ -46,7 +46,7 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
     match args.what {
         ContextCommand::List { output } => {
             let contexts = store.read()?;
-            Ok(shown(&contexts.contexts, &contexts, output))
+            Ok(format_contexts(&contexts.contexts, &contexts, output))
         }
         ContextCommand::Show { output } => {
             let contexts = store.read()?;
@@ -55,13 +55,13 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
                 Some(name) => contexts.find(name)?,
                 None => contexts.current().ok_or_else(none)?,
             };
-            Ok(shown(std::slice::from_ref(found), &contexts, output))
+            Ok(format_contexts(std::slice::from_ref(found), &contexts, output))
         }
         ContextCommand::Use { name, output } => store.change(|contexts| {
             let context = contexts.find(&name)?.clone();
             contexts.current = Some(name.clone());
             let document = convert_to_json(&context, contexts);
-            Ok(format::shown(&document, output.format, |_| format!("context {name} is in use\n")))
+            Ok(format::format_output(&document, output.format, |_| format!("context {name} is in use\n")))
         }),
         ContextCommand::Delete { name } => {
             store.change(|contexts| contexts.delete(&name))?;
@@ -75,7 +75,7 @@ pub fn locate_store() -> Result<Store, Error> {
     Store::of_user().ok_or_else(|| Error::new(ErrorCode::Unavailable, message))
 }
 
-fn shown(selected: &[Context], saved: &Contexts, output: ListFormat) -> String {
+fn format_contexts(selected: &[Context], saved: &Contexts, output: ListFormat) -> String {
     match output {
         ListFormat::Table | ListFormat::Wide => tabulate(selected, saved, output == ListFormat::Wide).to_string(),
         ListFormat::Json | ListFormat::Yaml => {

@@ -1,7 +1,7 @@
 //! `efctl describe RESOURCE NAME`: shows the details of one resource.
 
 use super::exit::Exit;
-use super::format::{DescribeFormat, shown};
+use super::format::{DescribeFormat, format_output};
 use super::location::absolute;
 use super::registry::RegistryArgs;
 use super::resources::{ResourceList, ResourceQuery, fetch_sites};
@@ -94,19 +94,19 @@ pub async fn run(args: DescribeArgs, session: &mut CliSession) -> Result<(), Exi
     let text = match args.what {
         DescribeCommand::Job { job } => {
             let found = session.client.describe_job(JobRequest { job }).await?;
-            shown(&found, args.output, |found| describe::job(found, now_ms))
+            format_output(&found, args.output, |found| describe::job(found, now_ms))
         }
         DescribeCommand::Worker { worker } => {
             let found = session.client.describe_worker(WorkerRequest { worker }).await?;
-            shown(&found, args.output, |found| describe::worker(found, now_ms))
+            format_output(&found, args.output, |found| describe::worker(found, now_ms))
         }
         DescribeCommand::Site { site } => {
             let found = fetch_sites(&session.client, Some(&site)).await?.remove(0);
-            shown(&found, args.output, |found| sites::site(found, now_ms))
+            format_output(&found, args.output, |found| sites::site(found, now_ms))
         }
         DescribeCommand::Checkpoint { job, epoch } => {
             let found = session.client.describe_checkpoint(CheckpointRequest { job, epoch }).await?;
-            shown(&found, args.output, |found| describe::state(found, now_ms))
+            format_output(&found, args.output, |found| describe::state(found, now_ms))
         }
         DescribeCommand::Savepoint { savepoint } => return self::savepoint(&savepoint, args.output, session).await,
         DescribeCommand::Model { name, registry } => describe_model(&name, &registry, args.output, session).await?,
@@ -142,13 +142,13 @@ pub async fn describe_model(
 ) -> Result<String, Exit> {
     let model = registry.open_existing(session)?.describe(name).await?;
     let format_page = if registry.uses_coordinator() { models::describe } else { models::describe_stored };
-    Ok(shown(&model, output, |model| format_page(model, session.now_ms())))
+    Ok(format_output(&model, output, |model| format_page(model, session.now_ms())))
 }
 
 /// Describes a resource that has no details beyond the columns of its wide table.
 async fn describe_listed(query: ResourceQuery, output: DescribeFormat, session: &CliSession) -> Result<String, Exit> {
     let ResourceList { table, documents } = query.fetch(true, session).await?;
-    Ok(shown(&query.join_documents(documents), output, |_| format_as_fields(&table)))
+    Ok(format_output(&query.join_documents(documents), output, |_| format_as_fields(&table)))
 }
 
 fn format_as_fields(table: &Table) -> String {
@@ -190,13 +190,13 @@ pub async fn savepoint(id: &str, output: DescribeFormat, session: &mut CliSessio
         && record.status() != SavepointStatus::Completed
     {
         let now_ms = session.now_ms();
-        return session.print(&shown(record, output, |record| describe::savepoint(record, now_ms)));
+        return session.print(&format_output(record, output, |record| describe::savepoint(record, now_ms)));
     }
 
     let state = session.client.describe_savepoint(request).await?;
     let found = SavepointDescription { savepoint: record, state };
     let now_ms = session.now_ms();
-    let text = shown(&found, output, |found| {
+    let text = format_output(&found, output, |found| {
         let record = found.savepoint.as_ref().map(|record| describe::savepoint(record, now_ms));
         format!("{}{}", record.unwrap_or_default(), describe::state(&found.state, now_ms))
     });

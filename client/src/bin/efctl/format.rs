@@ -53,7 +53,7 @@ pub fn document(value: &Value, format: ListFormat) -> String {
     }
 }
 
-pub fn shown<T: Serialize>(found: &T, output: DescribeFormat, text: impl FnOnce(&T) -> String) -> String {
+pub fn format_output<T: Serialize>(found: &T, output: DescribeFormat, text: impl FnOnce(&T) -> String) -> String {
     match output {
         DescribeFormat::Text => text(found),
         DescribeFormat::Json | DescribeFormat::Yaml => document(&value(found), output.into()),

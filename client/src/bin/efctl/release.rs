@@ -3,7 +3,7 @@
 use super::connection::ConnectionArgs;
 use super::delete::delete_release;
 use super::exit::{self, Exit};
-use super::format::{DescribeFormat, OutputArgs, shown};
+use super::format::{DescribeFormat, OutputArgs, format_output};
 use super::resources::tabulate_releases;
 use super::session::CliSession;
 use clap::Subcommand;
@@ -136,7 +136,8 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
         ReleaseCommand::List { output } => {
             let mut session = CliSession::open(connection)?;
             let listed = session.client.list_releases(ListReleasesRequest {}).await?;
-            session.print(&shown(&listed, output, |listed| tabulate_releases(&listed.releases, false).to_string()))
+            session
+                .print(&format_output(&listed, output, |listed| tabulate_releases(&listed.releases, false).to_string()))
         }
         ReleaseCommand::Delete { version, dry_run } => {
             delete_release(&version, dry_run, &mut CliSession::for_change(connection)?).await

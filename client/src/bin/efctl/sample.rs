@@ -3,7 +3,7 @@
 mod input;
 
 use super::exit::{self, Exit};
-use super::format::{OutputArgs, shown};
+use super::format::{OutputArgs, format_output};
 use super::wait;
 use ef_client::cli::key_value;
 use ef_client::embedded;
@@ -69,7 +69,7 @@ pub fn run(args: SampleArgs) -> Result<(), Exit> {
         sample_input(&args, &request).map_err(|error| error.with_message(human::line(&hidden.hide(&error.message))))?;
     check_statement(&table)?;
 
-    exit::print(&shown(&build_document(&table), args.output.format, |_| table.format_statement()))
+    exit::print(&format_output(&build_document(&table), args.output.format, |_| table.format_statement()))
 }
 
 fn build_request(args: &SampleArgs, scratch: &Path) -> Result<SampleRequest, Exit> {

@@ -3,7 +3,7 @@
 
 use super::connection::{CliEnvironment, ConnectionArgs, CoordinatorTarget};
 use super::exit::Exit;
-use super::format::{DescribeFormat, shown};
+use super::format::{DescribeFormat, format_output};
 use ef_client::contexts::Store;
 use ef_client::output;
 use ef_client::remote::Client;
@@ -140,7 +140,7 @@ impl CliSession {
 
     /// Prints the result of a change, if JSON or YAML was asked for.
     pub fn print_result(&mut self, result: &impl Serialize) -> Result<(), Exit> {
-        self.write_stdout(&shown(result, self.format, |_| String::new()))
+        self.write_stdout(&format_output(result, self.format, |_| String::new()))
     }
 
     /// Prints a change as a line for users, and as a result for scripts.

@@ -1,7 +1,7 @@
 //! `efctl upgrade sites|status|cancel`: upgrades sites to a release, wave by wave.
 
 use super::exit::Exit;
-use super::format::{DescribeFormat, OutputArgs, shown};
+use super::format::{DescribeFormat, OutputArgs, format_output};
 use super::session::CliSession;
 use super::wait::{WaitArgs, dry};
 use clap::Subcommand;
@@ -82,11 +82,11 @@ pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit
         }
         UpgradeCommand::Status { output, .. } => {
             let upgrade = session.client.get_upgrade(GetUpgradeRequest {}).await?;
-            session.print(&shown(&upgrade, output, summary))
+            session.print(&format_output(&upgrade, output, summary))
         }
         UpgradeCommand::Cancel(output) => {
             let upgrade = session.client.cancel_upgrade(CancelUpgradeRequest {}).await?;
-            session.print(&shown(&upgrade, output.format, summary))
+            session.print(&format_output(&upgrade, output.format, summary))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `efctl version`: prints the version and the features of this build.
 
 use super::exit::{self, Exit};
-use super::format::{OutputArgs, shown};
+use super::format::{OutputArgs, format_output};
 
 /// Whether this binary was compiled for a short build, as by `make demo`, and not for speed.
 pub fn is_slow_build() -> bool {
@@ -28,5 +28,5 @@ pub fn run(output: OutputArgs) -> Result<(), Exit> {
     let commit = env!("EDGEFLOW_COMMIT");
     let build = format!("{build}{failpoints}{speed}");
     let fields = serde_json::json!({ "version": version, "commit": commit, "build": build });
-    exit::print(&shown(&fields, output.format, |_| format!("efctl {version} ({build}), commit {commit}\n")))
+    exit::print(&format_output(&fields, output.format, |_| format!("efctl {version} ({build}), commit {commit}\n")))
 }

@@ -2,7 +2,7 @@
 //! the same problems first.
 
 use super::exit::Exit;
-use super::format::{DescribeFormat, shown};
+use super::format::{DescribeFormat, format_output};
 use super::session::CliSession;
 use ef_client::show::human::line;
 use ef_proto::wire::generated::control::{Finding, Findings, WhyRequest};
@@ -18,7 +18,7 @@ pub struct WhyArgs {
 
 pub async fn run(args: WhyArgs, session: &mut CliSession) -> Result<(), Exit> {
     let findings = session.client.why(WhyRequest { job: args.job.unwrap_or_default() }).await?;
-    session.print(&shown(&findings, args.output, text))
+    session.print(&format_output(&findings, args.output, text))
 }
 
 fn text(Findings { findings, more }: &Findings) -> String {

@@ -194,13 +194,13 @@ impl CsvInference {
     /// If the line is to be skipped, returns a typed column in which it has a word.
     fn find_misplaced_word(&self, fields: &[&str]) -> Option<usize> {
         let mut typed = (0..fields.len()).filter(|column| self.columns[*column].is_typed);
-        let has_values = typed.clone().any(|column| FieldKind::of(fields[column]).is_typed());
+        let has_values = typed.clone().any(|column| FieldKind::from_text(fields[column]).is_typed());
         let is_row = has_values && !fields.iter().any(|field| is_total_label(field));
 
         if is_row || self.word_rows == WordRows::Observe {
             return None;
         }
-        typed.find(|column| FieldKind::of(fields[*column]) == FieldKind::Word)
+        typed.find(|column| FieldKind::from_text(fields[*column]) == FieldKind::Word)
     }
 }
 

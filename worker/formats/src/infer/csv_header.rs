@@ -134,7 +134,7 @@ impl SplitHead {
             if result == CsvSplitResult::Record(length) && !is_comment && record.filled() > 0 {
                 let fields: Vec<String> = record.texts().map(name).collect();
                 let is_null = |field: &String| options.null_literal.as_ref() == Some(field);
-                let kinds = fields.iter().map(|it| FieldKind::of(if is_null(it) { "" } else { it })).collect();
+                let kinds = fields.iter().map(|it| FieldKind::from_text(if is_null(it) { "" } else { it })).collect();
                 let number = line_ends(&head.bytes[..offset - 1]) + 1;
                 lines.push(HeadLine { number, fields, kinds, filled: record.filled() });
             }

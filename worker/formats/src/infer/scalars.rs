@@ -22,7 +22,7 @@ pub(super) enum FieldKind {
 }
 
 impl FieldKind {
-    pub fn of(text: &str) -> FieldKind {
+    pub fn from_text(text: &str) -> FieldKind {
         ScalarSummary::default().observe_field(text)
     }
 

@@ -1,7 +1,7 @@
 //! `efctl model promote|rollout|rollback`, and waiting for these changes to take effect.
 
 use crate::exit::Exit;
-use crate::format::{DescribeFormat, shown};
+use crate::format::{DescribeFormat, format_output};
 use crate::session::CliSession;
 use crate::wait::{self, WaitArgs};
 use ef_client::remote::{Client, Models};
@@ -98,7 +98,7 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
 
     let end = changes.into_iter().find(|change| !is_its(change)).unwrap_or_default();
     if end.state.as_ref().and_then(champion) == Some(version) {
-        session.print(&shown(&end, common.output, |end| format!("{}\n", human::line(&end.message))))
+        session.print(&format_output(&end, common.output, |end| format!("{}\n", human::line(&end.message))))
     } else {
         Err(Exit::Failed(human::line(&end.message)))
     }
@@ -123,7 +123,7 @@ async fn change(
     let changed =
         registry.change(ChangeModelRequest { model: model.clone(), reason, dry_run: *dry_run, ..request }).await?;
     let line = |it: &ModelChange| format!("model `{model}`: {}{}\n", human::line(&it.message), wait::dry(*dry_run));
-    session.print(&shown(&changed, *output, line))?;
+    session.print(&format_output(&changed, *output, line))?;
     Ok(changed)
 }
 

@@ -3,7 +3,7 @@
 use super::images::{self, StepsArgs};
 use super::samples::{self, NumericCsvRows};
 use crate::exit::Exit;
-use crate::format::{DescribeFormat, OutputArgs, format_stream_item, shown};
+use crate::format::{DescribeFormat, OutputArgs, format_output, format_stream_item};
 use crate::session::CliSession;
 use crate::wait;
 use ef_client::remote::Models;
@@ -116,7 +116,7 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     };
     let line =
         |it: &ModelVersion| format!("version {} of `{model}` registered{}; {next}\n", it.number, wait::dry(dry_run));
-    session.print(&shown(&stored, output, line))
+    session.print(&format_output(&stored, output, line))
 }
 
 /// The largest difference between the scores of two model versions. Predicted class labels are ignored, because a tiny
