@@ -20,6 +20,7 @@ pub mod examples;
 pub mod faults;
 #[cfg(feature = "full")]
 pub mod fleet;
+pub mod generated;
 #[cfg(feature = "full")]
 pub mod group;
 pub mod isolation;
