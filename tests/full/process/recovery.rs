@@ -105,7 +105,8 @@ pub fn check_random_stream(seed: u64, backend: &str) {
         // The job fails on these rows, or is killed while it reads them.
         if function == "faulty" {
             stream.feed_files(POISON);
-            assert!(job.wait().unwrap().stderr.contains("function `faulty` failed at event time"));
+            let failed = job.wait().unwrap();
+            assert!(failed.stderr.contains("function `faulty` failed at event time"), "{failed:?}");
         } else {
             stream.feed_files(0);
         }

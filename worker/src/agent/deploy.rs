@@ -78,6 +78,8 @@ pub(super) struct StartedTask {
     pub subtasks: Vec<SubtaskId>,
     /// The metrics of the task's first operator. The time that the whole task spends is recorded there too.
     pub metrics: Arc<OperatorMetrics>,
+    /// Whether any task of the deployment has failed or been cancelled.
+    pub has_any_exited: Arc<AtomicBool>,
 }
 
 /// An error, with the id of the operator that caused it.

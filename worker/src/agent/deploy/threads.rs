@@ -16,20 +16,26 @@ use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::job_config::JobPriority;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 impl TaskBuilder<'_> {
     pub(super) fn start_threads(
         mut self,
     ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>), OperatorFailure> {
+        let has_any_exited = Arc::new(AtomicBool::new(false));
         let mut started = Vec::new();
         for task in self.build_tasks()? {
             // On error, dropping `started` cancels the tasks that are already running.
-            started.push(self.spawn_task_thread(task)?);
+            started.push(self.spawn_task_thread(task, has_any_exited.clone())?);
         }
         Ok((started, self.subtask_metrics))
     }
 
-    fn spawn_task_thread(&self, built: BuiltTask) -> std::result::Result<StartedTask, OperatorFailure> {
+    fn spawn_task_thread(
+        &self,
+        built: BuiltTask,
+        has_any_exited: Arc<AtomicBool>,
+    ) -> std::result::Result<StartedTask, OperatorFailure> {
         let BuiltTask { root, control, task, subtasks } = built;
         let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
         let metrics = match self.subtask_metrics.iter().find(|labelled| labelled.subtask == root) {
@@ -58,13 +64,14 @@ impl TaskBuilder<'_> {
             }
         });
 
+        let task = LiveTask { task, has_any_exited: has_any_exited.clone() };
         let runner = TaskRunner { root, clock, span, metrics: metrics.clone(), live: Some((task, report_exit)) };
         let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
         if let Err(error) = thread.spawn(move || runner.run(priority)) {
             let message = format!("cannot start a thread for {name}: {error}");
             return Err((root.operator, Error::new(ErrorCode::Unavailable, message)));
         }
-        Ok(StartedTask { control, subtasks, metrics })
+        Ok(StartedTask { control, subtasks, metrics, has_any_exited })
     }
 
     /// The operators whose error messages must not leave this machine.
@@ -78,6 +85,18 @@ impl TaskBuilder<'_> {
 
 type ReportExit = Box<dyn FnOnce(TaskExit) + Send>;
 
+/// A task that announces its exit before it closes its channels and deletes its files.
+struct LiveTask {
+    task: Box<dyn SteppedTask>,
+    has_any_exited: Arc<AtomicBool>,
+}
+
+impl Drop for LiveTask {
+    fn drop(&mut self) {
+        self.has_any_exited.store(true, Ordering::SeqCst);
+    }
+}
+
 /// A task with everything that a thread needs to run it.
 struct TaskRunner {
     root: SubtaskId,
@@ -85,7 +104,7 @@ struct TaskRunner {
     span: tracing::Span,
     metrics: Arc<OperatorMetrics>,
     /// None once the task has ended.
-    live: Option<(Box<dyn SteppedTask>, ReportExit)>,
+    live: Option<(LiveTask, ReportExit)>,
 }
 
 impl TaskRunner {
@@ -121,18 +140,21 @@ impl TaskRunner {
         &mut self,
         driver: impl FnOnce(&mut dyn SteppedTask, &ProcessingTimeClock) -> std::result::Result<T, TaskExit>,
     ) -> Option<T> {
-        let (mut task, report_exit) = self.live.take()?;
+        let (mut live, report_exit) = self.live.take()?;
         let _span_guard = self.span.enter();
         let running = register_task_thread(self.metrics.clone());
 
         let clock = &self.clock;
-        let driven = catch_unwind(AssertUnwindSafe(move || driver(task.as_mut(), clock).map(|output| (task, output))))
-            .unwrap_or_else(|payload| Err(TaskExit::Failed(self.root.operator, error_from_panic(payload.as_ref()))));
+        let driven =
+            catch_unwind(AssertUnwindSafe(move || driver(live.task.as_mut(), clock).map(|output| (live, output))))
+                .unwrap_or_else(|payload| {
+                    Err(TaskExit::Failed(self.root.operator, error_from_panic(payload.as_ref())))
+                });
 
         match driven {
-            Ok((task, output)) => {
+            Ok((live, output)) => {
                 running.park_task();
-                self.live = Some((task, report_exit));
+                self.live = Some((live, report_exit));
                 Some(output)
             }
             Err(exit) => {

@@ -13,6 +13,7 @@ use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::{DeploymentReport, SubtaskStallKind};
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often the checkpoint store's last error is checked and reported during an upload.
@@ -53,6 +54,7 @@ impl DeploymentAgent {
             .iter()
             .find(|started| started.subtasks.contains(&subtask))
             .map(|task| (task.control.clone(), task.metrics.clone()));
+        let has_any_exited = job.tasks.first().map(|task| task.has_any_exited.clone()).unwrap_or_default();
         let stall_reporter = match job.subtask_metrics.iter().find(|labelled| labelled.subtask == subtask) {
             Some(labelled) => labelled.metrics.stall_reasons.state_store_reporter(),
             None => StallReporter::default(),
@@ -87,6 +89,8 @@ impl DeploymentAgent {
                         state: SubtaskState { blob, contents, watermark, ..state },
                     }
                 }
+                // An exiting task deletes its snapshots. A decline could overtake the report of the real failure.
+                Err(_) if has_any_exited.load(Ordering::SeqCst) => return,
                 Err(error) => DeploymentReport::Declined { epoch, subtask, reason: error.message, kind: error.kind },
             };
 
