@@ -179,9 +179,10 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
 const BEGIN: &str = "<!-- The lines from here on come from coordinator/planner/src/tests/manual.rs. -->\n";
 const END: &str = "<!-- To here. -->\n";
 
+/// The row of a feature in the manual, which lists only the differences.
 fn line(part: &str, here: &FlinkSupport) -> String {
     let here = match here {
-        Same => "as in Flink".into(),
+        Same => return String::new(),
         Differs(what) => (*what).to_string(),
         Missing(_, instead) => format!("not supported: {instead}"),
     };
