@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-const HOUR_MS: u64 = 3_600_000;
+pub const HOUR_MS: u64 = 3_600_000;
 /// The key of the rows that only advance the watermark.
 const CLOCK_KEY: u64 = 99_999_999;
 
@@ -22,7 +22,7 @@ fn prepare_directory() -> TempDir {
 }
 
 /// Rows wait for an hour, and their timers for another.
-fn start_job(work: &Path, backend: &str, memory: &str) -> RunningEfctl {
+pub fn start_job(work: &Path, backend: &str, memory: &str) -> RunningEfctl {
     let sql = format!(
         "SET 'state.backend' = '{backend}'; SET 'execution.checkpointing.interval' = '200 ms';
          SET 'restart-strategy.type' = 'none';
@@ -39,13 +39,13 @@ fn start_job(work: &Path, backend: &str, memory: &str) -> RunningEfctl {
 }
 
 /// Writes rows and then one with the time `clock_ms`.
-fn write_rows(work: &Path, rows: &str, clock_ms: u64) {
+pub fn write_rows(work: &Path, rows: &str, clock_ms: u64) {
     std::fs::write(work.join("next"), format!("{rows}{CLOCK_KEY},{clock_ms},0\n")).unwrap();
     std::fs::rename(work.join("next"), work.join(format!("in/{clock_ms:012}.csv"))).unwrap();
 }
 
 /// Only a completed checkpoint publishes rows.
-fn await_rows(job: &mut RunningEfctl, sink: &Path, count: u64) {
+pub fn await_rows(job: &mut RunningEfctl, sink: &Path, count: u64) {
     let has_all_rows = || {
         // Reading a large sink without a pause would take the job's core.
         wait::nap(Duration::from_micros(count));
@@ -61,13 +61,20 @@ fn assert_memory_is_exceeded(work: &Path, memory: &str) {
     std::fs::remove_dir_all(work.join("state")).unwrap();
 }
 
-pub fn check_spilled_timers(count: u64, memory: &str) {
+/// Gives each of `count` keys a timer, lets `fire_timers` run the job, and checks that each timer has fired once.
+pub fn check_spilled_timers(count: u64, memory: &str, fire_timers: fn(&Path, u64, &str)) {
     let work = prepare_directory();
     let work = work.path();
     let rows: String = (0..count).map(|key| format!("{key},{key},{}\n", key % 1_000)).collect();
     write_rows(work, &rows, HOUR_MS + count);
     assert_memory_is_exceeded(work, memory);
 
+    fire_timers(work, count, memory);
+    let found: BTreeSet<String> = directory(&work.join("out")).lines().map(String::from).collect();
+    assert!(found == (0..count).map(|key| format!("{key},{},1", key % 1_000)).collect());
+}
+
+fn fire_with_four_watermarks(work: &Path, count: u64, memory: &str) {
     let mut job = start_job(work, "rocksdb", memory);
     for quarter in 1..=4 {
         let fired = count / 4 * quarter;
@@ -79,14 +86,11 @@ pub fn check_spilled_timers(count: u64, memory: &str) {
             job = start_job(work, "rocksdb", memory);
         }
     }
-
-    let found: BTreeSet<String> = directory(&work.join("out")).lines().map(String::from).collect();
-    assert!(found == (0..count).map(|key| format!("{key},{},1", key % 1_000)).collect());
 }
 
 #[test]
 fn spilled_timers_fire_while_checkpoints_complete() {
-    check_spilled_timers(40_000, "4mb");
+    check_spilled_timers(40_000, "4mb", fire_with_four_watermarks);
 }
 
 #[test]

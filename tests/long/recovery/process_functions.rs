@@ -1,14 +1,31 @@
 //! The tests of `full/process` with more seeds and more state, and an upgrade in Rust.
 
 use crate::full::process::recovery::check_random_stream;
-use crate::full::process::spilling::check_spilled_timers;
+use crate::full::process::spilling::{HOUR_MS, await_rows, check_spilled_timers, start_job, write_rows};
 use ef_tests::EfctlRun;
 use ef_tests::modules::compile_cases;
+use ef_tests::rows::directory;
 use ef_tests::seed::seed;
+use std::path::Path;
 
 #[test]
 fn million_spilled_timers_fire_while_checkpoints_complete() {
-    check_spilled_timers(1_000_000, "32mb");
+    check_spilled_timers(1_000_000, "32mb", kill_within_one_watermark);
+}
+
+fn kill_within_one_watermark(work: &Path, count: u64, memory: &str) {
+    let sink = work.join("out");
+    let mut job = start_job(work, "rocksdb", memory);
+    await_rows(&mut job, &work.join("seen"), 1);
+
+    write_rows(work, "", 2 * HOUR_MS + count);
+    job.until(|| !directory(&sink).is_empty()).unwrap();
+    drop(job);
+    let published = directory(&sink).lines().count() as u64;
+    assert!((1..count).contains(&published), "no checkpoint interrupted the timers: {published} rows");
+
+    // The remaining timers get no new input.
+    await_rows(&mut start_job(work, "rocksdb", memory), &sink, count);
 }
 
 #[test]

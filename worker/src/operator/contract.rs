@@ -342,7 +342,7 @@ pub trait StreamOperator: Send {
     fn set_stored_key_order(&mut self, _order: &[usize]) {}
 
     /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks, or the highest for
-    /// `SET_EVENT_TIME`.
+    /// `SET_EVENT_TIME` and process table functions.
     fn restore_watermark(&mut self, _watermark: i64) {}
 
     /// Called after a restore if the operator's time is read from the worker's clock. If that was ahead at the

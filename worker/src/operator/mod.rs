@@ -43,7 +43,7 @@ pub mod over;
 pub mod pattern;
 pub mod percentiles;
 pub mod predict;
-mod process;
+pub(crate) mod process;
 mod recommend;
 mod resample;
 mod row_migration;

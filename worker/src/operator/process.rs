@@ -5,6 +5,9 @@
 //! depend on the steps in which the watermark advances. While the input is idle, the task extrapolates the frontier,
 //! but only the real watermark makes a row late.
 //!
+//! One call of `on_watermark` runs one chunk of keys, so that checkpoints can interrupt a *backlog* of due keys. The
+//! task repeats the call while `oldest_buffered_ms` is due. A row that arrives meanwhile follows its key's due timers.
+//!
 //! Blob: format (u8, 1), the function's state version (u32 LE), the frontier and the newest time (i64 LE each).
 
 mod grouping;
@@ -12,7 +15,7 @@ mod key_state;
 mod output;
 mod runner;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use super::batches::select_columns;
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_i64, take_u32};
@@ -43,6 +46,9 @@ const BLOB_FORMAT: u8 = 1;
 /// The first step in which a leap of the watermark is approached. Steps grow while few periodic timers fire.
 const FIRST_STEP_MS: i64 = 60_000;
 
+/// With at most this much memory, a chunk has one key. So the few keys of a simulated job are interrupted too.
+const SINGLE_KEY_SHARE_BYTES: usize = 4_096;
+
 /// The operator that calls a process table function.
 pub struct ProcessOperator {
     plan: Process,
@@ -53,6 +59,8 @@ pub struct ProcessOperator {
     rows_by_slot: RowsBySlot,
     /// The frontier according to the real watermark.
     frontier_ms: i64,
+    /// The frontier up to which all keys have run.
+    completed_ms: i64,
     /// The time of the newest row of the input. Sources send it as their last watermark, so all subtasks agree on it.
     newest_ms: i64,
     step_ms: i64,
@@ -80,6 +88,7 @@ impl ProcessOperator {
             tie_format: tie_format.transpose().invalid(|| "rows cannot be sorted by these columns".into())?,
             rows_by_slot: RowsBySlot::default(),
             frontier_ms: i64::MIN,
+            completed_ms: i64::MIN,
             newest_ms: i64::MIN,
             step_ms: FIRST_STEP_MS,
             memory_share: usize::MAX,
@@ -93,6 +102,10 @@ impl ProcessOperator {
 
     fn uses_processing_time(&self) -> bool {
         self.plan.time == Some(TimeDomain::Processing)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.completed_ms < self.frontier_ms
     }
 
     fn prepare_rows(&mut self, batch: &RecordBatch, context: &mut OperatorContext<'_>) -> Result<IncomingRows> {
@@ -138,6 +151,7 @@ impl ProcessOperator {
         incoming: &IncomingRows,
         context: &mut OperatorContext<'_>,
     ) -> Result<()> {
+        let frontier_ms = self.frontier_ms;
         let runner = &mut self.runner;
         runner.output.key_columns = select_columns(batch, &self.plan.keys);
 
@@ -145,6 +159,9 @@ impl ProcessOperator {
         for (slot, rows) in self.rows_by_slot.group_rows(&incoming.slots, &incoming.timely) {
             runner.output.current_key = rows[0];
             self.state.update_entry(slot, |key| {
+                if key.next_timer_ms().is_some_and(|due_ms| due_ms <= frontier_ms) {
+                    runner.run_due_events(key, frontier_ms, None, context.out)?;
+                }
                 for row in rows.iter().map(|row| *row as usize) {
                     bytes.clear();
                     incoming.encoder.encode_row(row, &mut bytes);
@@ -180,6 +197,12 @@ impl ProcessOperator {
 
     /// Runs the rows and timers of all keys that are due at this frontier.
     fn run_due_keys(&mut self, frontier_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
+        while self.run_due_chunk(frontier_ms, usize::MAX, context)? {}
+        Ok(())
+    }
+
+    /// Runs the next chunk of due keys. Returns false if there was none.
+    fn run_due_chunk(&mut self, frontier_ms: i64, keys_max: usize, context: &mut OperatorContext<'_>) -> Result<bool> {
         let is_final = frontier_ms == END_OF_TIME;
         let key_frontier_ms = if is_final { self.newest_ms.saturating_add(1) } else { frontier_ms };
         let limits = SegmentLimits::new(self.memory_share, 1);
@@ -187,31 +210,32 @@ impl ProcessOperator {
         runner.clock.input_ms = runner.clock.input_ms.max(key_frontier_ms);
         self.state.advance_ttl_clock(context.now_ms);
 
-        while let Some(slots) = self.state.next_due_slots(frontier_ms, context.store)? {
-            runner.output.key_columns = self.state.keys().export_key_columns(&slots)?;
-            for (index, slot) in (0..).zip(slots) {
-                let segments = if self.state.entry(slot).has_children() {
-                    Some(SegmentStore::new(self.state.keys(), slot, limits, context.store))
-                } else {
-                    None
-                };
+        let Some(mut slots) = self.state.next_due_slots(frontier_ms, context.store)? else { return Ok(false) };
+        slots.truncate(keys_max);
 
-                let out = &mut *context.out;
-                runner.output.current_key = index;
-                self.state.update_entry(slot, |key| {
-                    runner.run_due_events(key, key_frontier_ms, segments, out)?;
-                    if is_final {
-                        runner.fire_final_timers(key, out)?;
-                    }
-                    runner.save_state(key)
-                })?;
-                self.state.mark_maybe_empty(slot);
-            }
+        runner.output.key_columns = self.state.keys().export_key_columns(&slots)?;
+        for (index, slot) in (0..).zip(slots) {
+            let segments = if self.state.entry(slot).has_children() {
+                Some(SegmentStore::new(self.state.keys(), slot, limits, context.store))
+            } else {
+                None
+            };
 
-            runner.output.flush(context.out)?;
-            self.state.remove_empty_keys();
+            let out = &mut *context.out;
+            runner.output.current_key = index;
+            self.state.update_entry(slot, |key| {
+                runner.run_due_events(key, key_frontier_ms, segments, out)?;
+                if is_final {
+                    runner.fire_final_timers(key, out)?;
+                }
+                runner.save_state(key)
+            })?;
+            self.state.mark_maybe_empty(slot);
         }
-        Ok(())
+
+        runner.output.flush(context.out)?;
+        self.state.remove_empty_keys();
+        Ok(true)
     }
 
     fn fire_processing_timers(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -254,6 +278,9 @@ impl StreamOperator for ProcessOperator {
         }
         self.state.remove_empty_keys();
 
+        if self.has_backlog() {
+            return Ok(());
+        }
         // Rows at the frontier and the timers of late rows need no further watermark.
         self.on_input_caught_up(self.frontier_ms, context)
     }
@@ -262,11 +289,12 @@ impl StreamOperator for ProcessOperator {
         self.step_ms = FIRST_STEP_MS;
         if self.uses_event_time() && watermark != END_OF_TIME {
             self.runner.clock.input_ms = watermark;
+            self.frontier_ms = self.frontier_ms.max(watermark);
         }
     }
 
     fn next_watermark_step(&self) -> Option<i64> {
-        Some(self.oldest_buffered_ms()?.max(self.frontier_ms).saturating_add(self.step_ms))
+        Some(self.oldest_buffered_ms()?.max(self.completed_ms).saturating_add(self.step_ms))
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -279,7 +307,14 @@ impl StreamOperator for ProcessOperator {
 
         self.frontier_ms = self.frontier_ms.max(watermark + 1);
         self.newest_ms = self.newest_ms.max(self.frontier_ms);
-        self.run_due_keys(self.frontier_ms, context)?;
+
+        let until_ms = self.completed_ms.max(watermark + 1);
+        let keys_max = if self.memory_share <= SINGLE_KEY_SHARE_BYTES { 1 } else { usize::MAX };
+        self.run_due_chunk(until_ms, keys_max, context)?;
+        if self.oldest_buffered_ms().is_some_and(|due_ms| due_ms <= until_ms) {
+            return Ok(());
+        }
+        self.completed_ms = until_ms;
 
         let has_many_repeats = std::mem::take(&mut self.runner.clock.repeat_count) > BATCH_ROWS as u64;
         self.step_ms = if has_many_repeats { self.step_ms / 2 + 1 } else { self.step_ms.saturating_mul(4) };
@@ -323,7 +358,17 @@ impl StreamOperator for ProcessOperator {
     fn rewind_to_clock(&mut self, now_ms: i64) {
         if self.frontier_ms > now_ms {
             self.frontier_ms = i64::MIN;
+            self.completed_ms = i64::MIN;
         }
+    }
+
+    /// Only a backlog is recorded: its watermark has not reached the operators downstream.
+    fn snapshot_watermark(&self) -> Option<i64> {
+        self.has_backlog().then_some(self.frontier_ms)
+    }
+
+    fn restore_watermark(&mut self, _watermark: i64) {
+        self.completed_ms = i64::MIN;
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -361,6 +406,7 @@ impl StreamOperator for ProcessOperator {
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let frontiers_ms: Vec<i64> = blobs.iter().map(|blob| self.restore_blob(blob)).collect::<Result<_>>()?;
         self.frontier_ms = frontiers_ms.into_iter().min().unwrap_or(i64::MIN);
+        self.completed_ms = self.frontier_ms;
         self.state.restore_main_values(store, blobs.is_empty())?;
 
         // Only a memory store has loaded any keys, and it cannot hold their segments.

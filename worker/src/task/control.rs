@@ -27,6 +27,10 @@ pub(super) struct CheckpointRequest {
 }
 
 impl TaskCheckpointProgress {
+    pub(super) fn awaits_barrier(&self) -> bool {
+        self.newest_trigger.max(self.newest_barrier).epoch > self.snapshotted
+    }
+
     pub(super) fn record_abort(&mut self, epoch: Epoch) {
         self.snapshotted = self.snapshotted.max(epoch);
     }

@@ -76,7 +76,10 @@ impl SteppedTask for InputGateTask {
     }
 
     fn receive(&self, timeout: Duration, is_delayed: &dyn Fn(usize) -> bool) -> TaskInput {
-        self.gate.receive(&|channel| self.is_channel_blocked(channel) || is_delayed(channel), timeout)
+        // Due timers come before new input, unless a barrier is behind it. A table that is not read would seem loaded.
+        let is_paused =
+            self.root.has_timer_backlog() && !self.checkpoints.awaits_barrier() && self.preload.is_table_loaded();
+        self.gate.receive(&|channel| is_paused || self.is_channel_blocked(channel) || is_delayed(channel), timeout)
     }
 
     fn set_tick_due(&mut self, is_due: bool, now_ms: i64) {
@@ -93,7 +96,11 @@ impl SteppedTask for InputGateTask {
 
         self.tick_if_due(now_ms)?;
         if !self.alignment.have_all_channels_ended() {
-            return Ok(self.tick_pace.input_timeout(now_ms));
+            return Ok(if self.root.has_timer_backlog() {
+                Duration::ZERO
+            } else {
+                self.tick_pace.input_timeout(now_ms)
+            });
         }
 
         self.has_ended = true;
@@ -162,6 +169,9 @@ impl InputGateTask {
         match input {
             GateInput::Control(message) => self.handle_control_message(message)?,
             GateInput::Failed(error) => return Err(error_to_task_exit(self.root.subtask, &self.root.name, error)),
+            GateInput::Timeout if self.root.has_timer_backlog() => {
+                self.root.visit_subtree(&mut |node| node.resume_timer_backlog(now_ms))?
+            }
             GateInput::Timeout => {}
             GateInput::Frame(channel, frame) if self.preload.must_wait_for_table(channel) => {
                 self.preload.buffer_frame(channel, frame)
@@ -180,7 +190,7 @@ impl InputGateTask {
                 self.forward_control_message(&message)
             }
             TaskControlMessage::Trigger(epoch, generation) => {
-                // The barrier causes the snapshot. The trigger is needed only if all inputs end without one.
+                // The barrier causes the snapshot. The trigger announces it, and replaces it if all inputs end first.
                 self.checkpoints.newest_trigger = CheckpointRequest { epoch, generation };
                 Ok(())
             }

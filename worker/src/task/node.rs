@@ -9,6 +9,7 @@ mod end;
 mod memory;
 #[cfg(test)]
 mod tests;
+mod timer_backlog;
 mod watermarks;
 
 use super::current_result::ReportResult;
@@ -32,6 +33,7 @@ use memory::StateMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use timer_backlog::{TimerBacklog, TimerFiring};
 
 /// The code that one node of a task runs: an operator or a sink connector.
 pub enum OperatorOrSink {
@@ -74,6 +76,8 @@ pub struct TaskNode {
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
     unconfirmed_snapshots: VecDeque<(Epoch, u64)>,
     phase: NodePhase,
+    timer_firing: TimerFiring,
+    timer_backlog: Option<TimerBacklog>,
 }
 
 /// How far a node has come in ending its outputs.
@@ -116,6 +120,8 @@ impl TaskNode {
             epoch_to_commit: None,
             unconfirmed_snapshots: VecDeque::new(),
             phase: NodePhase::Reading,
+            timer_firing: TimerFiring::InOneCall,
+            timer_backlog: None,
         }
     }
 
@@ -245,6 +251,10 @@ impl TaskNode {
         // in full.
         let bytes = batch.get_array_memory_size();
         let growth_bytes = batch.num_rows() * STATE_ROW_BYTES + bytes;
+        if self.fires_timers_in_chunks() {
+            self.admit_rows_during_backlog(growth_bytes, now_ms)?;
+        }
+
         self.batch_budget.raise_for_input(bytes);
         self.call_operator(now_ms, |operator, context| operator.on_batch(input, batch, context))?;
         if let OperatorOrSink::Operator(operator) = &self.body {

@@ -16,7 +16,7 @@ use crate::metrics::OperatorMetrics;
 use crate::operator::{BatchBudget, OutputCollector};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
-use ef_proto::features::CLUSTER;
+use ef_proto::features::{CLUSTER, PROCESS_FUNCTIONS};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::EdgeOutput;
 use std::sync::Arc;
@@ -243,6 +243,16 @@ impl OperatorOutputs {
     pub fn send_end(&mut self) -> TaskResult {
         let now_ms = self.now_ms;
         self.broadcast_frame(&StreamElement::End, &mut |child| child.on_all_inputs_ended(now_ms))
+    }
+
+    /// Whether a fused operator has due timers that the task must resume.
+    #[inline]
+    pub fn has_timer_backlog(&self) -> bool {
+        PROCESS_FUNCTIONS
+            && self
+                .edges
+                .iter()
+                .any(|edge| matches!(&edge.target, OutputTarget::Node(node) if node.has_timer_backlog()))
     }
 
     /// Visits the fused operators, depth first.

@@ -239,6 +239,10 @@ impl SourceTask {
     /// Returns how long to wait. `wait_ms` is what the source suggests.
     fn begin_waiting_for_rows(&mut self, wait_ms: u64, now_ms: i64) -> TaskResult<Duration> {
         self.outputs.send_source_emissions(self.event_time.on_empty_poll(now_ms))?;
+        if self.outputs.has_timer_backlog() {
+            return Ok(Duration::ZERO);
+        }
+
         self.state.waiting_since_ms = Some((self.clock)());
         if CLUSTER && self.state.wakes_task {
             self.choose_input_timeout(now_ms)
@@ -255,6 +259,14 @@ impl SourceTask {
         self.awaited_table_copies.retain(|source| !source.has_table_copy());
         if self.state.is_sink_full || self.state.is_exhausted || !self.awaited_table_copies.is_empty() {
             return Ok(SourceLoopStep::Paused);
+        }
+
+        if self.outputs.has_timer_backlog() {
+            self.outputs.visit_downstream_nodes(&mut |node| node.resume_timer_backlog(now_ms))?;
+            // A stopping source has little time to emit the rows that it has received.
+            if self.state.stopping.is_none() {
+                return Ok(SourceLoopStep::Continue);
+            }
         }
 
         if self.state.is_prescanning {

@@ -8,6 +8,7 @@ use super::TaskBuilder;
 use super::plan_analysis::{
     describe_downstream, must_announce_newest_result_time, plan_idle_release, takes_time_from_wall_clock,
 };
+use super::sources::feeds_broadcast_table;
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
@@ -19,7 +20,7 @@ use crate::state::{DownloadedState, KeyedStateStore, rewrite_entries};
 use crate::task::{OperatorOrSink, TaskNode, create_result_reporter};
 use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
-use ef_proto::features::{CLUSTER, Feature};
+use ef_proto::features::{CLUSTER, Feature, PROCESS_FUNCTIONS};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::keys::range_of;
 use ef_proto::plan::{EdgeOutput, LookupJoin, OperatorKind, PlanOperator, Sink};
@@ -65,6 +66,10 @@ impl<'a> TaskBuilder<'a> {
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         if op.kind.has_state() {
             node.charge_state_to(&self.memory_pool, self.stateful_subtasks);
+        }
+        if PROCESS_FUNCTIONS && op.kind.as_event_time_process().is_some() {
+            // A barrier ends a broadcast join's wait for its table, so it must not overtake the table's rows.
+            node.fire_timers_in_chunks(!feeds_broadcast_table(self.plan, op.id));
         }
         node.batch_budget = self.batch_budget;
         node.in_flight = self.in_flight.clone();
@@ -259,6 +264,8 @@ impl<'a> TaskBuilder<'a> {
         match op.kind {
             // This operator stores the time of its newest row instead of a watermark.
             OperatorKind::SetEventTime(_) => watermarks.max()?,
+            // If one old subtask had a backlog of timers, all new ones must send the watermark that it held back.
+            OperatorKind::Process(_) if PROCESS_FUNCTIONS => watermarks.max()?,
             // The least watermark is None if one of the old subtasks had none.
             _ => watermarks.min()?,
         }

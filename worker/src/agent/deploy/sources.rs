@@ -342,8 +342,8 @@ fn split_conjunction(condition: Expr, parts: &mut Vec<Expr>) {
     }
 }
 
-/// Whether a source contributes to the table of a broadcast join.
-fn feeds_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
+/// Whether a source or another operator contributes to the table of a broadcast join.
+pub(super) fn feeds_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
     plan.downstream(source)
         .into_iter()
         .map(|operator| operator.id)

@@ -7,6 +7,7 @@ use crate::module::native::{self, Context, Interval, state};
 use crate::operator::StreamOperator;
 use crate::operator::testing::{OperatorTestEnv, TestValue, batch_of, input, restart, rows_of};
 use crate::state::StateStoreKind;
+use arrow_array::RecordBatch;
 use ef_proto::function::module;
 use ef_proto::plan::{Process, TimeDomain};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -37,7 +38,7 @@ impl native::Process for RowCounter {
     }
 }
 
-fn create_operator() -> ProcessOperator {
+pub fn create_operator() -> ProcessOperator {
     native::add_process::<RowCounter>("count_rows", &[], &[], &["n"]).unwrap();
     let code = native::declarations().unwrap();
     let digest = module::digest(&code);
@@ -65,10 +66,18 @@ fn create_operator() -> ProcessOperator {
     ProcessOperator::new(&plan, &input, &output, 128).unwrap()
 }
 
+pub fn create_rows(keys_and_times: &[(i64, i64)]) -> RecordBatch {
+    let mut rows = Vec::new();
+    for (key, time_ms) in keys_and_times {
+        let mut row = vec![TestValue::Int(*key); input().len()];
+        row[TIME_COLUMN] = TestValue::Int(*time_ms);
+        rows.push(row);
+    }
+    batch_of(&rows)
+}
+
 fn send_row(operator: &mut ProcessOperator, time_ms: i64, env: &mut OperatorTestEnv) {
-    let mut row = vec![TestValue::Int(1); input().len()];
-    row[TIME_COLUMN] = TestValue::Int(time_ms);
-    operator.on_batch(0, batch_of(&[row]), &mut env.scope()).unwrap();
+    operator.on_batch(0, create_rows(&[(1, time_ms)]), &mut env.scope()).unwrap();
 }
 
 #[test]
@@ -90,6 +99,23 @@ fn state_survives_a_drain() {
         let counts: Vec<TestValue> = rows_of(&env.sink.main).iter().map(|row| row[1].clone()).collect();
         assert_eq!(counts, [TestValue::Int(1), TestValue::Int(2)]);
     }
+}
+
+#[test]
+fn unordered_row_follows_the_due_timers_of_its_key() {
+    let mut env = OperatorTestEnv::new(StateStoreKind::Memory);
+    let mut operator = create_operator();
+    operator.plan.is_ordered = false;
+    operator.set_memory_share(0);
+    operator.on_batch(0, create_rows(&[(3, 0), (2, 1), (1, 2)]), &mut env.scope()).unwrap();
+
+    operator.on_watermark(15, &mut env.scope()).unwrap();
+    assert_eq!(operator.runner.clock.last_repeat_ms, Some(10));
+
+    // The row would replace the timer at 12.
+    send_row(&mut operator, 16, &mut env);
+    assert_eq!(operator.runner.clock.last_repeat_ms, Some(12));
+    assert_eq!(operator.runner.clock.repeat_count, 2, "the timer at 11 still waits");
 }
 
 #[test]

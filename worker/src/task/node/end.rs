@@ -12,6 +12,10 @@ use ef_proto::ids::Epoch;
 
 impl TaskNode {
     pub fn on_all_inputs_ended(&mut self, now_ms: i64) -> TaskResult {
+        if self.fires_timers_in_chunks() {
+            self.finish_timer_backlog(now_ms)?;
+        }
+
         self.outputs.now_ms = now_ms;
         self.is_input_complete = self.input_watermark() == END_OF_TIME;
         self.report_current_result(true)?;

@@ -14,6 +14,9 @@ use std::sync::atomic::Ordering;
 impl TaskNode {
     /// Handles a watermark from the input.
     pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        if self.fires_timers_in_chunks() {
+            return self.apply_watermark_in_chunks(watermark, now_ms);
+        }
         if let OperatorOrSink::Operator(operator) = &mut self.body {
             operator.announce_next_watermark(watermark);
         }
@@ -24,7 +27,7 @@ impl TaskNode {
         self.apply_watermark(watermark, now_ms)
     }
 
-    /// The last watermark from the input. It is stored in the metrics, where other threads read it too.
+    /// The last watermark that the node has handled. It is stored in the metrics, where other threads read it too.
     pub(super) fn input_watermark(&self) -> i64 {
         self.outputs.metrics.watermark_ms.load(Ordering::Relaxed)
     }
@@ -43,20 +46,25 @@ impl TaskNode {
         Ok(())
     }
 
-    fn next_watermark_step(&self) -> Option<i64> {
+    pub(super) fn next_watermark_step(&self) -> Option<i64> {
         let OperatorOrSink::Operator(operator) = &self.body else { return None };
         // Adding 1 converts from the operators' convention.
         Some(operator.next_watermark_step()?.saturating_add(1))
     }
 
-    fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+    pub(super) fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        self.pass_watermark_to_operator(watermark, now_ms)?;
+        self.forward_watermark(watermark)
+    }
+
+    pub(super) fn pass_watermark_to_operator(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         if let Some(release) = &mut self.idle_release {
             release.end_idle_period();
         }
-        self.call_operator(now_ms, |operator, context| {
-            operator.on_watermark(to_operator_watermark(watermark), context)
-        })?;
+        self.call_operator(now_ms, |operator, context| operator.on_watermark(to_operator_watermark(watermark), context))
+    }
 
+    pub(super) fn forward_watermark(&mut self, watermark: i64) -> TaskResult {
         let previous_watermark = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
         if watermark == END_OF_TIME && self.announces_newest_result {
             self.send_newest_result_time(previous_watermark)?;
@@ -99,6 +107,13 @@ impl TaskNode {
     /// Handles the notification that the sources have no more rows for now; see
     /// [`crate::frame::StreamElement::Settled`].
     pub fn on_sources_caught_up(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        if self.fires_timers_in_chunks() {
+            return self.report_caught_up_after_backlog(watermark, now_ms);
+        }
+        self.apply_sources_caught_up(watermark, now_ms)
+    }
+
+    pub(super) fn apply_sources_caught_up(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call_operator(now_ms, |operator, context| operator.on_input_caught_up(watermark, context))?;
         // The output has not caught up while the operator holds back a result with this time.
         if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
@@ -110,6 +125,9 @@ impl TaskNode {
     /// Handles an idle input. Buffered rows are emitted first, because downstream operators will no longer wait for
     /// this one. `silent_ms` is how long the input has had no rows, or None if event time must not follow the clock.
     pub fn on_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
+        if self.fires_timers_in_chunks() {
+            self.finish_timer_backlog(now_ms)?;
+        }
         self.flush_operator_before_idle(silent_ms, now_ms)?;
 
         if let Some(release) = &mut self.idle_release
