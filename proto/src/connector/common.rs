@@ -10,8 +10,7 @@ const LATE_TABLE: OptionSpec = OptionSpec::new("late.table", "the name of a tabl
 pub const ERROR_TABLE: OptionSpec = OptionSpec::new(
     "error.table",
     "the name of a table",
-    "Table that receives rows that cannot be decoded, or that a sink's server rejects; it may have any of \
-     the columns table_name, file, line, raw and error.",
+    "Table that receives the rows that a source cannot decode, or that a sink rejects.",
 );
 const ERROR_EXPRESSIONS: OptionSpec = OptionSpec::new(
 "error.expressions",
@@ -51,7 +50,8 @@ const EMIT_GAP: OptionSpec = OptionSpec::new(
 const PARALLELISM: OptionSpec = OptionSpec::new(
     "scan.parallelism",
     OptionSpec::COUNT,
-    "Number of subtasks that read the table; defaults to the job's parallelism.",
+    "Number of subtasks of the source and the operators before the next GROUP BY, join or window; defaults to the \
+     job's parallelism.",
 );
 const SINK_PARALLELISM: OptionSpec = OptionSpec::new(
     "sink.parallelism",

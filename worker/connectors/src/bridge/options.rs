@@ -17,25 +17,27 @@ const STREAM: OptionSpec = OptionSpec::new(
     "Name of the bridge's stream; the sending and the receiving table must use the same name.",
 )
 .required();
-const SITE: OptionSpec =
-    OptionSpec::new("site", NAME_ACCEPTED, "At the site: the name under which this site sends its rows.");
+const SITE: OptionSpec = OptionSpec::new(
+    "site",
+    NAME_ACCEPTED,
+    "Required at the site: the sender's name, which must be unique among the senders of the stream.",
+);
 const SITE_ADDRESS: OptionSpec = OptionSpec::new(
     "address",
     ADDRESS_ACCEPTED,
-    "At the site: the address on which the bridge table in the cloud listens.",
+    "Required at the site: the address on which the bridge table in the cloud listens.",
 );
 const LOG_SIZE: OptionSpec =
     OptionSpec::new("log.max-size", LOG_SIZE_ACCEPTED, "At the site: disk space for buffered rows.").or("1 gb");
 const LISTEN: OptionSpec = OptionSpec::new(
     "listen",
     ADDRESS_ACCEPTED,
-    "In the cloud: address and port on which the table accepts connections from sites.",
+    "Required in the cloud: address and port on which the table accepts connections from sites.",
 );
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'fail' or 'continue'",
-    "In the cloud: what happens when a site has deleted rows that were not read yet: the job fails, or \
-     counts them as lost and continues.",
+    "In the cloud: whether the job fails or counts the loss when a site has dropped unread rows or lost its disk.",
 )
 .or("fail");
 

@@ -17,8 +17,12 @@ const NAMED_URL: OptionSpec = OptionSpec::new("url.NAME", ADDRESS, "The address 
 const USERNAME: OptionSpec =
     OptionSpec::new("username", OptionSpec::TEXT, "The user name for all cameras of the table.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The password of that user.");
-const FPS: OptionSpec =
-    OptionSpec::new("fps", "a number from 0.01 to 1000", "The most frames per second of each camera.").or("5");
+const FPS: OptionSpec = OptionSpec::new(
+    "fps",
+    "a number from 0.01 to 1000",
+    "Maximum number of frames per second of each camera. No frame is repeated to fill a gap.",
+)
+.or("5");
 const WIDTH: OptionSpec =
     OptionSpec::new("width", "a number from 16 to 4096", "Wider frames are reduced to this width.").or("640");
 const STILL: OptionSpec = OptionSpec::new(

@@ -20,8 +20,8 @@ const HOSTS: OptionSpec = OptionSpec::new(
 const INDEX: OptionSpec = OptionSpec::new(
     "index",
     "text like 'readings' or 'readings-{ts|yyyy-MM-dd}'",
-    "Index or data stream to write to. `{…}` is replaced by a column's value, or by a temporal column or \
-     now() formatted with a pattern.",
+    "Index or data stream. `{…}` is replaced by a column's value, or by a time column or now() formatted with a \
+     pattern.",
 )
 .required();
 const DELIMITER: OptionSpec = OptionSpec::new(

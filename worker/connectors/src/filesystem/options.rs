@@ -36,7 +36,8 @@ const SPLIT_SIZE: OptionSpec = OptionSpec::new(
 const ON_TRUNCATED: OptionSpec = OptionSpec::new(
     "source.on-truncated-archive",
     "'fail' or 'keep-rows'",
-    "What to do with a truncated compressed file.",
+    "Whether a truncated compressed file fails the job or yields its complete rows; if unset, only a bounded source \
+     fails.",
 );
 pub(super) const ROLLING_SIZE: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.file-size",
@@ -55,15 +56,22 @@ pub const FILE_NAME: OptionSpec = OptionSpec::new(
     "a relative path like '{camera}/{track}.jpg' that ends in .jpg, .png or .ppm",
     "Name of the file that a sink of images writes for a row, with column names in braces.",
 );
-pub const MAX_AGE: OptionSpec =
-    OptionSpec::new("sink.max-age", OptionSpec::DURATION, "A sink of images deletes its images that are older.");
-pub const MAX_SIZE: OptionSpec =
-    OptionSpec::new("sink.max-size", OptionSpec::SIZE, "A sink of images deletes its oldest images above this size.");
+pub const MAX_AGE: OptionSpec = OptionSpec::new(
+    "sink.max-age",
+    OptionSpec::DURATION,
+    "A sink of images deletes the images that are older than this.",
+);
+pub const MAX_SIZE: OptionSpec = OptionSpec::new(
+    "sink.max-size",
+    OptionSpec::SIZE,
+    "A sink of images deletes the oldest images when their total size exceeds this.",
+);
 
 pub const RETENTION_SCOPE: OptionSpec = OptionSpec::new(
     "sink.retention-scope",
     "'table' or 'directory'",
-    "Whether these two limits apply to the images that this table has written, or to all in its directory.",
+    "Whether sink.max-age and sink.max-size delete only this table's images, or also those of other applications in \
+     the directory.",
 )
 .or("table");
 

@@ -13,14 +13,23 @@ pub(super) const URL: OptionSpec = OptionSpec::new(
     "Address of the service, or a secret that holds one.",
 )
 .required();
-pub(super) const HEADERS: OptionSpec =
-    OptionSpec::new("headers.NAME", OptionSpec::TEXT, "HTTP header NAME, sent with each request.");
+pub(super) const HEADERS: OptionSpec = OptionSpec::new(
+    "headers.NAME",
+    OptionSpec::TEXT,
+    "HTTP header NAME, sent with each request; Flink's http.header.NAME also works. Authorization, \
+     Proxy-Authorization and Cookie must use secrets.",
+);
 const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
     "PEM text",
     "CA certificates for verifying the server; defaults to the system's root certificates.",
 );
-pub(super) const FORMAT: OptionSpec = format_options::FORMAT.accepting("'json'");
+pub(super) const FORMAT: OptionSpec = OptionSpec::new(
+    format_options::FORMAT.name,
+    "'json'",
+    "Sinks and lookups use JSON. A source accepts any message format except sparkplug.",
+)
+.required();
 pub(super) const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
 pub(super) const REQUEST: OptionSpec = OptionSpec::new(

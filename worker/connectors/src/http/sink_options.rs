@@ -16,8 +16,7 @@ pub(super) const METHOD: OptionSpec =
 pub(super) const BATCH_FORMAT: OptionSpec = OptionSpec::new(
     "sink.batch.format",
     "'array' or 'lines'",
-    "How the rows of a request are written: as a JSON array, or one row per line. With batches of 1, the \
-     body is the row itself.",
+    "Whether a request is a JSON array or has one row per line. With batches of 1, the default is the row itself.",
 )
 .or("array");
 pub(super) const BATCH_ROWS: OptionSpec =

@@ -27,7 +27,7 @@ const TIME: OptionSpec = OptionSpec::new(
 const DATABASE: OptionSpec = OptionSpec::new("database", OptionSpec::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
 const BUCKET: OptionSpec =
     OptionSpec::new("bucket", OptionSpec::TEXT, "Bucket of InfluxDB 2 and later (`/api/v2/write`).");
-const ORG: OptionSpec = OptionSpec::new("org", OptionSpec::TEXT, "Organisation that has the bucket.");
+const ORG: OptionSpec = OptionSpec::new("org", OptionSpec::TEXT, "Organization that owns the bucket.");
 const TOKEN: OptionSpec = OptionSpec::new("token", OptionSpec::SECRET, "API token.");
 const SERVER: OptionSpec = OptionSpec::new(
     "server",

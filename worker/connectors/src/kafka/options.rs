@@ -53,7 +53,7 @@ pub(super) const KEY_FIELDS: OptionSpec = OptionSpec::new(
 pub(super) const KEY_PREFIX: OptionSpec = OptionSpec::new(
     "key.fields-prefix",
     OptionSpec::TEXT,
-    "Prefix of the key columns' names in the table; field names in the Kafka record key omit it.",
+    "Prefix that the key columns have in the table, but not in the record's key; requires 'EXCEPT_KEY'.",
 );
 pub(super) const VALUE_FIELDS: OptionSpec = OptionSpec::new(
     "value.fields-include",

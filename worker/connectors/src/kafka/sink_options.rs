@@ -20,7 +20,8 @@ pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
 pub(super) const PARTITIONER: OptionSpec = OptionSpec::new(
     "sink.partitioner",
     "'default', 'fixed' or 'round-robin'",
-    "How rows are divided among partitions: by key, one partition for each subtask, or in turn.",
+    "How rows are divided among partitions: by key as in Kafka's Java client, one partition for each subtask, or in \
+     turn.",
 )
 .or("default");
 
@@ -40,8 +41,8 @@ pub(super) const SPOOL_SIZE: OptionSpec = OptionSpec::new(
 pub(super) const MARKER_LOST: OptionSpec = OptionSpec::new(
     "sink.marker-lost",
     "'fail', 'assume-committed' or 'assume-lost'",
-    "What to do with rows that may already be in Kafka, when Kafka has lost the marker that records which of \
-     the sink's transactions were committed.",
+    "What to do if Kafka has lost the sink's progress marker: 'assume-committed' may lose rows, and 'assume-lost' \
+     may duplicate them.",
 )
 .or("fail");
 pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(super) const PATTERN: OptionSpec = OptionSpec::new(
     "topic-pattern",
     "a regular expression",
-    "Reads all topics whose whole names match this pattern; use it instead of the option 'topic'.",
+    "Replaces 'topic': reads all topics whose whole names match this pattern, except internal topics.",
 );
 pub(super) const GROUP: OptionSpec = OptionSpec::new(
     "properties.group.id",

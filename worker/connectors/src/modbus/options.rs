@@ -23,7 +23,7 @@ const INTERVAL: OptionSpec =
 const ADDRESS_BASE: OptionSpec = OptionSpec::new(
     "address.base",
     "'0' or '1', the number of the first register in the manual of the device",
-    "Is subtracted from each address before it is sent.",
+    "Number that is subtracted from each address before it is sent.",
 )
 .required();
 const BYTE_ORDERS: &str = "'big' or 'ABCD', 'swapped' or 'CDAB', 'little' or 'DCBA', or 'BADC'";
@@ -51,7 +51,8 @@ const PAUSE: OptionSpec =
 const MAX_REGISTERS: OptionSpec = OptionSpec::new(
     "request.max-registers",
     "an integer from 1 to '125'",
-    "Most registers in one request; 16 coils count as one.",
+    "Maximum number of registers per request; 16 coils count as one. Only adjacent addresses share a request, and \
+     no value is split.",
 )
 .or("125");
 const LOG_SIZE: OptionSpec = OptionSpec::new(

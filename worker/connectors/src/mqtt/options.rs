@@ -38,8 +38,7 @@ const URL: OptionSpec = OptionSpec::new(
 const TOPIC: OptionSpec = OptionSpec::new(
     "topic",
     "a topic, or filters like 'plants/+/temperature;alerts/#'",
-    "For a source, the topic filters to subscribe to; for a sink, the topic to publish to, in which {column} \
-     stands for a column's value.",
+    "The topic filters of a source, or the topic of a sink, in which {column} stands for a column's value.",
 )
 .required();
 const QOS: OptionSpec =
@@ -63,7 +62,7 @@ const KEY: OptionSpec =
 const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session.expiry",
     "a duration of 1 s to 49710 d, like '7 d'",
-    "How long the broker keeps the session of a disconnected job.",
+    "How long the broker keeps the session of a disconnected job (MQTT 5).",
 )
 .or("7 d");
 const KEEP_ALIVE: OptionSpec =
@@ -100,15 +99,17 @@ const LOG_ON_GAP: OptionSpec = OptionSpec::new(
 )
 .or("fail");
 const SYNC_INTERVAL: OptionSpec = OptionSpec::new(
-"ingest.log.sync-interval",
-"a duration from '0 s' to '1 min'",
-"The longest time for which messages are collected for one write to the ingest log. The job reads them at once; they are \
-     acknowledged after the write.",
-).or("0 s");
+    "ingest.log.sync-interval",
+    "a duration from '0 s' to '1 min'",
+    "Longest time for which messages are collected for one write to the ingest log. This delays their \
+     acknowledgement, but not their rows.",
+)
+.or("0 s");
 const LINGER: OptionSpec = OptionSpec::new(
     "ingest.linger",
     "a duration from '0 ms' to '100 ms'",
-    "At high message rates, the longest time for which messages are collected into one batch.",
+    "At high message rates, the longest time for which messages are collected into one batch. Higher values save \
+     CPU time and add latency.",
 )
 .or("5 ms");
 const DEDUP_KEY: OptionSpec = OptionSpec::new(
@@ -137,14 +138,17 @@ const RETAIN: OptionSpec = OptionSpec::new(
 const MESSAGE_EXPIRY: OptionSpec = OptionSpec::new(
     "sink.message-expiry",
     "a duration of whole seconds like '60 s'",
-    "The broker discards a message that is still undelivered this long after it was published.",
+    "The broker discards a message that is still undelivered this long after it was published (MQTT 5).",
 );
-const CONTENT_TYPE: OptionSpec =
-    OptionSpec::new("sink.content-type", "at most 65535 bytes of text", "Content type that is sent with each message.");
+const CONTENT_TYPE: OptionSpec = OptionSpec::new(
+    "sink.content-type",
+    "at most 65535 bytes of text",
+    "Content type that is sent with each message (MQTT 5).",
+);
 const USER_PROPERTIES: OptionSpec = OptionSpec::new(
     "sink.user-properties",
     "a list like 'plant:a,line:7'",
-    "Properties that are sent with each message.",
+    "Properties that are sent with each message (MQTT 5).",
 );
 const FLUSH_TIMEOUT: OptionSpec = OptionSpec::new(
     "sink.flush-timeout",

@@ -9,7 +9,12 @@ use std::ops::RangeInclusive;
 const DEFAULT_PORT: u16 = 4840;
 const HOUR_MS: u64 = 3_600_000;
 
-const URL: OptionSpec = OptionSpec::new("url", "an address like 'opc.tcp://host:4840'", "The server.").required();
+const URL: OptionSpec = OptionSpec::new(
+    "url",
+    "an address like 'opc.tcp://host:4840'",
+    "Address of the server. The addresses that it advertises are ignored.",
+)
+.required();
 pub const NODES: OptionSpec = OptionSpec::new(
     "nodes",
     "node ids like 'ns=2;i=7' or 'nsu=urn:plant;s=Speed', separated by commas",
@@ -18,7 +23,7 @@ pub const NODES: OptionSpec = OptionSpec::new(
 pub const BROWSE: OptionSpec = OptionSpec::new(
     "browse",
     "paths like 'Line1/*/Temperature' or 'Line1/**', separated by commas",
-    "The variables to read, by their path below the folder Objects.",
+    "The variables to read, by their path below Objects. `*` matches within a name, and `**` any number of levels.",
 );
 const SAMPLING: OptionSpec = OptionSpec::new(
     "sampling.interval",
@@ -50,11 +55,12 @@ const SECURITY: OptionSpec =
 pub const SERVER_CERTIFICATE: OptionSpec = OptionSpec::new(
     "server.cert.pem",
     "PEM text",
-    "The server's own certificate, or several of which it has one; required unless 'security' is 'none'.",
+    "The server's own certificate, or two while you rotate it; required unless 'security' is 'none'.",
 );
 const CLIENT_CERTIFICATE: OptionSpec =
     OptionSpec::new("client.cert.pem", "PEM text", "The client's certificate; if unset, the worker generates one.");
-const CLIENT_KEY: OptionSpec = OptionSpec::new("client.key.pem", OptionSpec::SECRET, "RSA key of that certificate.");
+const CLIENT_KEY: OptionSpec =
+    OptionSpec::new("client.key.pem", OptionSpec::SECRET, "RSA key of the client's certificate.");
 const USERNAME: OptionSpec =
     OptionSpec::new("username", OptionSpec::TEXT, "The user; if unset, the login is anonymous.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The password of that user.");

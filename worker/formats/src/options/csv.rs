@@ -37,8 +37,12 @@ const SKIP_LINES: OptionSpec = OptionSpec::new(
 .or("0");
 const NULL_LITERAL: OptionSpec = OptionSpec::new("null-literal", OptionSpec::TEXT, "Text that stands for NULL.");
 const QUOTE: OptionSpec = OptionSpec::new("quote-character", CHARACTER, "Character around fields.").or("\"");
-const DISABLE_QUOTE: OptionSpec =
-    OptionSpec::new("disable-quote-character", OptionSpec::FLAG, "Disables quoting of fields.").or("false");
+const DISABLE_QUOTE: OptionSpec = OptionSpec::new(
+    "disable-quote-character",
+    OptionSpec::FLAG,
+    "Disables quoting of fields, which lets several subtasks read one large file.",
+)
+.or("false");
 const ESCAPE: OptionSpec =
     OptionSpec::new("escape-character", CHARACTER, "Character that escapes the character after it.");
 const ITEMS: OptionSpec =

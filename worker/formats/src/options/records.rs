@@ -59,8 +59,7 @@ const MESSAGE: OptionSpec = OptionSpec::new(
 const DESCRIPTOR_FILE: OptionSpec = OptionSpec::new(
     "descriptor-file",
     "a file made by protoc --include_imports --descriptor_set_out=FILE",
-    "Protobuf descriptor set, created with protoc --include_imports --descriptor_set_out=FILE; efctl reads \
-     the file.",
+    "Path of the descriptor set. efctl reads the file, so workers need no copy.",
 )
 .required();
 /// The internal table option in which the planner stores the contents of the protobuf descriptor file.

@@ -23,12 +23,17 @@ const PATTERN: OptionSpec = OptionSpec::new(
 )
 .or("combined");
 
-const COMMANDS: OptionSpec =
-    OptionSpec::new("include-commands", OptionSpec::FLAG, "Whether NCMD and DCMD messages give rows.").or("true");
+const COMMANDS: OptionSpec = OptionSpec::new(
+    "include-commands",
+    OptionSpec::FLAG,
+    "Whether NCMD and DCMD messages produce rows. Their values are requested, not measured.",
+)
+.or("true");
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'forget-aliases' or 'keep-aliases'",
-    "Whether an edge node's aliases are still used after some of its messages, perhaps a birth, were lost.",
+    "Whether an edge node's aliases are still used after lost messages. Keeping them is safe only if they never \
+     change.",
 )
 .or("forget-aliases");
 const REBIRTH: OptionSpec = OptionSpec::new(

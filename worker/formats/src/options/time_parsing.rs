@@ -9,8 +9,8 @@ use ef_proto::connector::{OptionError, TableOptions};
 pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
     "date-order",
     "'day-first' or 'month-first'",
-    "Whether the day or the month comes first in a date like 01/02/2026; if unset, the order is detected \
-     from unambiguous dates.",
+    "Order of day and month in a date like 01/02/2026; if unset, such a date is an error unless CSV detection \
+     resolves it.",
 );
 pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
     "epoch-unit",

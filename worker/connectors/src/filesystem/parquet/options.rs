@@ -12,8 +12,12 @@ const CODEC: OptionSpec = OptionSpec::new(
     "Compression of written files.",
 )
 .or("SNAPPY");
-const BLOCK_SIZE: OptionSpec =
-    OptionSpec::new("block.size", OptionSpec::SIZE, "Maximum size of a written row group.").or("64 mb");
+const BLOCK_SIZE: OptionSpec = OptionSpec::new(
+    "block.size",
+    OptionSpec::SIZE,
+    "Memory for the row groups of all files that a subtask is writing, and so the maximum size of a row group.",
+)
+.or("64 mb");
 const PAGE_SIZE: OptionSpec =
     OptionSpec::new("page.size", OptionSpec::SIZE, "Target size of a written page.").or("1 mb");
 const DICTIONARY: OptionSpec =
@@ -30,7 +34,8 @@ const INT64: OptionSpec =
 const UTC: OptionSpec = OptionSpec::new(
     "utc-timezone",
     OptionSpec::FLAG,
-    "With false, an instant that is read as a TIMESTAMP is converted to the worker's time zone, as in Flink.",
+    "With false, Flink's default, an instant read as a TIMESTAMP or DATE is converted to the worker's time zone; \
+     unset means true.",
 );
 const IGNORE_LOG: OptionSpec = OptionSpec::new(
     "ignore-table-log",
@@ -45,13 +50,13 @@ pub const OPTIONS: &[&OptionSpec] =
 pub const DEFAULT_PARTITION: OptionSpec = OptionSpec::new(
     "partition.default-name",
     "a name of letters, digits and _",
-    "Parquet: stands for NULL in a partition folder.",
+    "Parquet: stands for NULL and the empty string in a partition folder.",
 )
 .or("__DEFAULT_PARTITION__");
 pub const ENDPOINT: OptionSpec = OptionSpec::new(
     "store.endpoint",
     "a URL",
-    "Parquet: address of an object store other than the cloud provider's own.",
+    "Parquet: address of an object store other than the cloud provider's own; requires store.secret-key.",
 );
 pub const REGION: OptionSpec = OptionSpec::new("store.region", OptionSpec::TEXT, "Parquet: region of the S3 bucket.");
 pub const ALLOW_HTTP: OptionSpec =

@@ -31,7 +31,7 @@ pub const TOKEN: OptionSpec = OptionSpec::new(
 pub const CERTIFICATE: OptionSpec =
     OptionSpec::new("listen.tls.cert.pem", "PEM text", "Certificate chain with which a webhook serves HTTPS.");
 pub const KEY: OptionSpec =
-    OptionSpec::new("listen.tls.key.pem", OptionSpec::SECRET, "Private key of that certificate.");
+    OptionSpec::new("listen.tls.key.pem", OptionSpec::SECRET, "Private key of the webhook's certificate.");
 pub const MAX_SIZE: OptionSpec = OptionSpec::new(
     "message.max-size",
     "a size up to '16 mb'",
