@@ -6,6 +6,7 @@
 
 pub mod bounded_replace;
 pub mod builtin;
+pub mod catalog;
 pub mod date_patterns;
 pub mod names;
 pub mod other_dialects;

@@ -1,5 +1,6 @@
 //! Flink's names of functions, and the names that are translated to other functions.
 
+use super::catalog::{aggregates, scalars};
 use super::time_series::TIME_SERIES_UDAF;
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::LATER as ADDED_IN_LATER_RELEASE;
@@ -53,34 +54,6 @@ const DATAFUSION_FUNCTIONS: &[(&str, &str)] = &[
     ("MAP_ENTRIES", "map_entries"),
 ];
 
-/// Flink's functions that are rewritten to other expressions.
-const REWRITTEN: &[&str] = &[
-    "MOD",
-    "IF",
-    "LOCALTIMESTAMP",
-    "LOCALTIME",
-    "CURRENT_DATE",
-    "CURRENT_TIME",
-    "TIMESTAMPADD",
-    "LOG",
-    "E",
-    "SHA2",
-    "SHA224",
-    "SHA256",
-    "SHA384",
-    "SHA512",
-    "YEAR",
-    "QUARTER",
-    "MONTH",
-    "WEEK",
-    "HOUR",
-    "MINUTE",
-    "SECOND",
-    "DAYOFMONTH",
-    "DAYOFYEAR",
-    "DAYOFWEEK",
-];
-
 pub fn datafusion_function_name(flink_name: &str) -> Option<&'static str> {
     DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == flink_name).map(|(_, datafusion)| *datafusion)
 }
@@ -125,12 +98,8 @@ pub fn can_be_shadowed_by_udf(name: &str) -> bool {
         || (COMPOSED_AGGREGATES.contains(&name) && name != "LISTAGG")
 }
 
-/// All callable function names, for "did you mean" suggestions.
+/// The names of the built-in functions, for "did you mean" suggestions and to detect clashes with user-defined ones.
 pub fn known_function_names() -> BTreeSet<String> {
-    let builtins = Builtin::ALL.iter().flat_map(|function| function.sql_names());
-    let aggregates = AggregateFunction::ALL.iter().flat_map(|function| function.sql_names());
-    let datafusion = DATAFUSION_FUNCTIONS.iter().map(|(name, _)| name);
-    let composed = COMPOSED_AGGREGATES.iter().filter(|name| !name.contains(' '));
-    let names = builtins.chain(aggregates).chain(datafusion).chain(REWRITTEN).chain(composed).copied();
-    names.chain(TimeSeriesFunction::ALL.map(TimeSeriesFunction::sql)).map(str::to_string).collect()
+    let entries = scalars::FUNCTIONS.iter().chain(aggregates::FUNCTIONS);
+    entries.flat_map(|entry| entry.list_names()).map(str::to_string).collect()
 }

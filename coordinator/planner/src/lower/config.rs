@@ -4,6 +4,8 @@
 //!
 //! A job may be divided among tiers, from edge sites up to the cloud (the top tier). Bridges carry rows between them.
 
+pub mod catalog;
+
 use super::graph::materialize::UpsertMaterialize;
 use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
@@ -215,7 +217,7 @@ pub fn list_unknown_key_notices(config: &BTreeMap<String, SessionSetting>) -> Ve
 }
 
 fn is_known_key(key: &str) -> bool {
-    known_setting_keys().any(|known_key| known_key == key)
+    catalog::list_settings().any(|(known_key, ..)| known_key == key)
 }
 
 fn find_similar_key(key: &str) -> Option<&'static str> {

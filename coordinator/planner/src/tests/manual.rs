@@ -1,15 +1,11 @@
 //! Checks the manual against the planner. Each row of the Flink SQL table in `docs/guides/flink.md` is planned here,
-//! and must match the result. `docs/reference/sql-functions.md` must list exactly the existing functions; its examples
-//! run in `tests/full/shipping/manual.rs`. SET options must be in `docs/reference/settings.md`, or in
-//! `docs/operate/state.md` for checkpoints.
+//! and must match the result.
 
 use super::{AnyModel, try_plan};
 use crate::contract::options::PlanOptions;
-use crate::functions::names::known_function_names;
-use crate::lower::config;
 use crate::plan_with_notices;
 use FlinkSupport::{Differs, Missing, Same};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// How well EdgeFlow supports a Flink SQL feature.
@@ -213,46 +209,6 @@ fn manual_matches_flink_sql_support() {
         return;
     }
     assert!(found == table, "docs/guides/flink.md differs (UPDATE_GOLDEN=1 writes it):\n{table}");
-}
-
-/// Syntax that looks like a function call but is not a function to the planner.
-const SYNTAX: [&str; 4] = ["CAST", "EXTRACT", "POSITION", "TRY_CAST"];
-
-/// Extracts the function names from a list like `A(x [, y]), B(x, y)`.
-fn names(calls: &str) -> Vec<String> {
-    let (mut depth, mut outside) = (0, String::new());
-    for c in calls.chars() {
-        depth += i32::from(matches!(c, '(' | '['));
-        if depth == 0 {
-            outside.push(c);
-        }
-        depth -= i32::from(matches!(c, ')' | ']'));
-    }
-    outside.split(',').map(|name| name.trim().to_string()).collect()
-}
-
-#[test]
-fn manual_lists_each_function_and_no_other() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/sql-functions.md");
-    let text = std::fs::read_to_string(&path).expect("the manual");
-    let calls = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-    let listed: BTreeSet<String> = calls.flat_map(names).collect();
-    let known: BTreeSet<String> = known_function_names().into_iter().chain(SYNTAX.map(String::from)).collect();
-    let missing: Vec<&String> = known.difference(&listed).collect();
-    let unknown: Vec<&String> = listed.difference(&known).collect();
-    assert!(
-        missing.is_empty() && unknown.is_empty(),
-        "docs/reference/sql-functions.md lacks {missing:?}, and has {unknown:?}"
-    );
-}
-
-#[test]
-fn manual_lists_each_set_option() {
-    let page = |name| std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name));
-    let pages = ["reference/settings.md", "operate/scheduling.md", "operate/state.md"];
-    let text = pages.map(|name| page(name).expect("the manual")).concat();
-    let missing: Vec<&str> = config::known_setting_keys().filter(|key| !text.contains(&format!("`{key}`"))).collect();
-    assert!(missing.is_empty(), "docs/reference/settings.md lacks {missing:?}");
 }
 
 #[test]

@@ -3,6 +3,8 @@
 mod casts;
 mod errors;
 mod functions;
+#[path = "../../../../tests/harness/generated.rs"]
+mod generated;
 mod joins;
 mod kafka;
 mod lookup;
@@ -11,6 +13,7 @@ mod mistakes;
 mod models;
 mod pathological;
 mod patterns;
+mod reference;
 mod statements;
 mod time;
 mod types;
