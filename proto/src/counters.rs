@@ -245,14 +245,6 @@ mod tests {
     }
 
     #[test]
-    fn manual_has_the_table() {
-        let manual = include_str!("../../docs/reference/metrics.md");
-        let row = |counter: Counter| format!("| `{}` | `{}` | {} |", counter.name(), counter.metric(), counter.help());
-        let rows = Counter::ALL.map(row).join("\n");
-        assert!(manual.contains(&rows), "docs/reference/metrics.md lacks these lines:\n{rows}");
-    }
-
-    #[test]
     fn counts_read_back_by_name_and_leave_out_what_a_newer_version_counts() {
         let counts: CounterValues = Counter::ALL.into_iter().zip(1..).collect();
         let mut named = BTreeMap::from(counts);

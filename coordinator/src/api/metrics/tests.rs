@@ -1,7 +1,11 @@
-//! Tests that parse the metrics as strictly as Prometheus does.
+//! Tests that parse the metrics as strictly as Prometheus does, and generate the manual's tables from them.
+
+#[path = "../../../../tests/harness/generated.rs"]
+mod generated;
 
 use super::*;
-use ef_proto::wire::generated::control::{Losses, SiteJob};
+use crate::group_summary::GroupSummary;
+use ef_proto::wire::generated::control::{Losses, ModelUse, SiteJob, SiteRow, Tally};
 use std::collections::BTreeSet;
 
 /// A parsed Prometheus sample: metric name, labels in order, and value.
@@ -250,32 +254,63 @@ fn parser_rejects_what_prometheus_rejects() {
     assert!(parse("# HELP edgeflow_x_total X.\n# TYPE edgeflow_x_total gauge\n").is_err(), "a gauge is no total");
 }
 
+/// Renders a cluster in which every metric has a sample, because only samples show the labels.
+fn render_every_metric() -> String {
+    let mut values = metric_values();
+    values.pools.push(WorkerPool::default());
+    values.certificate = Some(CertificateMetrics { expires_at_ms: 1, failures: 0 });
+    values.process.threads = Some(1);
+    values.health = HealthMetrics {
+        findings: vec![Default::default()],
+        sites: vec![SiteRow { full_at_ms: Some(1), ..SiteRow::default() }],
+        members: vec![Default::default()],
+        refused_calls: 0,
+        disk: Some(Default::default()),
+        log_writes: Some(Default::default()),
+    };
+
+    let operator = OperatorStatus { time: Some(Default::default()), watermark_ms: Some(1), ..Default::default() };
+    values.jobs[0].operators.push(operator);
+    values.jobs[0].slowest = Some(SlowestTask::default());
+    values.models.uses.push(ModelUse { scores: true, ..ModelUse::default() });
+    values.models.tallies.push(Tally { guard: "wrong".into(), rows: 1, ..Tally::default() });
+
+    let mut group = GroupSummary::default();
+    group.listing.coordinators.push(Default::default());
+    [render(&values, 10_000), render_group(&group)].concat()
+}
+
+fn find_manual_section(metric: &str) -> &'static str {
+    match metric.split('_').nth(1) {
+        Some("job") => "jobs",
+        Some("operator") => "operators",
+        Some("worker") => "workers",
+        Some("site") => "sites",
+        Some("model") => "models",
+        Some("coordinator" | "raft") => "coordinators",
+        _ => "cluster",
+    }
+}
+
 #[test]
-fn manual_lists_every_metric_and_alerts_use_only_those() {
-    let page = render(&metric_values(), 10_000);
-    let families: BTreeSet<&str> =
-        page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"))
-        .expect("the manual");
-    let listed = |family: &str| {
-        let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-        rows.any(|(begin, metric_values)| {
-            family.strip_prefix(begin).is_some_and(|rest| metric_values.contains(&format!("`{rest}`")))
-        })
-    };
-    // Recognize the metric families that the docs list in their table of counters. That table has full metric names;
-    // per-site metrics have no suffix.
-    let is_counter = |family: &str| {
-        let at_site = family.strip_prefix("edgeflow_site_").map(|name| format!("\n| `{name}` | "));
-        manual.contains(&format!("`{family}`")) || at_site.is_some_and(|row| manual.contains(&row))
-    };
-    let missing: Vec<&str> = families.iter().copied().filter(|family| !listed(family) && !is_counter(family)).collect();
-    assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
-    // In the docs, the first column of the metrics reference table holds prefixes, not metric names.
-    let lines = manual.lines().map(|line| {
-        line.strip_prefix("| `edgeflow").and_then(|row| row.split_once("_` | ")).map_or(line, |(_, rest)| rest)
-    });
-    let words = lines.flat_map(|line| line.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_')));
-    let unknown: Vec<&str> = words.filter(|word| word.starts_with("edgeflow_") && !families.contains(word)).collect();
-    assert!(unknown.is_empty(), "docs/reference/metrics.md names {unknown:?}");
+fn reference_of_metrics_is_current() {
+    let page = render_every_metric();
+    let samples = parse(&page).expect("a valid page");
+    let families: BTreeMap<&str, &str> =
+        page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')).collect();
+
+    let mut sections: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (metric, help) in families {
+        let Some((_, labels, _)) = samples.iter().find(|sample| sample.0 == metric) else {
+            panic!("`render_every_metric` has no sample of {metric}");
+        };
+        let labels: Vec<String> = labels.iter().map(|(label, _)| format!("`{label}`")).collect();
+        let row = format!("| `{metric}` | {} | {help} |", labels.join(", "));
+        sections.entry(find_manual_section(metric)).or_default().push(row);
+    }
+
+    for (section, rows) in sections {
+        let table = format!("| metric | labels | meaning |\n|---|---|---|\n{}", rows.join("\n"));
+        generated::check_generated_part("reference/metrics.md", section, &table);
+    }
 }
