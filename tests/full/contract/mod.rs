@@ -5,6 +5,7 @@ mod fixtures;
 mod format_clauses;
 mod job;
 mod manual;
+mod option_tables;
 mod sink_clauses;
 mod source_clauses;
 
