@@ -26,7 +26,7 @@ pub const DEVICE: OptionSpec = OptionSpec::new(
 pub const PRESET: OptionSpec = OptionSpec::new(
     "preset",
     "'yolox', 'yolov5', 'yolov8', 'yolo26', 'ssd', 'detr' or 'imagenet'",
-    "The model's family, which sets the defaults of image.… and detect.decode.",
+    "The model's family, which sets the defaults of `image.…` and `detect.decode`.",
 );
 pub const FIT: OptionSpec = OptionSpec::new(
     "image.fit",
@@ -37,7 +37,7 @@ const CHANNELS: OptionSpec = OptionSpec::new("image.channels", "'rgb' or 'bgr'",
 const SCALE: OptionSpec =
     OptionSpec::new("image.scale", "a number, or a fraction like '1/255'", "The factor for each byte.");
 const MEAN: OptionSpec = OptionSpec::new("image.mean", TRIPLE, "Subtracted from each channel after scaling.").or("0");
-const STD: OptionSpec = OptionSpec::new("image.std", TRIPLE, "Divides each channel last.").or("1");
+const STD: OptionSpec = OptionSpec::new("image.std", TRIPLE, "A float input is (byte * scale - mean) / std.").or("1");
 const FILTER: OptionSpec =
     OptionSpec::new("image.filter", "'linear' or 'smooth'", "Resizing as in OpenCV (linear) or as in Pillow (smooth).")
         .or("linear");
@@ -65,14 +65,17 @@ const KEEP: OptionSpec =
     OptionSpec::new("detect.keep", "labels separated by commas", "Objects of other classes are left out.");
 const MIN_SCORE: OptionSpec =
     OptionSpec::new("detect.min-score", SHARE, "Objects with a lower score are left out.").or("0.1");
-const IOU: OptionSpec =
-    OptionSpec::new("detect.iou", SHARE, "Of two boxes of one class that overlap more, the better one is kept.")
-        .or("0.45");
+const IOU: OptionSpec = OptionSpec::new(
+    "detect.iou",
+    SHARE,
+    "If two boxes of one class have a higher intersection over union, only the better one is kept.",
+)
+.or("0.45");
 const ACROSS: OptionSpec =
     OptionSpec::new("detect.across-classes", OptionSpec::FLAG, "Boxes of different classes also suppress each other.")
         .or("false");
 const MAX: OptionSpec =
-    OptionSpec::new("detect.max", "a number from 1 to 1000", "The most objects in an image.").or("100");
+    OptionSpec::new("detect.max", "a number from 1 to 1000", "The maximum number of objects per image.").or("100");
 const TILES: OptionSpec = OptionSpec::new(
     "image.tiles",
     "columns and rows like '3x2', at most 8 of each",

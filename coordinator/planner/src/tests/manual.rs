@@ -212,18 +212,6 @@ fn manual_matches_flink_sql_support() {
 }
 
 #[test]
-fn manual_lists_each_option_of_models() {
-    use crate::bind::model::{OPTIONS, learner, learner_inputs, publishing};
-    let page = |name| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/guides/{name}.md"));
-    let pages = ["anomalies", "inference", "registry", "learning", "federated", "reinforcement-learning"];
-    let text = pages.map(|name| std::fs::read_to_string(page(name)).expect("the manual")).concat();
-    let all = [OPTIONS, learner::OPTIONS, learner_inputs::OPTIONS, publishing::OPTIONS].concat();
-    let names = all.iter().map(|option| option.name);
-    let missing: Vec<&str> = names.filter(|name| !text.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "the pages about models lack {missing:?}");
-}
-
-#[test]
 fn describe_and_show_answer_beside_the_result() {
     let sql = format!(
         "{TABLES}CREATE VIEW w AS SELECT k, n + 1 AS m FROM t;\nDESCRIBE v; DESC w; SHOW TABLES; SHOW MODELS; SELECT k FROM w;"

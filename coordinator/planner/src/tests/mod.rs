@@ -4,7 +4,7 @@ mod casts;
 mod errors;
 mod functions;
 #[path = "../../../../tests/harness/generated.rs"]
-mod generated;
+pub mod generated;
 mod joins;
 mod kafka;
 mod lookup;

@@ -1,15 +1,13 @@
 //! Reads the options of a learner: a model with `'provider' = 'learn'`, which the job trains itself.
 //!
 //! Reading an option consumes it, and the caller rejects those that remain, so each algorithm reads only its own. `get`
-//! falls back to the default, which `or` overrides; `given` returns None instead; `peek` does not consume.
+//! falls back to the default; `given` returns None instead; `peek` does not consume.
 //!
 //! An anomaly detector learns its baseline (what is normal) from its first rows, the warm-up. A monitor
 //! ('control-chart' or 'novelty') is a detector that compares each row with the earlier rows of its key. A federated
 //! model is trained from statistics that edge sites send instead of rows. An encoded row is the inputs as numbers, with
 //! categories and arrays expanded to several columns.
 
-#[cfg(test)]
-pub use super::learner_options::OPTIONS;
 use super::learner_options::*;
 use super::{learner_inputs, learner_outputs, publishing};
 use crate::bind::settings::{parse_positive_count, parse_positive_duration_ms};
@@ -198,7 +196,7 @@ fn read_hyperparameters(
     match algorithm {
         Logistic if is_federated => {
             learner.scales = true;
-            learner.l2 = L2.or("1").accepting(POSITIVE).get(options, positive)?;
+            learner.l2 = FEDERATED_LOGISTIC_L2.get(options, positive)?;
         }
         Linear if is_federated => {
             learner.scales = true;
@@ -265,10 +263,7 @@ fn read_anomaly_settings(
 ) -> Result<AnomalySettings, OptionError> {
     use BaselineAdaptation::*;
     let threshold = match learner.algorithm {
-        IsolationForest => THRESHOLD
-            .or("0.6")
-            .accepting("a number between 0 and 1")
-            .get(options, number_parser(|n| n > 0.0 && n < 1.0))?,
+        IsolationForest => FOREST_THRESHOLD.get(options, number_parser(|n| n > 0.0 && n < 1.0))?,
         _ => THRESHOLD.get(options, number_parser(|n| n > 0.0))?,
     };
 
@@ -301,7 +296,7 @@ fn read_monitor_options(
         return Err(MEMORY.error(options, "'memory.rows' has no effect with 'adapt' = 'never'; remove one of them"));
     }
 
-    let memory = if is_chart { MEMORY } else { MEMORY.or("8000") };
+    let memory = if is_chart { MEMORY } else { NOVELTY_MEMORY };
     learner.memory_rows = Some(memory.get(options, |text| parse_positive_count(text).filter(|rows| *rows >= 100))?);
     learner.quiet_rows = QUIET.given(options, parse_positive_count)?;
     learner.anomalies = Some(anomalies);
@@ -312,22 +307,16 @@ fn read_monitor_options(
 fn read_control_chart_settings(options: &mut TableOptions) -> Result<AnomalySettings, OptionError> {
     use BaselineAdaptation::{Never, Normal};
     Ok(AnomalySettings {
-        threshold: THRESHOLD.or("5").get(options, number_parser(|n| n > 0.0))?,
-        warm_up_rows: WARM_UP.or("400").get(options, parse_positive_count)?,
-        adapt: ADAPT
-            .or("normal")
-            .accepting("'normal' or 'never'")
-            .choice(options, [("normal", Normal), ("never", Never)])?,
+        threshold: CHART_THRESHOLD.get(options, number_parser(|n| n > 0.0))?,
+        warm_up_rows: CHART_WARM_UP.get(options, parse_positive_count)?,
+        adapt: CHART_ADAPT.choice(options, [("normal", Normal), ("never", Never)])?,
     })
 }
 
 fn read_novelty_settings(options: &mut TableOptions) -> Result<AnomalySettings, OptionError> {
     Ok(AnomalySettings {
-        threshold: THRESHOLD
-            .or("1.05")
-            .accepting("a number greater than 1")
-            .get(options, number_parser(|n| n > 1.0))?,
-        warm_up_rows: WARM_UP.or("150").get(options, parse_positive_count)?,
+        threshold: NOVELTY_THRESHOLD.get(options, number_parser(|n| n > 1.0))?,
+        warm_up_rows: NOVELTY_WARM_UP.get(options, parse_positive_count)?,
         adapt: BaselineAdaptation::Always,
     })
 }
@@ -366,7 +355,7 @@ fn read_q_learning_options(
         return Err(options.error(WHOLE_MODEL, message));
     }
 
-    learner.rate = LEARNING_RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
+    learner.rate = Q_LEARNING_RATE.get(options, fraction)?;
     let discount = DISCOUNT.get(options, number_parser(|n| (0.0..1.0).contains(&n)))?;
     learner.policy =
         Some(PolicySettings { actions, discount, explore: EXPLORE.get(options, fraction)?, lowest, counts });

@@ -12,23 +12,20 @@ use std::collections::BTreeSet;
 /// The most categories of one input, and the most items of an array.
 const LENGTH_MAX: usize = 4096;
 
-const CATEGORIES: OptionSpec = OptionSpec::new(
+pub(super) const CATEGORIES: OptionSpec = OptionSpec::new(
     "categories.X",
     "1 to 4096 different values, separated by commas",
     "The values of the STRING input X.",
 )
 .required();
-const LENGTH: OptionSpec =
+pub(super) const LENGTH: OptionSpec =
     OptionSpec::new("input.length", "a number from 1 to 4096", "The number of items of each ARRAY input.").required();
-const RANGE: OptionSpec = OptionSpec::new(
+pub(super) const RANGE: OptionSpec = OptionSpec::new(
     "range.X",
     "the lowest and the highest value, like '0, 8'",
     "The values of the input X of Q-learning.",
 )
 .or("0, 15");
-
-#[cfg(test)]
-pub const OPTIONS: &[&OptionSpec] = &[&CATEGORIES, &LENGTH, &RANGE];
 
 /// Parses a list of `count_min` to `count_max` different values.
 pub fn parse_distinct_values(text: &str, count_min: usize, count_max: usize) -> Option<Vec<String>> {

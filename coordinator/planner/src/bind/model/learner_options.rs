@@ -13,23 +13,21 @@ const ALGORITHMS: &str = "'control-chart', 'novelty', 'mahalanobis', 'isolation-
 /// The option key of an error that concerns the whole model. Such an error points at the model's name.
 pub(super) const WHOLE_MODEL: &str = "";
 
-pub(super) const FRACTION: &str = "a number from 0 to 1";
+const FRACTION: &str = "a number from 0 to 1";
 
-pub(super) const POSITIVE: &str = "a number greater than 0";
+const POSITIVE: &str = "a number greater than 0";
 
 const NOT_NEGATIVE: &str = "a number of 0 or more";
 
-pub(super) const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "What is learned.").required();
+pub(super) const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "The learning algorithm.").required();
 
 pub(super) const SCALE: OptionSpec =
-    OptionSpec::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
+    OptionSpec::new("scale", "'standard' or 'none'", "Whether SGD and k-means standardize their inputs.")
+        .or("standard");
 
-pub(super) const LEARNING_RATE: OptionSpec = OptionSpec::new(
-    "learning-rate",
-    POSITIVE,
-    "The step size of SGD; for k-means, the minimum step size of a centroid.",
-)
-.or("0.01");
+pub(super) const LEARNING_RATE: OptionSpec =
+    OptionSpec::new("learning-rate", POSITIVE, "The step size of each update; for k-means, the minimum step size.")
+        .or("0.01");
 
 pub(super) const INTERCEPT_RATE: OptionSpec =
     OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step size of SGD for the model's intercept.").or("0.01");
@@ -44,21 +42,26 @@ pub(super) const CLIP: OptionSpec =
 pub(super) const CLASSES: OptionSpec = OptionSpec::new(
     "classes",
     "2 to 256 different labels, separated by commas",
-    "The class labels that the model predicts.",
+    "The labels of a classifier, as numbers or strings. The default also matches a BOOLEAN.",
 )
 .or("0, 1");
 
 pub(super) const POSITIVE_WEIGHT: OptionSpec =
-    OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the positive (second) class.").or("1");
+    OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the second of two classes.").or("1");
 
 pub(super) const CLUSTERS: OptionSpec =
     OptionSpec::new("clusters", "a number from 2 to 256", "The number of clusters that k-means finds.").required();
 
 pub(super) const TASK: OptionSpec =
-    OptionSpec::new("task", "'classification' or 'regression'", "What the model predicts.").or("classification");
+    OptionSpec::new("task", "'classification' or 'regression'", "What `boosted-trees` or `auto` predicts.")
+        .or("classification");
 
-pub(super) const WINDOW_ROWS: OptionSpec =
-    OptionSpec::new("window.rows", OptionSpec::COUNT, "The most rows of a fit.").or("50000");
+pub(super) const WINDOW_ROWS: OptionSpec = OptionSpec::new(
+    "window.rows",
+    OptionSpec::COUNT,
+    "The maximum number of rows to train on. A window holds at most 8 million values, or 1 million with `window.time`.",
+)
+.or("50000");
 
 pub(super) const BUDGET: OptionSpec = OptionSpec::new(
     "budget",
@@ -70,7 +73,7 @@ pub(super) const BUDGET: OptionSpec = OptionSpec::new(
 pub(super) const PUBLISH_IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
-    "With 'better', new trees are published only if they are better than the current trees.",
+    "With `better`, boosted trees are published only if they beat the current trees on the newest rows.",
 )
 .or("always");
 
@@ -80,23 +83,38 @@ pub(super) const WINDOW_TIME: OptionSpec =
 pub(super) const THRESHOLD: OptionSpec =
     OptionSpec::new("threshold", POSITIVE, "A row with a higher score is unusual.").or("3");
 
-pub(super) const WARM_UP: OptionSpec =
-    OptionSpec::new("warm-up.rows", OptionSpec::COUNT, "The rows that a baseline learns before it scores.").or("1000");
+pub(super) const WARM_UP: OptionSpec = OptionSpec::new(
+    "warm-up.rows",
+    OptionSpec::COUNT,
+    "The number of rows to learn before scoring. They should cover normal operation.",
+)
+.or("1000");
 
-pub(super) const ADAPT: OptionSpec =
-    OptionSpec::new("adapt", "'never', 'normal' or 'always'", "The rows that a baseline learns after its warm-up.")
-        .or("never");
+pub(super) const ADAPT: OptionSpec = OptionSpec::new(
+    "adapt",
+    "'never', 'normal' or 'always'",
+    "Which rows `mahalanobis` and `control-chart` learn after the warm-up. Only `mahalanobis` accepts `always`.",
+)
+.or("never");
 
-pub(super) const SMOOTHING: OptionSpec =
-    OptionSpec::new("smoothing.rows", "a number from 1 to 1000", "The rows of a control chart's moving mean.").or("5");
+pub(super) const SMOOTHING: OptionSpec = OptionSpec::new(
+    "smoothing.rows",
+    "a number from 1 to 1000",
+    "The length of a control chart's moving mean. A longer one finds smaller shifts, but later.",
+)
+.or("5");
 
-pub(super) const MEMORY: OptionSpec =
-    OptionSpec::new("memory.rows", "an integer of 100 or more", "The rows after which a detector forgets.").or("1000");
+pub(super) const MEMORY: OptionSpec = OptionSpec::new(
+    "memory.rows",
+    "an integer of 100 or more",
+    "Roughly the number of rows that `control-chart` and `novelty` remember.",
+)
+.or("1000");
 
 pub(super) const QUIET: OptionSpec = OptionSpec::new(
     "quiet.rows",
     OptionSpec::COUNT,
-    "The normal rows that end an event. Only its first row is flagged.",
+    "If set, `control-chart` and `novelty` flag only the first row of an event, which ends after this many normal rows.",
 );
 
 pub(super) const ACTIONS: OptionSpec =
@@ -105,49 +123,37 @@ pub(super) const ACTIONS: OptionSpec =
 pub(super) const DISCOUNT: OptionSpec =
     OptionSpec::new("discount", "a number from 0 to less than 1", "The weight of later rewards.").or("0.9");
 
-pub(super) const EXPLORE: OptionSpec =
-    OptionSpec::new("explore", FRACTION, "The fraction of random actions.").or("0.1");
+pub(super) const EXPLORE: OptionSpec = OptionSpec::new(
+    "explore",
+    FRACTION,
+    "The fraction of random actions. With 0, actions that have had a reward are preferred to untried ones.",
+)
+.or("0.1");
 
 pub(super) const FEDERATED: OptionSpec =
-    OptionSpec::new("federated", OptionSpec::FLAG, "Sites send sums instead of rows.").or("false");
+    OptionSpec::new("federated", OptionSpec::FLAG, "Whether sites send summaries instead of rows.").or("false");
 
-pub(super) const FEDERATED_ROWS: OptionSpec =
-    OptionSpec::new("federated.min-rows", "an integer greater than 1", "A site sends no sums of fewer rows.").or("100");
+pub(super) const FEDERATED_ROWS: OptionSpec = OptionSpec::new(
+    "federated.min-rows",
+    "an integer greater than 1",
+    "A site sends nothing until it has this many rows.",
+)
+.or("100");
 
 pub(super) const OUTLIERS: OptionSpec =
     OptionSpec::new("outliers", "'skip' or 'learn'", "Whether gross outliers and outlying sites are learned.")
         .or("skip");
 
 pub(super) const PUBLISH_GATE: OptionSpec =
-    OptionSpec::new("publish.gate", OptionSpec::FLAG, "A version is validated before it is promoted.").or("true");
+    OptionSpec::new("publish.gate", OptionSpec::FLAG, "Whether a version must pass the promotion gate.").or("true");
 
-#[cfg(test)]
-pub const OPTIONS: &[&OptionSpec] = &[
-    &ALGORITHM,
-    &SCALE,
-    &LEARNING_RATE,
-    &INTERCEPT_RATE,
-    &L2,
-    &CLIP,
-    &CLASSES,
-    &POSITIVE_WEIGHT,
-    &CLUSTERS,
-    &TASK,
-    &WINDOW_ROWS,
-    &BUDGET,
-    &PUBLISH_IF,
-    &WINDOW_TIME,
-    &THRESHOLD,
-    &WARM_UP,
-    &ADAPT,
-    &SMOOTHING,
-    &MEMORY,
-    &QUIET,
-    &ACTIONS,
-    &DISCOUNT,
-    &EXPLORE,
-    &FEDERATED,
-    &FEDERATED_ROWS,
-    &OUTLIERS,
-    &PUBLISH_GATE,
-];
+// The options whose default depends on the algorithm.
+pub(super) const Q_LEARNING_RATE: OptionSpec = LEARNING_RATE.or("0.1").accepting(FRACTION);
+pub(super) const FEDERATED_LOGISTIC_L2: OptionSpec = L2.or("1").accepting(POSITIVE);
+pub(super) const CHART_THRESHOLD: OptionSpec = THRESHOLD.or("5");
+pub(super) const CHART_WARM_UP: OptionSpec = WARM_UP.or("400");
+pub(super) const CHART_ADAPT: OptionSpec = ADAPT.or("normal").accepting("'normal' or 'never'");
+pub(super) const NOVELTY_THRESHOLD: OptionSpec = THRESHOLD.or("1.05").accepting("a number greater than 1");
+pub(super) const NOVELTY_WARM_UP: OptionSpec = WARM_UP.or("150");
+pub(super) const NOVELTY_MEMORY: OptionSpec = MEMORY.or("8000");
+pub(super) const FOREST_THRESHOLD: OptionSpec = THRESHOLD.or("0.6").accepting("a number between 0 and 1");

@@ -17,6 +17,8 @@ pub mod publishing;
 pub mod recommend;
 pub mod sharing;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{CatalogModel, ScoreTableFunction, TrainingSpec};
@@ -43,7 +45,7 @@ const VERSION: OptionSpec =
 const OUTPUTS: OptionSpec = OptionSpec::new(
     "onnx.outputs",
     OptionSpec::TEXT,
-    "The names of the ONNX graph's outputs, one for each declared OUTPUT column.",
+    "The graph output for each OUTPUT column, such as `label,probabilities[1]`.",
 );
 const BATCH_ROWS: OptionSpec =
     OptionSpec::new("onnx.batch-rows", "a number from 1 to 65536", "The maximum number of rows in one inference call.")
@@ -60,11 +62,6 @@ const GUARD_LATENCY: OptionSpec = OptionSpec::new(
     "If an inference call takes longer, the `latency` guard counts its rows as bad.",
 )
 .or("100 ms");
-
-/// The options of models, except those for training.
-#[cfg(test)]
-pub const OPTIONS: &[&OptionSpec] =
-    &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &GUARD_LATENCY, &ef_proto::model_steps::SHAPE];
 
 pub fn bind_create_model(
     inspector: &dyn ModelInspector,

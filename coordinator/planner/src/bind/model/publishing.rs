@@ -10,35 +10,39 @@ use ef_proto::plan::{BaselineAdaptation, LearnerConfig, LearningAlgorithm, Publi
 use ef_registry::rollout;
 use std::collections::{BTreeMap, BTreeSet};
 
-const INTERVAL: OptionSpec = OptionSpec::new(
+pub(super) const INTERVAL: OptionSpec = OptionSpec::new(
     "publish.interval",
     OptionSpec::DURATION,
     "The time between two published model versions; `0 s` disables the timer.",
 )
 .or("15 min");
-const ON: OptionSpec = OptionSpec::new(
+pub(super) const ON: OptionSpec = OptionSpec::new(
     "publish.on",
     "'loss', 'drift' or both",
     "Also publish a model version when the training loss changes or an input drifts.",
 )
 .or("");
-const MIN_ROWS: OptionSpec = OptionSpec::new(
+pub(super) const MIN_ROWS: OptionSpec = OptionSpec::new(
     "publish.min-rows",
     OptionSpec::COUNT,
     "The minimum number of training rows before the first model version and between versions.",
 )
 .or("1000");
-const ACTION: OptionSpec = OptionSpec::new(
+/// For 'publish.every' and for federated models.
+pub(super) const PERIODIC_MIN_ROWS: OptionSpec = MIN_ROWS.or("100");
+/// Each row is an image with hundreds of patches to learn from, so a few rows are enough for a version.
+pub(super) const PATCH_MEMORY_MIN_ROWS: OptionSpec = MIN_ROWS.or("20");
+pub(super) const ACTION: OptionSpec = OptionSpec::new(
     "publish.action",
     "'promote', 'rollout' or 'register'",
-    "What happens to a model version after it is published.",
+    "Whether a new version becomes the champion, is rolled out (unless a rollout is running), or is only stored.",
 )
 .or("promote");
-const EVERY: OptionSpec =
-    OptionSpec::new("publish.every", OptionSpec::DURATION, "The event time between two published model versions.");
-
-#[cfg(test)]
-pub const OPTIONS: &[&OptionSpec] = &[&INTERVAL, &ON, &MIN_ROWS, &ACTION, &EVERY];
+pub(super) const EVERY: OptionSpec = OptionSpec::new(
+    "publish.every",
+    OptionSpec::DURATION,
+    "The event time between two versions, instead of `publish.interval` and `publish.on`.",
+);
 
 pub fn read_publish_policy(
     options: &mut TableOptions,
@@ -50,10 +54,9 @@ pub fn read_publish_policy(
     let every_ms = if supports_only_timer { None } else { read_event_time_period_ms(options)? };
 
     let min_rows = if is_patch_memory {
-        // Each row is an image with hundreds of patches to learn from, so a few rows are enough for a version.
-        MIN_ROWS.or("20")
+        PATCH_MEMORY_MIN_ROWS
     } else if every_ms.is_some() || is_federated {
-        MIN_ROWS.or("100")
+        PERIODIC_MIN_ROWS
     } else {
         MIN_ROWS
     };
