@@ -1,5 +1,5 @@
-//! Decides which rows a regression learns, by "Outliers" in learning.md. Only labels are screened, because the generated
-//! inputs are 0, 1 and 2. No label is an error code.
+//! Decides which rows a regression learns, by "Outliers" in learning.md and the constants of `learn/guard.rs`.
+//! Only labels are screened, because the generated inputs are 0, 1 and 2. No label is an error code.
 
 const FIRST_ROWS: usize = 16;
 /// The outlier guard may skip this many of the lowest and of the highest labels among a learner's first rows.

@@ -2,6 +2,15 @@
 //!
 //! An operator of the standard domain is a plain function that reads its attributes at each call. Those of `ai.onnx.ml`
 //! have large attributes, which are parsed once. An error message continues the sentence "operator X …".
+//!
+//! The manual links here for the deliberate differences from onnxruntime 1.32:
+//!
+//! - A binary tree classifier's label is always the more probable class.
+//! - No activation or pooling turns NaN into a number.
+//! - `post_transform` LOGISTIC also applies to a regressor's single score, and `SOFTMAX_ZERO` of zeros gives zeros.
+//! - A tree regressor adds a target's base value even if no leaf has a weight for that target.
+//! - `TreeEnsemble` follows the ONNX standard where onnxruntime swaps SOFTMAX and LOGISTIC, or truncates a value to
+//!   look it up in a set.
 
 mod axes;
 mod elementwise;
