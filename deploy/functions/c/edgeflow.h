@@ -43,7 +43,9 @@ static uintptr_t ef_next;
 static inline void *ef_alloc(size_t bytes) {
 	uintptr_t start = (ef_next + 7) & ~(uintptr_t)7, end = start + bytes;
 	size_t there = __builtin_wasm_memory_size(0) << 16;
-	if (end > there && __builtin_wasm_memory_grow(0, (end - there + 0xffff) >> 16) == (size_t)-1) {
+	// A negative size would wrap around, and later allocations would overlap earlier ones.
+	if (bytes > PTRDIFF_MAX ||
+	    (end > there && __builtin_wasm_memory_grow(0, (end - there + 0xffff) >> 16) == (size_t)-1)) {
 		ef_fail("out of memory", 13);
 	}
 	ef_next = end;

@@ -133,6 +133,9 @@ static inline void ef_load_state(void *state, size_t size, ef_text stored) {
 	__builtin_memcpy(state, stored.bytes, size);
 }
 
+// Lets the state version be a macro.
+#define EF_STRINGIFY(value) #value
+
 // Declares and exports a function. A key's state is a `type` without pointers, which starts as zeros. Memory from
 // ef_alloc is valid until the callback returns. The callbacks are:
 //
@@ -162,4 +165,4 @@ static inline void ef_load_state(void *state, size_t size, ef_text stored) {
 		} \
 		ef_next = heap_end; \
 	} \
-	EF_DECLARE("process " #name signature " STATE " #version)
+	EF_DECLARE("process " #name signature " STATE " EF_STRINGIFY(version))
