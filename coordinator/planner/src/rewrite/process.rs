@@ -10,11 +10,12 @@ use super::table_call::{ParsedProcessCall, TableCall};
 use crate::logical::udf::CatalogFunction;
 use crate::logical::udf_signature::ProcessSignature;
 use crate::statement::tokens::TABLE_ARGUMENT;
-use crate::text::build::as_unnamed_argument;
+use crate::text::build::{as_unnamed_argument, unnamed_arguments};
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, OrderByExpr, Spanned, TableFactor,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident, OrderByExpr,
+    Spanned, TableFactor,
 };
 use ef_proto::schema::DataType;
 
@@ -43,8 +44,9 @@ impl QueryRewriter<'_> {
                 .hint("accepted: a view that combines the tables with UNION ALL or a broadcast join"));
         }
 
-        let (mut call, mut process) = parse_process_call(&function, signature, args, span)
-            .map_err(|error| error.hint(format_usage(&function.name, signature)))?;
+        let (mut call, mut process) = parse_process_call(&function, signature, args, span).map_err(|error| {
+            explain_stray_column(args).unwrap_or(error).hint(format_usage(&function.name, signature))
+        })?;
         try_visit(&mut call.input, self)?;
         for (argument, declared) in process.arguments.iter_mut().zip(&signature.arguments) {
             if declared.ty != DataType::Interval {
@@ -56,6 +58,21 @@ impl QueryRewriter<'_> {
         *factor = self.register_table_call(call, alias.clone());
         Ok(true)
     }
+}
+
+/// In `PARTITION BY a, b`, the column `b` is parsed as the next argument, and the error would blame a later one.
+fn explain_stray_column(args: &[FunctionArg]) -> Option<PlannerError> {
+    let table_index = args.iter().position(is_table_argument)?;
+    let Expr::Identifier(column) = as_unnamed_argument(args.get(table_index + 1)?)? else { return None };
+    if column.value.eq_ignore_ascii_case("DEFAULT") {
+        return None;
+    }
+
+    let message = format!(
+        "`{}` is read as an argument; several columns after PARTITION BY or ORDER BY need parentheses",
+        column.value
+    );
+    Some(PlannerError::new(message, to_sql_span(column.span)))
 }
 
 fn is_table_argument(arg: &FunctionArg) -> bool {
@@ -93,6 +110,7 @@ fn parse_process_call(
             span,
         ));
     };
+    check_table_clauses(&table, span)?;
 
     let process = ParsedProcessCall {
         name: name.clone(),
@@ -104,6 +122,30 @@ fn parse_process_call(
         uid: uid.unwrap_or_else(|| name.to_lowercase()),
     };
     Ok((TableCall { partition_by, ..TableCall::new(&name.to_uppercase(), input, span) }, process))
+}
+
+/// Rejects what would be ignored: clauses such as LIMIT, and the `r` of a nested field `r.k`.
+fn check_table_clauses(table: &Expr, span: SqlSpan) -> Result<(), PlannerError> {
+    let Expr::Function(function) = table else { return Ok(()) };
+    if let FunctionArguments::List(list) = &function.args
+        && let Some(clause) = list.clauses.iter().find(|clause| !matches!(clause, FunctionArgumentClause::OrderBy(_)))
+    {
+        return Err(PlannerError::new(format!("`{clause}` is not allowed in a table argument"), span));
+    }
+
+    let arguments = unnamed_arguments(function).unwrap_or_default();
+    let table_name = arguments.first().and_then(identifier_parts).and_then(|mut parts| parts.pop());
+    let sort_columns = parse_table_order(table).iter().map(|order| &order.expr);
+    for column in arguments.iter().skip(1).chain(sort_columns) {
+        if let Expr::CompoundIdentifier(parts) = column
+            && let [.., qualifier, _] = parts.as_slice()
+            && table_name.as_ref().is_none_or(|name| !name.value.eq_ignore_ascii_case(&qualifier.value))
+        {
+            let message = format!("`{column}` is not a column of the table; select a nested field in a view first");
+            return Err(PlannerError::new(message, to_sql_span(column.span())));
+        }
+    }
+    Ok(())
 }
 
 fn parse_uid((value, span): (&Expr, SqlSpan)) -> Result<String, PlannerError> {
