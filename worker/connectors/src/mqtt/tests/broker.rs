@@ -1,9 +1,11 @@
 //! A mock broker that a test controls packet by packet, because real brokers do not fail on demand.
 
 use crate::mqtt::packet::{self, AckPacketType, FixedHeader, MqttPublish};
+use crate::sync::lock;
 use ef_proto::connector::MqttVersion;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,6 +41,7 @@ impl MockBroker {
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket can do that");
         let mut client = MockBrokerConnection {
             stream,
+            sending: Arc::default(),
             version: MqttVersion::V5,
             id: String::new(),
             clean_start: false,
@@ -67,6 +70,8 @@ impl MockBroker {
 /// The mock MQTT broker's end of one client connection.
 pub struct MockBrokerConnection {
     stream: TcpStream,
+    /// Keeps a response from the background out of a large packet, which the socket takes in parts.
+    sending: Arc<Mutex<()>>,
     version: MqttVersion,
     pub id: String,
     pub clean_start: bool,
@@ -98,11 +103,14 @@ impl MockBrokerConnection {
     /// Grants all subscriptions from now on, and ignores the client's other packets.
     pub fn respond_in_background(&self) {
         let stream = self.stream.try_clone().expect("a socket can do that");
-        let mut reader = MockBrokerConnection { stream, id: self.id.clone(), connect_body: Vec::new(), ..*self };
+        let sending = self.sending.clone();
+        let mut reader =
+            MockBrokerConnection { stream, sending, id: self.id.clone(), connect_body: Vec::new(), ..*self };
         std::thread::spawn(move || while !matches!(reader.next(), ClientPacket::Gone | ClientPacket::Disconnect(_)) {});
     }
 
     pub fn send(&mut self, bytes: &[u8]) {
+        let _sending = lock(&self.sending);
         self.stream.write_all(bytes).expect("the client reads");
     }
 
