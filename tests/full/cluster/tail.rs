@@ -37,7 +37,10 @@ fn submit_job(cluster: &TestCluster, settings: &str, source_options: &str) -> St
     add_input(cluster, "1.json", &[("a", 1), ("b", 2), ("a", 3), ("c", 0)]);
 
     let sql = JOB.replace("${dir}", &input.to_string_lossy()).replace("OPTIONS", source_options);
-    cluster.submit("lines", &format!("{settings}{sql}"), &[])
+    let job = cluster.submit("lines", &format!("{settings}{sql}"), &[]);
+    // Results can appear before this state is recorded, without which a stop or a rescale is refused.
+    cluster.wait_state(&job, "RUNNING", PATIENCE);
+    job
 }
 
 #[track_caller]
@@ -71,6 +74,7 @@ fn totals_stay_complete_across_rescale_coordinator_crash_and_stop() {
     add_input(&cluster, "2.json", &[("a", -4), ("c", 5)]);
     await_table(&cluster, "totals", to_json_rows(&[("b", 20), ("c", 50)]), "");
 
+    cluster.wait_state(&job, "RUNNING", PATIENCE);
     cluster.stop_with_savepoint(&job);
     cluster.wait_state(&job, "FINISHED", PATIENCE);
     await_table(&cluster, "totals", to_json_rows(&[("b", 20), ("c", 50)]), "");
@@ -92,7 +96,7 @@ fn totals_after_a_drain_stay_a_sample_across_restores() {
     cluster.wait_state(&drained, "FINISHED", PATIENCE);
 
     let savepoint = newest_savepoint(&cluster.savepoints(&drained).expect("a response")).expect("a savepoint");
-    cluster.efctl(&["submit", "lines.sql", "--from-savepoint", &savepoint]).success();
+    cluster.efctl(&["submit", "lines.sql", "--from-savepoint", &savepoint, "--until", "running"]).success();
     add_input(&cluster, "2.json", &[("d", 1)]);
     await_table(&cluster, "totals", to_json_rows(&[("d", 10)]), "since the job was restored");
 

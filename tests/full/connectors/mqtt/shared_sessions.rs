@@ -95,7 +95,10 @@ fn members_get_retained_messages_once_and_lose_nothing_to_kills() {
         rules.serve.kill(ClusterProcessId::Coordinator);
         rules.serve.restart(ClusterProcessId::Coordinator);
     }
-    let count = publisher.stop();
+
+    // Only new messages show that the jobs have joined the session again, which they must have done to end it.
+    let count = publisher.stop() + 10;
+    rules.publish("sensors/a", count - 10..count);
     for name in ["a", "b"] {
         rules.await_ids(name, 0..count);
         rules.serve.wait_state(name, "RUNNING", PATIENCE);
