@@ -7,21 +7,35 @@ use ef_tests::wait;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Two requests whose responses have the same form.
 const COLUMNS: [&str; 2] = ["a INT=holding:10:uint16", "b INT=holding:100:uint16"];
 
+/// Responds to one request for `b` after 1.4 seconds, and to none for `b` before it.
+fn start_device_with_late_response(transport: ModbusTransport) -> MockModbusDevice {
+    let mut last_response_at = Instant::now();
+    let mut was_late = false;
+
+    MockModbusDevice::start(transport, move |request| {
+        if request.address == 100 && !was_late {
+            wait::lasting(Duration::from_millis(1_400));
+            // A busy machine may stretch the delay to two timeouts, after which RTU cannot recognize a late response.
+            if last_response_at.elapsed() > Duration::from_millis(1_700) {
+                return MockModbusReply::Silence;
+            }
+            was_late = true;
+        }
+
+        last_response_at = Instant::now();
+        request.echo_addresses()
+    })
+}
+
 #[test]
 fn response_that_is_late_by_1_4_timeouts_fills_no_other_column() {
     check_concurrently(ModbusTransport::ALL, |transport| {
-        let device = MockModbusDevice::start(transport, |request| {
-            if request.number == 1 {
-                wait::lasting(Duration::from_millis(1_400));
-            }
-            request.echo_addresses()
-        });
-
+        let device = start_device_with_late_response(transport);
         let table = declare_table("t", &device.url, &COLUMNS, &[("request.timeout", "1 s")]);
         let rows = read_table(&table, |rows| count_status(rows, "ok") >= 3);
 
