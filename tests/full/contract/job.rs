@@ -79,6 +79,19 @@ impl ContractJob {
         })
     }
 
+    /// Waits until the job has named this table as the cause of a stall or of its failure.
+    pub fn await_stall_or_failure(&mut self, table: &str) -> Result<()> {
+        let path = self.directory.join("log");
+        let name = format!("table `{table}`");
+        self.await_ok(|| {
+            let log = std::fs::read_to_string(&path)?.replace('"', "`");
+            // A log line of another thread may interrupt the report.
+            let report = log.split_once("the job is stalled: ").or_else(|| log.split_once("\nerror: "));
+            ensure!(report.is_some_and(|(_, cause)| cause.contains(&name)), "no stall or failure names {name}");
+            Ok(())
+        })
+    }
+
     /// Stops the job with a final checkpoint.
     pub fn stop(&mut self) -> Result<()> {
         self.process().signal(libc::SIGTERM);

@@ -35,6 +35,11 @@ pub trait TestInput {
     /// The options of a table that reads from the first row and never ends.
     fn format_options(&self) -> String;
 
+    /// The options of a table that is joined by its key.
+    fn format_join_options(&self) -> String {
+        self.format_options()
+    }
+
     /// Stores rows, and returns when they are acknowledged. The job has been started, but may not be connected yet.
     fn append(&mut self, ids: Range<i64>) -> Result<()>;
 
@@ -90,7 +95,7 @@ pub fn check(clause: Clause, directory: &Path, input: &mut dyn TestInput) -> Res
 }
 
 fn declare_input(input: &dyn TestInput, constraints: &str, options: &str) -> String {
-    let key = if input.is_updating() && constraints != PRIMARY_KEY { PRIMARY_KEY } else { "" };
+    let key = if input.is_updating() { PRIMARY_KEY } else { "" };
     format!(
         "CREATE TABLE input ({} {constraints} {key}) WITH ({} {options});",
         input.declare_columns(),
@@ -163,31 +168,40 @@ fn check_watermark(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     })
 }
 
-/// The job may fail or wait. It must not finish, and a join must not conclude that its row has no match.
+/// The job may fail or wait, and must name the table as the cause. It must not finish, and a join must not conclude
+/// that its row has no match.
 fn check_unreachable(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     input.disconnect()?;
 
     let mut copy = create_copy_job(&directory.join("copy"), &declare_input(input, "", ""));
     let (key, key_type) = input.describe_key();
     let sql = format!(
-        "{} CREATE TABLE probes (n {key_type}, proc AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
+        "CREATE TABLE input ({}, PRIMARY KEY ({key}) NOT ENFORCED) WITH ({});
+         CREATE TABLE probes (n {key_type}, proc AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
          SELECT n, id FROM probes LEFT JOIN input FOR SYSTEM_TIME AS OF probes.proc ON n = {key};",
-        declare_input(input, &format!(", PRIMARY KEY ({key}) NOT ENFORCED"), "")
+        input.declare_columns(),
+        input.format_join_options()
     );
     let mut join = ContractJob::new(&directory.join("join"), &sql);
-    copy.start(1)?;
-    join.start(1)?;
+    for job in [&mut copy, &mut join] {
+        // The planner's refusal would also be an error that names the table.
+        job.explain()?;
+        job.start(1)?;
+    }
 
-    copy.await_report()?;
+    join.await_report()?;
     wait::until(UNREACHABLE_TIME, || join.process().ended());
 
-    if input.is_retried_forever() {
-        for job in [&mut copy, &mut join] {
-            ensure!(!job.process().ended(), "the job did not wait for its input\n{}", job.read_log());
+    for job in [&mut copy, &mut join] {
+        job.await_stall_or_failure("input")?;
+
+        let printed = job.process().printed();
+        ensure!(printed.is_empty(), "the job took the table as empty\n{printed}{}", job.read_log());
+        if job.process().ended() {
+            ensure!(!input.is_retried_forever(), "the job did not wait for its input\n{}", job.read_log());
+            ensure!(!job.await_end()?, "the job finished without its input\n{}", job.read_log());
         }
     }
-    ensure!(!copy.process().ended() || !copy.await_end()?, "the job finished without its input");
-    ensure!(join.process().printed().is_empty(), "the join took the table as empty");
     Ok(())
 }
 
