@@ -1,4 +1,4 @@
-//! Devices that respond late, with an exception or not at all.
+//! Devices that respond late, with an exception, with too many bytes or not at all.
 
 use super::job::{await_printed, check_concurrently, count_status, declare_table, read_table, start_job};
 use crate::full::device_input::stop_job;
@@ -65,6 +65,26 @@ fn failed_read_is_null_and_a_closed_connection_costs_no_reading() {
         found,
         json!([[10, 100, "ok"], [null, 100, "illegal-address"], [10, null, "exception-99"], [10, 100, "ok"]])
     );
+}
+
+#[test]
+fn response_over_the_size_limit_costs_one_reading() {
+    let device = MockModbusDevice::start(ModbusTransport::Tcp, |request| {
+        if request.number != 1 {
+            return request.echo_addresses();
+        }
+
+        // The header announces the largest possible length. The protocol allows 254 bytes after it.
+        let mut frame = request.encode_response(&[666]);
+        frame[4..6].fill(0xff);
+        frame.resize(6 + 0xffff, 0);
+        MockModbusReply::Bytes(frame)
+    });
+
+    let rows = read_table(&declare_table("t", &device.url, &COLUMNS[..1], &[]), |rows| rows.len() >= 3);
+
+    let found: Value = rows[..3].iter().map(|row| json!([row["a"], row["status"]])).collect();
+    assert_eq!(found, json!([[10, "ok"], [null, "invalid-response"], [10, "ok"]]));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The OPC UA source against node-opcua and asyncua.
 
+mod limits;
 mod operation;
 mod outages;
 mod recovery;
