@@ -68,7 +68,7 @@ fn second_submission_is_reported_and_not_resumed_in_place_of_the_first() {
     ctl.write_sql("ticks", TICKS);
 
     let submitted = run(ctl, "submit ticks.sql -p 2 -D limit=3 --wait=1ms");
-    let first = submitted_job(submitted.stdout.trim()).expect("an id");
+    let first = submitted_job(submitted.stdout.trim()).unwrap_or_else(|| panic!("{submitted:?}"));
     let warnings = assert_reports(submitted, 4, &format!("`efctl tail {first}`"));
     assert!(warnings.contains("--until running") && warnings.contains("-D limit has no effect"), "{warnings}");
     ctl.wait_state(&first, "RUNNING", PATIENCE);
@@ -91,7 +91,7 @@ fn second_submission_is_reported_and_not_resumed_in_place_of_the_first() {
 
     ctl.write_sql("ticks", &format!("{TICKS} WHERE n > 0"));
     assert_eq!(ctl.json(&["submit", "ticks.sql", "--replace", "ticks", "--wait=false"])["revision"], 2);
-    assert!(wait::until(PATIENCE, || serve.read_output().contains("what=\"replace\"")));
+    assert!(wait::until(PATIENCE, || serve.read_output().contains("what=\"replace\"")), "{}", serve.tail());
 }
 
 #[test]

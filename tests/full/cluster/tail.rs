@@ -45,15 +45,16 @@ fn submit_job(cluster: &TestCluster, settings: &str, source_options: &str) -> St
 
 #[track_caller]
 fn await_table(cluster: &TestCluster, table: &str, rows: Vec<Value>, notice: &str) {
-    let mut shown = Value::Null;
+    let mut output = String::new();
     let has_appeared = wait::until(PATIENCE, || {
-        let output = cluster.efctl(&["tail", "lines", table, "--once", "-o", "json"]).stdout;
-        shown = serde_json::from_str(&output).unwrap_or_default();
+        let tail = cluster.efctl(&["tail", "lines", table, "--once", "-o", "json"]);
+        output = format!("{}{}", tail.stdout, tail.stderr);
+        let shown: Value = serde_json::from_str(&tail.stdout).unwrap_or_default();
         shown["rows"] == json!(rows)
             && shown["complete"] == notice.is_empty()
             && shown["notice"].as_str().is_some_and(|shown| shown.contains(notice))
     });
-    assert!(has_appeared, "{shown}");
+    assert!(has_appeared, "{output}");
 }
 
 #[test]
@@ -82,7 +83,7 @@ fn totals_stay_complete_across_rescale_coordinator_crash_and_stop() {
     assert_eq!(ended.stdout, "==> totals: 2 rows <==\nline   n\nb      20\nc      50\n");
 
     let unknown = cluster.efctl(&["tail", "lines", "total"]);
-    assert_eq!(unknown.code, Some(3));
+    assert_eq!(unknown.code, Some(3), "{unknown:?}");
     assert!(unknown.stderr.contains("largest, parts, totals"), "{}", unknown.stderr);
 }
 

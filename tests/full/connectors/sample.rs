@@ -34,22 +34,22 @@ fn sample_takes_no_message_from_a_running_job() {
     let mut sample_topic = |subscriptions| {
         let sample = EfctlRun::new(work.path(), &args.split(' ').collect::<Vec<_>>());
         let sample = sample.env("EDGEFLOW_SECRET_PW", "hunter2").start().expect("it starts");
-        assert!(subscribed(&broker, subscriptions));
+        assert!(subscribed(&broker, subscriptions), "{}", sample.logged());
         device.publish("plant/m1", &payloads).expect("published");
         sample.wait().expect("it ends").success()
     };
 
     let first = sample_topic(1);
     assert_contains(&first.stdout, &["ROW<`id` BIGINT>", "FROM 'topic'", "1 of 21 messages", "'client.id' = 'line'"]);
-    assert!(!format!("{first:?}").contains("hunter2"));
+    assert!(!format!("{first:?}").contains("hunter2"), "{first:?}");
 
     let job = EfctlRun::sql(job_directory.path(), &(first.stdout + "SELECT motor.id AS id FROM plant"));
     let job = job.env("EDGEFLOW_SECRET_PW", "hunter2").start().expect("it starts");
-    assert!(subscribed(&broker, 2));
+    assert!(subscribed(&broker, 2), "{}", job.logged());
     sample_topic(3);
 
     let expected: String = (0..20).map(|id| json!({"id": id}).to_string() + "\n").collect();
-    assert!(wait::until(PATIENCE, || job.printed() == expected), "{}", job.printed());
+    assert!(wait::until(PATIENCE, || job.printed() == expected), "{}{}", job.printed(), job.logged());
     let recorded = load_recording(work.path());
     assert_eq!(recorded[0].metadata["topic"], "plant/m1");
     assert_eq!(recorded.into_iter().filter_map(|message| message.payload).collect::<Vec<_>>(), payloads);

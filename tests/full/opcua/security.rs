@@ -21,7 +21,8 @@ fn both_sides_must_trust_each_other() {
     assert_eq!(key.metadata().expect("it was generated").permissions().mode() & 0o777, 0o600);
     server.control(json!({"trust": certificate}));
     job.await_log("the login has failed with Bad");
-    assert!(!job.stop().contains("guessed"));
+    let log = job.stop();
+    assert!(!log.contains("guessed"), "{log}");
 
     job.sql = job.sql.replace("secret:wrong", "secret:right");
     job.restart();

@@ -59,7 +59,7 @@ fn native_functions_return_the_rows_of_flink() {
         let mut child = Command::new(std::env::current_exe().unwrap());
         let output = child.arg("native_functions_return_the_rows_of_flink").env(IS_CHILD, "1").output().unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(printed.contains("1 passed"), "{printed}");
+        assert!(printed.contains("1 passed"), "{printed}{}", String::from_utf8_lossy(&output.stderr));
         return;
     }
 

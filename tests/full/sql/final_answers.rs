@@ -60,8 +60,13 @@ fn prepare_job(work: &Path, backend: &str, rows_per_second: u64, padding: usize)
     EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "--memory", "16mb"])
 }
 
-fn write_expected_totals() -> String {
-    (1..=GROUPS).rev().map(|k| format!("{k},{}\n", 3 * (k + GROUPS))).collect()
+#[track_caller]
+fn assert_totals(work: &Path, backend: &str) {
+    let expected: String = (1..=GROUPS).rev().map(|k| format!("{k},{}\n", 3 * (k + GROUPS))).collect();
+    let found = directory(&work.join("totals"));
+
+    let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
+    assert!(found == expected, "{backend}: {} of {GROUPS} rows; {difference:?}", found.lines().count());
 }
 
 fn list_manifests(folder: &Path) -> Vec<String> {
@@ -76,6 +81,7 @@ fn list_manifests(folder: &Path) -> Vec<String> {
 fn await_new_checkpoint(work: &Path, running: &mut RunningEfctl) {
     let known = list_manifests(work);
     running.until(|| list_manifests(work).iter().any(|path| !known.contains(path))).expect("a checkpoint");
+    assert!(!running.ended(), "{}", running.logged());
 }
 
 #[test]
@@ -95,10 +101,9 @@ fn totals_reach_a_csv_file_once_and_whole() {
             assert_eq!(directory(&work.join("totals")), "", "{backend}: a partial answer");
         }
 
-        let expected = write_expected_totals();
         for _ in 0..2 {
             prepare_job(work, backend, 100_000_000, padding).args(&["-p", "2"]).done().success();
-            assert!(directory(&work.join("totals")) == expected, "{backend}");
+            assert_totals(work, backend);
         }
     }
 }
@@ -126,8 +131,9 @@ fn stop_through_the_api_gives_no_answer() {
     let drain = EfctlRun::new(elsewhere.path(), &stop).arg("--drain").done();
     assert!(drain.code == Some(2) && drain.stderr.contains("final answer"), "{drain:?}");
 
-    EfctlRun::new(elsewhere.path(), &stop).done();
-    assert_eq!(running.wait().expect("it ends").code, Some(130));
+    let stopped = EfctlRun::new(elsewhere.path(), &stop).done();
+    let done = running.wait().unwrap_or_else(|error| panic!("{error}\n{stopped:?}"));
+    assert_eq!(done.code, Some(130), "{done:?}\n{stopped:?}");
     assert_eq!(directory(&work.path().join("totals")), "");
 }
 
@@ -142,5 +148,5 @@ fn changed_query_reads_its_input_again() {
     let refused = prepare_job(work, "memory", 100_000_000, 2).done();
     assert!(refused.code == Some(1) && refused.stderr.contains("`Sort`"), "{refused:?}");
     prepare_job(work, "memory", 100_000_000, 2).arg("--allow-non-restored-state").done().success();
-    assert!(directory(&work.join("totals")) == write_expected_totals());
+    assert_totals(work, "memory");
 }

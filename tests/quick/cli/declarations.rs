@@ -73,7 +73,8 @@ fn password_from_the_environment_has_a_remedy_that_works() {
             &["line 2, column 15", "'${secret:PW}' and set EDGEFLOW_SECRET_PW"],
         );
     }
-    assert!(!explain_with("${secret:PW}").success().stdout.contains("hunter2"));
+    let plan = explain_with("${secret:PW}").success().stdout;
+    assert!(!plan.contains("hunter2"), "{plan}");
 }
 
 #[test]
@@ -82,7 +83,8 @@ fn star_in_a_topic_gets_a_warning() {
 
     let warning = explain_with("plant/*").success().stderr;
     assert_contains(&warning, &["line 1: table `t`: `*` is not a wildcard", "'plant/+'", "'plant/#'"]);
-    assert!(!explain_with("plant/+").success().stderr.contains("wildcard"));
+    let corrected = explain_with("plant/+").success();
+    assert!(!corrected.stderr.contains("wildcard"), "{corrected:?}");
 }
 
 #[test]

@@ -43,8 +43,8 @@ fn steps_have_their_documented_effects() {
 #[test]
 fn no_mistake_passes() {
     let run = run_tests(&data("job_tests/mistakes.yaml"), &["-o", "json"]);
+    assert_eq!(run.code, Some(2), "{run:?}");
     let report: Value = serde_json::from_str(&run.stdout).expect("JSON");
-    assert_eq!(run.code, Some(2));
 
     for test in report["tests"].as_array().expect("a list") {
         let (status, part) = test["name"].as_str().and_then(|name| name.split_once(": ")).expect("a valid file");
@@ -123,7 +123,7 @@ models: {wear: wear.onnx}
 tests: [{name: scores, steps: [restart, send: {table: readings, rows: [v: 3]}, expect: {result: [y: 7]}]}]";
 
     let (run, _) = run_script(script, &[]);
-    assert_eq!(run.code, Some(0), "{}", run.stdout);
+    assert_eq!(run.code, Some(0), "{}{}", run.stdout, run.stderr);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn files_of_other_editors_work_or_name_the_cause() {
     let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [windows.into_bytes(), utf16] {
         let (run, _) = run_script(bytes, &[]);
-        assert_eq!(run.code, Some(0), "{}", run.stdout);
+        assert_eq!(run.code, Some(0), "{}{}", run.stdout, run.stderr);
     }
 
     for (original, changed, cause) in [
@@ -153,8 +153,12 @@ fn files_of_other_editors_work_or_name_the_cause() {
 fn running_no_test_is_an_error() {
     let empty = tempfile::tempdir().expect("a temporary directory");
 
-    assert_eq!(run_tests(empty.path(), &[]).code, Some(2));
-    assert_eq!(run_tests(&empty.path().join("absent.test.yaml"), &[]).code, Some(2));
-    assert_eq!(run_tests(&data("job_tests"), &["--name", "no such test"]).code, Some(2));
-    assert_eq!(run_script("job: job.sql\ntests: []", &[]).0.code, Some(2));
+    for run in [
+        run_tests(empty.path(), &[]),
+        run_tests(&empty.path().join("absent.test.yaml"), &[]),
+        run_tests(&data("job_tests"), &["--name", "no such test"]),
+        run_script("job: job.sql\ntests: []", &[]).0,
+    ] {
+        assert_eq!(run.code, Some(2), "{run:?}");
+    }
 }

@@ -110,7 +110,7 @@ fn members_get_retained_messages_once_and_lose_nothing_to_kills() {
     rules.serve.efctl(&["cancel", "b"]).success();
     assert!(wait::until(PATIENCE, || !log.exists()), "{}", rules.serve.tails());
     let login = TestMqttLogin::new(&format!("edgeflow-shared-{}", log.extension().expect("an id").display()));
-    assert!(!rules.broker.session(&login).expect("it connects").was_there);
+    assert!(!rules.broker.session(&login).expect("it connects").was_there, "the broker has kept the session");
 }
 
 #[test]
@@ -120,8 +120,11 @@ fn jobs_on_the_task_pool_survive_a_kill_and_end() {
     jobs.iter().for_each(|name| drop(rules.submit(name, POOLED, &[])));
     assert!(wait::until(PATIENCE, || rules.count_members() == jobs.len()));
     rules.publish("sensors/a", 0..10);
-    assert!(jobs.iter().all(|name| rules.await_ids(name, 0..10) == 0));
-    assert!(rules.serve.threads(ClusterProcessId::Coordinator).iter().any(|name| name == "task-pool"));
+    for name in &jobs {
+        assert_eq!(rules.await_ids(name, 0..10), 0, "{name} has duplicates");
+    }
+    let threads = rules.serve.threads(ClusterProcessId::Coordinator);
+    assert!(threads.iter().any(|name| name == "task-pool"), "{threads:?}");
 
     rules.serve.kill(ClusterProcessId::Coordinator);
     rules.publish("sensors/a", 10..20);
