@@ -95,13 +95,15 @@ impl ModbusLink {
 
 fn classify_error(error: tokio_modbus::Error) -> ReadFailure {
     match error {
-        tokio_modbus::Error::Transport(cause)
-            if !matches!(cause.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) =>
-        {
-            ReadFailure::Unreachable
-        }
+        tokio_modbus::Error::Transport(cause) if !is_decoding_error(&cause) => ReadFailure::Unreachable,
         _ => ReadFailure::InvalidResponse,
     }
+}
+
+/// The library reports an oversized response as invalid input, and a closed connection with any earlier OS error.
+fn is_decoding_error(cause: &io::Error) -> bool {
+    cause.raw_os_error().is_none()
+        && matches!(cause.kind(), ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof)
 }
 
 async fn connect_to_host(host: &str, port: u16, guard: AddressGuard) -> Result<TcpStream> {
