@@ -1,4 +1,46 @@
 //! Generates a scenario from a seed.
+//!
+//! The generator avoids these cases, each for the reason after the colon:
+//!
+//! - the leader, the bridge protocol, blocked senders, real connectors: `tests/quick/sim` and the end-to-end tests run
+//!   them.
+//! - channel credit, pauses of input gates: both block a thread; `worker/src/exchange/local/seeded_tests.rs` generates
+//!   them.
+//! - boosted trees, patch memories, joins with areas, user-defined aggregates: they need libraries of the full build.
+//! - a learner that publishes versions, or windows in a zone with daylight saving, beside other steps or edits: a job
+//!   has one learner for each model, and one time zone.
+//! - more than a few hundred rows: limits such as the 32,768 rows of a file's look-ahead have tests of their own.
+//! - a slow clock beside several inputs or time-series functions: the first five rows do not advance the watermark.
+//! - rows without a time in joins and time-series functions: the manual does not determine their results.
+//! - changes of a table's filter or `UNION ALL` beside late rows, an idle timeout or a TTL: the recomputation knows one
+//!   watermark for each table, and no idle keys.
+//! - a drain, a slow file or an error table beside tiers: the leader coordinates these between sites.
+//! - several sites that each run a time-series function: each carries its values to another latest timestamp.
+//! - skewed partitions beside an idle timeout: the rows of the slower ones are then late.
+//! - clock steps beside an idle timeout or a TTL that expires: both follow the clock.
+//! - an idle timeout beside a cut link: the rows behind the link are then late.
+//! - a TTL that expires beside operators that leave keys idle: the result is undefined; those queries get a long TTL.
+//! - equal times, `FIRST_VALUE` and processing-time deduplication over several partitions: the order of arrival is
+//!   undefined.
+//! - event time that does not advance in a pause, beside a TTL, edits or sinks at sites: rows after the pause may then
+//!   be late.
+//! - bounded streams beside changelogs, tiers, edits, timeouts or clock steps: their watermark follows the clock, and
+//!   an edit would read them again.
+//! - edits beside sinks that get only a part of each row: the planner prunes the aggregates whose state the edit should
+//!   keep.
+//! - edits or bounded streams beside a `late.table`: an edit may remove the window that it needs, and it changes when a
+//!   bounded table's rows are late.
+//! - bursts in a join of anything but two tables: the recomputation would have too many pairs.
+//! - edits while a site has a backlog: the rows that a new filter or aggregate covers then depend on its tier.
+//! - undecodable messages beside edits: an edit may add or remove their table.
+//! - a changing lookup table beside bounded streams, clock steps or a TTL that expires: its cache and its stored rows
+//!   follow the clock.
+//! - `FIRST_VALUE` over `upsert-kafka`: the keys of a batch have no order.
+//! - the delete of an unknown key beside a TTL: it is retracted and counted.
+//!
+//! Some cases run without all checks. Rows are not compared where late rows reach a learner's sort, or after a new
+//! module is applied to a bounded table that a join has stored. No result is due while a bounded source holds a late
+//! row back. Beside a model guard, any edit may be refused.
 
 mod edits;
 mod events;

@@ -1,6 +1,19 @@
 //! The job simulator: generated SQL runs through the real planner, tasks, operators and state on a simulated clock, with
 //! pauses, kills, rescales and edits. The sinks must end with the rows that a recomputation gives.
-//! See docs/internals/testing.md.
+//!
+//! Some seeds also change one arbitrary word of the SQL. If the job accepts that and reports no missing state, it must
+//! continue like a job that always had the new SQL. Otherwise it must still run, and each retraction must find its row.
+//!
+//! Some seeds with restarts run a second time, with the worker's own uploads and downloads, and with their state files
+//! in packs.
+//!
+//! Some seeds divide the job between gateways, a region and a cloud, over simulated links. Models come from a real
+//! registry in memory.
+//!
+//! If the oracle is exact, a failure is also saved as a job test, without its edits, TTL and idle timeout.
+//!
+//! `EDGEFLOW_SIM_PROCESS=1` runs and counts only seeds with a process table function. `EDGEFLOW_SIM_SHRINKS` sets how
+//! many failures are shrunk. docs/internals/testing.md has the other variables.
 
 mod allowances;
 mod checks;

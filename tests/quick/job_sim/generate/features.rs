@@ -94,7 +94,7 @@ const AFFINITIES: &[(Feature, Feature)] = &[
     (CoarseSinks, Changelogs),
 ];
 
-/// Where the first feature is on, the others are off. testing.md has the reasons.
+/// Where the first feature is on, the others are off. The header of `generate.rs` has the reasons.
 const EXCLUSIONS: &[(Feature, &[Feature])] = &[
     (Variety, &[OneStep, Aggregations, TextEdit]),
     (Bounded, &[Changelogs, Tiers, Edits, IdleTimeout, Ttl, ClockSteps, LateTable, MonitoredFile]),
