@@ -71,7 +71,8 @@ pub fn check_spilled_timers(count: u64, memory: &str, fire_timers: fn(&Path, u64
 
     fire_timers(work, count, memory);
     let found: BTreeSet<String> = directory(&work.join("out")).lines().map(String::from).collect();
-    assert!(found == (0..count).map(|key| format!("{key},{},1", key % 1_000)).collect());
+    let expected: BTreeSet<String> = (0..count).map(|key| format!("{key},{},1", key % 1_000)).collect();
+    assert_eq!(found.symmetric_difference(&expected).next(), None);
 }
 
 fn fire_with_four_watermarks(work: &Path, count: u64, memory: &str) {
