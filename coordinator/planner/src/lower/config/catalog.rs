@@ -108,7 +108,7 @@ const CHECKPOINTS: &[SettingEntry] = &[
     (
         "execution.checkpointing.idle-interval",
         "1 h at gateways and devices, otherwise usually 10 min",
-        "The interval [while no rows flow](../operate/cluster.md#idle-jobs); `0 s` keeps the normal interval",
+        "The interval [while no rows flow](../operate/jobs.md#idle-jobs); `0 s` keeps the normal interval",
     ),
     (
         "execution.checkpointing.min-pause",
