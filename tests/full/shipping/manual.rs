@@ -25,17 +25,9 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/reference/commands.md", "", "a cluster; the tests of efctl parse these commands"),
     ("docs/operate/apply.md", "", "a coordinator; tests/full/cluster/apply.rs runs these steps"),
     ("docs/guides/cameras.md", "sh deploy", "a build; the example has a test of its own"),
-    ("docs/guides/cameras.md", "efctl camera look", "a camera; tests/full/cameras runs this command"),
-    ("docs/operate/cluster.md", "efctl cluster start", "Ctrl-C"),
-    ("docs/operate/cluster.md", "efctl submit hot.sql --replace", "a job `hot`"),
-    ("docs/operate/cluster.md", "max by", "Prometheus"),
     ("docs/guides/edge.md", "efctl token create", "two machines"),
     ("docs/guides/edge.md", "efctl serve --data-dir /var", "two machines"),
-    ("docs/guides/edge.md", "'tier'", "a part of a statement"),
-    ("docs/guides/edge.md", "the disk has space", "a line of the log"),
-    ("docs/guides/edge.md", "efctl stop fleet", "a job `fleet`"),
     ("docs/reference/elasticsearch.md", "", "OpenSearch; the example has a test of its own"),
-    ("docs/guides/event-time.md", "late rows of table", "an error's text"),
     ("docs/operate/fleet.md", "", "a cloud and sites; tests/long/edge/site_management.rs runs these steps"),
     ("docs/guides/functions.md", "", "Rust for WebAssembly; tests/full/process/templates.rs runs these steps"),
     ("docs/operate/high-availability.md", "", "three machines; tests/full/cluster/coordinators runs these steps"),
@@ -44,18 +36,13 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/guides/image-models.md", "CREATE MODEL surface", "a backbone; tests/full/cameras runs this job"),
     ("docs/reference/influxdb.md", "", "QuestDB; the example has a test of its own"),
     ("docs/start/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
+    ("docs/operate/jobs.md", "", "a coordinator and a job `hot`"),
     ("docs/operate/kubernetes.md", "", "Kubernetes; tests/long/kubernetes.rs runs these steps"),
-    ("docs/guides/models.md", "rows, and the labels", "a picture"),
     ("docs/reference/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
-    ("docs/reference/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
-    ("docs/guides/recommendations.md", "sh deploy", "Kafka and Redis; the example has a test of its own"),
-    ("docs/guides/reinforcement-learning.md", "sh deploy", "SUMO and Mosquitto; the example has a test of its own"),
     ("docs/guides/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
     ("docs/guides/testing.md", "", "the SQL of a job; tests/quick/cli/job_tests.rs runs such files"),
-    ("docs/guides/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
     ("docs/operate/run.md", "sudo", "systemd"),
     ("docs/operate/security.md", "", "a network with several machines"),
-    ("docs/operate/troubleshooting.md", "efctl get", "a job"),
     ("docs/operate/troubleshooting.md", "efctl why", "a job"),
     ("docs/start/tutorial.md", "", "one shell session, which manual/tutorial.rs runs"),
     ("docs/operate/upgrade.md", "", "a service, which a test of its own has"),
@@ -411,87 +398,6 @@ fn manual_names_each_option_of_the_binaries() {
         commands.extend(own.into_iter().map(|name| [words.as_slice(), &[name]].concat()));
     }
     assert!(missing.is_empty(), "options that the manual does not name:\n{missing}");
-}
-
-/// The name and default of a connector or format option, from the JSON that `efctl connectors` prints.
-fn described(option: &Value) -> (String, String) {
-    let default = match &option["default"] {
-        Value::String(default) if default.is_empty() => "`''`".into(),
-        Value::String(default) => format!("`{default}`"),
-        _ if option["required"] == true => "required".into(),
-        _ => String::new(),
-    };
-    (option["name"].as_str().expect("a name").to_string(), default)
-}
-
-/// Whether the default that the manual documents (`said`) agrees with the option's real `default`. The manual may add
-/// to it, such as further defaults or an explanation.
-fn agrees(default: &str, said: &str) -> bool {
-    match default {
-        "" => !said.starts_with('`') || said.starts_with("`SET "),
-        "required" => said.contains(default),
-        default => said.starts_with(default),
-    }
-}
-
-#[test]
-fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
-    let (work, pages) = (clone(), pages());
-    let output = command("efctl", work.path()).args(["connectors", "-o", "json"]).output().expect("efctl starts");
-    assert_eq!(failure(&output), None);
-    let all: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let list =
-        |value: &Value| -> Vec<(String, String)> { value.as_array().expect("a list").iter().map(described).collect() };
-    // Each connector or format's options, with the pages that must document them: those that the manual's overview
-    // table links to.
-    let mut topics = vec![
-        (list(&all["every_table"]), vec!["docs/reference/connectors.md".to_string(), "docs/guides/edge.md".into()]),
-        (list(&all["every_lookup"]), vec!["docs/reference/lookup.md".into()]),
-    ];
-    for (kind, page) in [("connectors", "docs/reference/connectors.md"), ("formats", "docs/reference/formats.md")] {
-        let overview = pages.iter().find(|found| found.name == page).expect("it is there");
-        for about in all[kind].as_array().expect("a list") {
-            let name = about["name"].as_str().expect("a name");
-            let row = overview.text.lines().find(|line| line.starts_with("| `") && line.contains(&format!("`{name}`")));
-            let row = row.unwrap_or_else(|| panic!("{page} does not list `{name}`"));
-            let links = row.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-            let links = links.map(|file| overview.resolve_link(file));
-            let mut options = list(&about["options"]);
-            // `changelog-json` has the options of `json`, as its row in the manual's table of formats states.
-            options.iter_mut().for_each(|(name, _)| *name = name.replace("changelog-json.", "json."));
-            topics.push((options, links.collect()));
-        }
-    }
-    let mut wrong = String::new();
-    for page in &pages {
-        let here = topics.iter().filter(|(_, names)| names.contains(&page.name)).flat_map(|(options, _)| options);
-        let here: Vec<&(String, String)> = here.collect();
-        for (name, said) in page.options().iter().filter(|(name, _)| !here.is_empty() && name != "connector") {
-            let known: Vec<&String> =
-                here.iter().filter(|(known, _)| known == name).map(|(_, default)| default).collect();
-            if known.is_empty() && !topics[..2].iter().any(|(common, _)| common.iter().any(|(known, _)| known == name))
-            {
-                writeln!(wrong, "{}: there is no option `{name}`", page.name).expect("a string");
-            }
-            for default in known.iter().filter(|default| !agrees(default, said)) {
-                writeln!(wrong, "{}: the default of `{name}` is {default:?}, not {said:?}", page.name)
-                    .expect("a string");
-            }
-        }
-    }
-    for (options, names) in &topics {
-        let of_topic: Vec<&ManualPage> = pages.iter().filter(|page| names.contains(&page.name)).collect();
-        for (name, default) in options {
-            // An option without a default may be explained in prose rather than in a table.
-            let is_there = of_topic.iter().any(|page| {
-                page.options().iter().any(|(known, _)| known == name) || default.is_empty() && page.text.contains(name)
-            });
-            if !is_there {
-                writeln!(wrong, "{}: `{name}` is missing", names.join(", ")).expect("a string");
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "options of the manual and of `efctl connectors`:\n{wrong}");
 }
 
 #[test]

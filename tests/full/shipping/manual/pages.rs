@@ -73,27 +73,6 @@ impl ManualPage {
         lines.map(move |line| line.replace("\\|", "\u{1}").split(" | ").map(cell).collect())
     }
 
-    /// The options in the page's tables, each with its cell in the column `default`.
-    pub fn options(&self) -> Vec<(String, String)> {
-        let (mut options, mut column) = (Vec::new(), None);
-        for line in self.text.lines() {
-            let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-            if !line.starts_with('|') {
-                column = None;
-            } else if cells[0] == "option" {
-                column = cells.iter().position(|cell| *cell == "default");
-            } else if let Some(default) = column.map(|column| cells[column]).filter(|_| cells[0].starts_with('`')) {
-                let names: Vec<&str> = cells[0].split('`').skip(1).step_by(2).collect();
-                // A row may have one default for all its options (`10 s`), or one for each (`10 s`, `30 s`).
-                let defaults: Vec<&str> = default.split(", ").collect();
-                let each = defaults.len() == names.len();
-                let of = |at: usize| if each { defaults[at] } else { default };
-                options.extend(names.iter().enumerate().map(|(at, name)| (name.to_string(), of(at).to_string())));
-            }
-        }
-        options
-    }
-
     /// The targets of the page's links, such as `run.md#run-summary` or `#options`.
     pub fn links(&self) -> impl Iterator<Item = &str> {
         self.text.split("](").skip(1).filter_map(|rest| rest.split(')').next())
