@@ -57,7 +57,7 @@ impl TableLoad {
         self.silent_ms = Some(0);
     }
 
-    /// Time does not count while the source is disconnected.
+    /// Time does not count while the source is disconnected or is not polled.
     pub fn skip_elapsed_time(&mut self, now_ms: i64) {
         self.last_tick_ms = Some(now_ms);
     }

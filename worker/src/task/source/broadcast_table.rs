@@ -23,6 +23,10 @@ impl SourceTask {
             return self.pause_broadcast_table_load(now_ms);
         }
         let Some(load) = &mut self.table_load else { return Ok(()) };
+        // The source is not polled while a fused function fires its timers, so it only seems silent.
+        if self.outputs.has_timer_backlog() {
+            load.skip_elapsed_time(now_ms);
+        }
         if !load.advance_clock_and_check_loaded(now_ms) {
             return Ok(());
         }
