@@ -74,7 +74,7 @@ impl TaskNode {
         let had_backlog = self.timer_backlog.is_some();
         self.extend_timer_backlog(watermark);
         // A barrier may be behind many watermarks, and must not wait for a chunk after each.
-        if had_backlog { Ok(()) } else { self.resume_timer_backlog(now_ms) }
+        if had_backlog { Ok(()) } else { self.fire_due_timers(now_ms) }
     }
 
     fn extend_timer_backlog(&mut self, watermark: i64) {
@@ -91,8 +91,13 @@ impl TaskNode {
         }
     }
 
-    /// Fires some timers of this node's backlog, if it has one.
+    /// Fires some timers of this node's backlog, if it has one. A fused function downstream goes first: more rows would
+    /// force it to finish its own backlog without interruption.
     pub fn resume_timer_backlog(&mut self, now_ms: i64) -> TaskResult {
+        if self.outputs.has_timer_backlog() { Ok(()) } else { self.fire_due_timers(now_ms) }
+    }
+
+    fn fire_due_timers(&mut self, now_ms: i64) -> TaskResult {
         if self.timer_firing == TimerFiring::Interruptibly {
             self.run_backlog_turn(now_ms)
         } else {

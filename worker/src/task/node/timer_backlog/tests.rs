@@ -97,6 +97,31 @@ fn idle_status_waits_for_the_backlog() {
     assert_eq!(run_after_watermark(&frames), "row 3 row 5 row 8 idle barrier");
 }
 
+fn create_operator_with_rows(keys_and_times: &[(i64, i64)]) -> ProcessOperator {
+    let mut env = OperatorTestEnv::new(StateStoreKind::Memory);
+    let mut operator = create_operator();
+    operator.set_memory_share(MEMORY_SHARE);
+    operator.on_batch(0, create_rows(keys_and_times), &mut env.scope()).unwrap();
+    operator
+}
+
+#[test]
+fn function_waits_for_the_backlog_of_a_fused_one() {
+    let downstream = create_input_gate::<TaskControlMessage>(1, 1 << 20);
+    let second = create_node(create_operator_with_rows(&[(1, 0), (2, 1), (3, 2)]), &downstream);
+    let mut first = create_node(create_operator_with_rows(THREE_KEYS), &downstream);
+    // The function cannot read its own results, so only watermarks pass.
+    let target = OutputTarget::Node(Box::new(second));
+    first.outputs.edges = vec![OutputEdge { is_muted: true, output: EdgeOutput::Main, target }];
+
+    assert!(first.on_watermark(8, 0).is_ok());
+    for expected in [3, 3, 5, 8] {
+        assert!(first.visit_subtree(&mut |node| node.resume_timer_backlog(0)).is_ok());
+        assert_eq!(first.input_watermark(), expected);
+    }
+    assert!(!first.has_timer_backlog());
+}
+
 #[test]
 fn restored_backlog_needs_no_input_and_its_watermark_never_falls() {
     for (frames, expected) in [(vec![], "row 5 row 8"), (vec![StreamElement::Watermark(1)], "row 5 row 8 8")] {
