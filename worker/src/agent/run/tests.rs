@@ -3,10 +3,12 @@
 use super::uploads::await_reporting_stalls;
 use super::*;
 use crate::agent::testing::plan;
+use crate::state::{KeyedStateStore, MemoryStore, StagedContent, StagedFile};
+use crate::task::SubtaskSnapshot;
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::Expr;
-use ef_proto::ids::{Incarnation, JobId, OperatorId};
+use ef_proto::ids::{Incarnation, JobId, OperatorId, SubtaskId};
 use ef_proto::plan::{Calc, ExchangeStrategy, OperatorKind, PlanEdge, PlanOperator};
 use ef_proto::rpc::{RegionPlacement, SubtaskStallKind};
 use ef_proto::schema::DataType;
@@ -19,7 +21,14 @@ const SOON: Duration = Duration::from_secs(20);
 const NOW_MS: i64 = 1_772_323_200_000;
 
 fn start(scratch: &Path) -> AgentHandle {
-    let id = DeploymentId { job: JobId("job".into()), region: 0, incarnation: Incarnation(2) };
+    DeploymentAgent::start(create_deployment_id(), create_context(scratch))
+}
+
+fn create_deployment_id() -> DeploymentId {
+    DeploymentId { job: JobId("job".into()), region: 0, incarnation: Incarnation(2) }
+}
+
+fn create_context(scratch: &Path) -> AgentContext {
     let config = WorkerConfig {
         memory_bytes: 64 << 20,
         slots: 1,
@@ -32,17 +41,14 @@ fn start(scratch: &Path) -> AgentHandle {
         resumable: true,
         bugs: crate::config::PlantedWorkerBugs::default(),
     };
-    DeploymentAgent::start(
-        id,
-        AgentContext {
-            memory: crate::state::WorkerMemory::new(config.memory_bytes),
-            config,
-            clock: Arc::new(|| NOW_MS),
-            exchange: None,
-            bridges: Default::default(),
-            copies: None,
-        },
-    )
+    AgentContext {
+        memory: crate::state::WorkerMemory::new(config.memory_bytes),
+        config,
+        clock: Arc::new(|| NOW_MS),
+        exchange: None,
+        bridges: Default::default(),
+        copies: None,
+    }
 }
 
 fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> AgentCommand {
@@ -136,6 +142,49 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
         let left = || std::fs::read_dir(scratch.path().join("work")).map_or(0, |work| work.count());
         assert_eq!(left(), 0, "nobody is left who could write there");
     }
+}
+
+fn create_snapshot_with_deleted_file(scratch: &Path) -> SubtaskSnapshot {
+    let mut staged = MemoryStore::new("uid".into(), 0..128).snapshot().expect("memory only");
+    staged.files.push(StagedFile { name: "1.sst".into(), content: StagedContent::File(scratch.join("deleted")) });
+
+    let subtask = SubtaskId { operator: OperatorId(2), index: 0 };
+    SubtaskSnapshot { subtask, blob: Vec::new(), staged_files: Some(staged), state_summary: None, watermark: None }
+}
+
+/// The test replaces the agent's loop, so that the agent has not learned of the exit when the upload fails.
+#[tokio::test(flavor = "multi_thread")]
+async fn broken_upload_is_not_declined_after_a_task_has_exited() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (report_sender, mut reports) = mpsc::channel(QUEUE_CAPACITY);
+    let (event_sender, mut task_events) = mpsc::channel(QUEUE_CAPACITY);
+    let mut agent = DeploymentAgent {
+        id: create_deployment_id(),
+        agent_context: create_context(scratch.path()),
+        reports: report_sender,
+        task_event_sender: Some(event_sender),
+        subtask_metrics: Arc::default(),
+        is_final_run: Arc::default(),
+        stage: AgentStage::Idle,
+        packed_operators: Vec::new(),
+        pending_model_load: None,
+        is_stopping: false,
+    };
+    agent.handle_command(deploy_from(scratch.path(), None));
+    let deployed = wait_for_tasks_to_start(&mut agent.stage).await;
+    assert_eq!(agent.on_deploy_finished(deployed), [DeploymentReport::Running]);
+
+    agent.upload_and_acknowledge(Epoch(1), create_snapshot_with_deleted_file(scratch.path()));
+    let report = timeout(SOON, reports.recv()).await.expect("the upload ends");
+    assert!(matches!(report, Some(DeploymentReport::Declined { .. })), "{report:?}");
+
+    agent.send_to_all_tasks(&TaskControlMessage::Cancel);
+    while timeout(SOON, task_events.recv()).await.expect("the tasks exit").is_some() {}
+    agent.upload_and_acknowledge(Epoch(2), create_snapshot_with_deleted_file(scratch.path()));
+
+    // The upload continues, and holds the last sender of reports.
+    drop(agent);
+    assert_eq!(timeout(SOON, reports.recv()).await.expect("the upload ends"), None);
 }
 
 #[tokio::test]
