@@ -152,6 +152,6 @@ fn is_new_job_without_state(submitted: &SubmittedJob) -> bool {
     submitted.restore.is_none() && !submitted.job.is_preview() && !continues_other_job
 }
 
-fn decode_hex_models(models: &BTreeMap<String, String>) -> BTreeMap<String, Vec<u8>> {
+pub(super) fn decode_hex_models(models: &BTreeMap<String, String>) -> BTreeMap<String, Vec<u8>> {
     models.iter().map(|(path, model)| (path.clone(), hex::decode(model).unwrap_or_default())).collect()
 }

@@ -6,7 +6,9 @@
 //! for a single device; testing it leaves the cluster's code out of them.
 
 use super::RequestHandler;
-use super::resumption::{build_request_from_recovery_path, check_for_unused_saved_state, fill_in_resume_request};
+use super::resumption::{
+    build_request_from_recovery_path, check_for_unused_saved_state, decode_hex_models, fill_in_resume_request,
+};
 use crate::access::{CallerRole, PARENT};
 use crate::leader::core::controller::PREVIEW_TIMEOUT_MS;
 use crate::leader::core::effects::LeaderEffect;
@@ -111,7 +113,15 @@ impl RequestHandler<'_> {
         self.start_planning_job(preview, job_id, None)
     }
 
-    pub fn explain_sql(&mut self, request: ExplainRequest) -> Result<(), Error> {
+    pub fn explain_sql(&mut self, mut request: ExplainRequest) -> Result<(), Error> {
+        // The web UI explains the SQL of submitted jobs, and does not have their model, function and descriptor files.
+        if CLUSTER && request.models.is_empty() && self.view.caller.sees(&request.name) {
+            let jobs = self.view.meta.jobs.values().filter(|job| job.name == request.name && job.sql == request.sql);
+            if let Some(job) = jobs.max_by_key(|job| (!job.state.has_ended(), job.submitted_at_ms)) {
+                request.models = decode_hex_models(&job.models);
+            }
+        }
+
         let placeholder_id = JobId("JOB".into());
         let restored_job = None;
         let split = choose_tier_split(&placeholder_id, restored_job, self.view.meta, self.view.config);

@@ -2,10 +2,15 @@
 
 use super::script::{SQL, ScriptedCluster, plan, plan_of};
 use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, submit, text};
+use crate::access::ApiCaller;
+use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
+use ef_proto::ids::JobId;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[test]
 fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
@@ -84,4 +89,34 @@ fn job_from_a_savepoint_stays_on_the_gateway_worker() {
         submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(SQL) }).expect("it could start");
         assert_eq!(cluster.cut.take(), None);
     }
+}
+
+/// The files that the planner receives for this request.
+fn list_explained_files(cluster: &mut ScriptedCluster, request: ExplainRequest) -> BTreeMap<String, Vec<u8>> {
+    let event = LeaderEvent::Request { id: RequestId(1_000), request: LeaderRequest::Explain(request) };
+    for effect in cluster.core.step(event, cluster.now) {
+        if let LeaderEffect::Explain { request, .. } = effect {
+            return request.models;
+        }
+    }
+    panic!("the SQL is not planned")
+}
+
+#[test]
+fn sql_of_a_visible_job_is_explained_with_its_files() {
+    let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
+    let job = cluster.core.meta.jobs.get_mut(&JobId("j".into())).expect("it runs");
+    job.models.insert("m.onnx".into(), "07".into());
+
+    let request = ExplainRequest { name: "j".into(), sql: SQL.into(), ..ExplainRequest::default() };
+    assert_eq!(list_explained_files(&mut cluster, request.clone())["m.onnx"], [7]);
+
+    let with_own_file = ExplainRequest { models: BTreeMap::from([("m.onnx".into(), vec![8])]), ..request.clone() };
+    assert_eq!(list_explained_files(&mut cluster, with_own_file)["m.onnx"], [8]);
+
+    let other_sql = ExplainRequest { sql: "SELECT 1".into(), ..request.clone() };
+    assert!(list_explained_files(&mut cluster, other_sql).is_empty());
+
+    cluster.core.caller = Arc::new(ApiCaller { jobs: vec!["other".into()], ..ApiCaller::local("restricted") });
+    assert!(list_explained_files(&mut cluster, request).is_empty());
 }
