@@ -249,3 +249,25 @@ fn what_the_server_refuses_for_good_fails_the_job_with_key_and_reason() {
         assert!(!done.stderr.contains("0p-secret") && !done.stderr.contains("wr0ng"), "{}", done.stderr);
     }
 }
+
+#[test]
+fn rejected_key_of_another_type_gets_no_ttl() {
+    let redis = start(None);
+    let work = tempfile::tempdir().expect("a temporary directory");
+    ask(&redis, &["SET", "taken", "x"]);
+
+    for (columns, mode) in [
+        ("k STRING, v INT, PRIMARY KEY (k) NOT ENFORCED", "'mode' = 'hash'"),
+        ("k STRING, v INT", "'mode' = 'stream', 'key' = 'taken'"),
+    ] {
+        let sink = table(&redis, "t", columns, &format!("{mode}, 'ttl' = '1 d', 'sink.on-client-error' = 'drop'"));
+        let sql = format!("{sink} INSERT INTO t VALUES ('before', 1), ('taken', 2), ('after', 3);");
+        let done = EfctlRun::sql(work.path(), &sql).done();
+        assert_eq!(done.code, Some(0), "{}", done.stderr);
+        assert_eq!(ask(&redis, &["TTL", "taken"]), RespReply::Number(-1), "{mode}");
+    }
+
+    for key in ["before", "after"] {
+        assert!(matches!(ask(&redis, &["TTL", key]), RespReply::Number(1..)), "{key}");
+    }
+}

@@ -1,7 +1,8 @@
 //! Encodes commands in the Redis protocol (RESP), where a command is an array of byte strings. They are parsed back
-//! only to report an error.
+//! only to report an error, and to find the keys that get a TTL.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// Appends the RESP array header of a Redis command with `words` elements: its name and arguments.
 pub fn begin(out: &mut Vec<u8>, words: usize) {
@@ -25,11 +26,38 @@ pub fn parse(mut commands: &[u8]) -> impl Iterator<Item = Vec<Cow<'_, str>>> {
     std::iter::from_fn(move || (0..take_number(&mut commands, b'*')?).map(|_| take_word(&mut commands)).collect())
 }
 
+/// A command that this module has encoded.
+pub struct EncodedCommand<'a> {
+    pub name: &'a [u8],
+    pub key: &'a [u8],
+    /// Where the command is in its buffer.
+    pub range: Range<usize>,
+}
+
+/// Splits a buffer of commands, all of which have a key.
+pub fn split(commands: &[u8]) -> impl Iterator<Item = EncodedCommand<'_>> {
+    let mut rest = commands;
+    std::iter::from_fn(move || {
+        let start = commands.len() - rest.len();
+        let words = take_number(&mut rest, b'*')?;
+        let name = take_bytes(&mut rest)?;
+        let key = take_bytes(&mut rest)?;
+        for _ in 2..words {
+            take_bytes(&mut rest)?;
+        }
+        Some(EncodedCommand { name, key, range: start..commands.len() - rest.len() })
+    })
+}
+
 fn take_word<'a>(commands: &mut &'a [u8]) -> Option<Cow<'a, str>> {
+    take_bytes(commands).map(String::from_utf8_lossy)
+}
+
+fn take_bytes<'a>(commands: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = take_number(commands, b'$')?;
     let (bytes, rest) = commands.split_at_checked(length)?;
     *commands = rest.strip_prefix(b"\r\n")?;
-    Some(String::from_utf8_lossy(bytes))
+    Some(bytes)
 }
 
 fn take_number(commands: &mut &[u8], sign: u8) -> Option<usize> {

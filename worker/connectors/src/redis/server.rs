@@ -13,6 +13,7 @@ use ef_proto::connector::RedisServerOptions;
 use ef_proto::keys::hash_bytes;
 use redis::{Connection, ErrorKind, RedisError, Value};
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// The Redis sink's connection, which reconnects on demand and kills the sink's stale connections.
 pub struct RedisSinkClient {
@@ -156,11 +157,75 @@ fn exchange(
     connection: &mut Connection,
     batch: &RedisCommandBatch,
 ) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
-    if batch.count > 0 {
-        connection.send_packed_command(&batch.commands)?;
+    let mut refusals: Vec<(usize, RedisServerError)> = Vec::new();
+    let mut next_command = 0;
+    let mut next_byte = 0;
+
+    // The key may have changed since its type was read, so the reply to the write decides whether it gets the TTL.
+    for (position, bytes) in find_expiries_of_other_types(connection, &batch.commands)? {
+        refusals.extend(send_commands(connection, &batch.commands[next_byte..bytes.start], next_command..position)?);
+
+        let is_write_refused = refusals.last().is_some_and(|(refused, _)| refused + 1 == position);
+        next_command = position + usize::from(is_write_refused);
+        next_byte = if is_write_refused { bytes.end } else { bytes.start };
+    }
+
+    refusals.extend(send_commands(connection, &batch.commands[next_byte..], next_command..batch.count)?);
+    Ok(refusals)
+}
+
+/// Returns the position and the byte range of each `PEXPIRE` whose key has another type than the preceding write needs.
+/// Redis would run it although it refuses the write, and so delete another application's key.
+///
+/// The types are read in advance because a script needs more permissions, and because a key could expire with its new
+/// row if its `PEXPIRE` waited for the replies to the batch. Nothing is found if the user may not run `TYPE`.
+fn find_expiries_of_other_types(
+    connection: &mut Connection,
+    commands: &[u8],
+) -> std::result::Result<Vec<(usize, Range<usize>)>, RedisError> {
+    let mut requests = Vec::new();
+    let mut expiries = Vec::new();
+    let mut written_type = "";
+    for (position, encoded) in command::split(commands).enumerate() {
+        match encoded.name {
+            b"HSET" => written_type = "hash",
+            b"XADD" => written_type = "stream",
+            b"PEXPIRE" => {
+                command::begin(&mut requests, 2);
+                command::word(&mut requests, b"TYPE");
+                command::word(&mut requests, encoded.key);
+                expiries.push((position, encoded.range, written_type));
+            }
+            _ => {}
+        }
+    }
+    if !requests.is_empty() {
+        connection.send_packed_command(&requests)?;
+    }
+
+    let mut found = Vec::new();
+    for (position, bytes, written_type) in expiries {
+        if let Value::SimpleString(key_type) = connection.recv_response()?
+            && key_type != "none"
+            && key_type != written_type
+        {
+            found.push((position, bytes));
+        }
+    }
+    Ok(found)
+}
+
+/// Sends the commands at these positions of a batch, and returns their error replies.
+fn send_commands(
+    connection: &mut Connection,
+    commands: &[u8],
+    positions: Range<usize>,
+) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
+    if !positions.is_empty() {
+        connection.send_packed_command(commands)?;
     }
     let mut refusals = Vec::new();
-    for at in 0..batch.count {
+    for at in positions {
         if let Value::ServerError(error) = connection.recv_response()? {
             refusals.push((at, RedisServerError::from(&error)));
         }
