@@ -2,10 +2,10 @@
 //! table as one batch, so that no checkpoint falls between the changes of one transaction.
 
 use super::scan::{KEY_END, ScanEvent, ScanPosition, ScanThread};
-use super::source::{batch, scan};
+use super::source::{batch, decode_row, scan};
 use crate::connector::OpenContext;
 use crate::error::{Error, ErrorContext, Result};
-use crate::format::{RowDecoder, decoder};
+use crate::format::{ErrorRows, RowDecoder, decoder};
 use crate::postgres::options::PostgresSettings;
 use crate::{PollResult, Source, SourceBatch, check_version};
 use arrow_array::{Int8Array, RecordBatch};
@@ -29,6 +29,9 @@ pub struct SnapshotSource {
     decoder: Box<dyn RowDecoder>,
     thread: Option<ScanThread>,
     rows: Snapshot,
+    keeps_errors: bool,
+    /// The rows of the last scan that are in the error table. They are not checkpointed, so a restart reports them again.
+    undecodable: Snapshot,
     position: Vec<u8>,
     /// Whether a watermark must still announce that the table has been read once. A declared WATERMARK does so by itself.
     owes_watermark: bool,
@@ -63,6 +66,8 @@ impl SnapshotSource {
             decoder: decoder(&TableFormat::Json(JsonOptions::default()), &columns)?,
             thread: reads.then(|| scan(settings, opening, source, fields, ScanPosition::default())).transpose()?,
             rows,
+            keeps_errors: opening.place.keeps_errors,
+            undecodable: Snapshot::new(),
             position,
             owes_watermark: source.watermark.is_none(),
             events: [if reads { PollResult::Opened(0) } else { PollResult::Idle }].into(),
@@ -80,6 +85,8 @@ impl SnapshotSource {
             }
         }
 
+        let errors = if self.keeps_errors { self.divert_undecodable_rows(&mut next)? } else { None };
+
         let (kinds, rows): (Vec<i8>, Vec<&str>) =
             changes(&self.rows, &next).map(|(kind, row)| (kind as i8, row)).unzip();
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
@@ -91,7 +98,34 @@ impl SnapshotSource {
         let json = serde_json::to_vec(&next).internal(failed)?;
         self.position = [vec![VERSION], zstd::bulk::compress(&json, 1).internal(failed)?].concat();
         self.rows = next;
-        Ok(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes })
+        Ok(SourceBatch { lane: 0, batch, errors, field_errors: 0, field_error: None, bytes })
+    }
+
+    /// Takes the undecodable rows out of `next`, and returns the new ones as error rows. Their keys keep their previous
+    /// rows, so that a bad update does not act as a delete.
+    fn divert_undecodable_rows(&mut self, next: &mut Snapshot) -> Result<Option<RecordBatch>> {
+        let reported = std::mem::take(&mut self.undecodable);
+        let mut errors = ErrorRows::default();
+        for (key, row) in next.iter() {
+            if self.rows.get(key) != Some(row)
+                && let Some(error) = decode_row(self.decoder.as_mut(), row, &mut Vec::new())?
+            {
+                if reported.get(key) != Some(row) {
+                    errors.push(&self.table, None, None, &error);
+                }
+                self.undecodable.insert(key.clone(), row.clone());
+            }
+        }
+        // The valid rows are decoded again, in the order of the changelog.
+        self.decoder.take()?;
+
+        for key in self.undecodable.keys() {
+            match self.rows.get(key) {
+                Some(previous) => next.insert(key.clone(), previous.clone()),
+                None => next.remove(key),
+            };
+        }
+        errors.take()
     }
 }
 
@@ -126,5 +160,59 @@ impl Source for SnapshotSource {
 
     fn is_bounded(&self) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::{Int8Type, Int32Type};
+    use ef_proto::schema::DataType;
+
+    fn open_source(keeps_errors: bool) -> SnapshotSource {
+        let columns = Schema::new(vec![Field::new("v", DataType::Int32, true)]);
+        SnapshotSource {
+            table: "rules".into(),
+            schema: columns.with_op().to_arrow(),
+            decoder: decoder(&TableFormat::Json(JsonOptions::default()), &columns).expect("JSON has integers"),
+            thread: None,
+            rows: Snapshot::new(),
+            keeps_errors,
+            undecodable: Snapshot::new(),
+            position: Vec::new(),
+            owes_watermark: false,
+            events: VecDeque::new(),
+        }
+    }
+
+    /// A table with these values, whose keys are their indices.
+    fn build_rows(values: &[&str]) -> Vec<String> {
+        values.iter().enumerate().map(|(key, value)| format!(r#"{key}{KEY_END}{{"v":{value}}}"#)).collect()
+    }
+
+    #[test]
+    fn undecodable_row_goes_to_the_error_table_once_and_changes_nothing() {
+        const BAD: &str = r#""many""#;
+        assert!(open_source(false).advance(&build_rows(&[BAD])).is_err());
+
+        let mut source = open_source(true);
+        for (table, expected, error_count) in [
+            (vec!["1", BAD], vec![(RowKind::Insert, 1)], 1),
+            (vec!["1", BAD, "3"], vec![(RowKind::Insert, 3)], 0),
+            (vec![BAD, "2", "3"], vec![(RowKind::Insert, 2)], 1),
+            (vec!["4", "2", BAD], vec![(RowKind::UpdateBefore, 1), (RowKind::UpdateAfter, 4)], 1),
+            (vec!["4", "2"], vec![(RowKind::Delete, 3)], 0),
+        ] {
+            let output = source.advance(&build_rows(&table)).expect("bad rows are diverted");
+            let values = output.batch.column(0).as_primitive::<Int32Type>();
+            let kinds = output.batch.column(1).as_primitive::<Int8Type>();
+            let found: Vec<(RowKind, i32)> = (0..output.batch.num_rows())
+                .map(|row| (RowKind::from_i8(kinds.value(row)).expect("a row kind"), values.value(row)))
+                .collect();
+
+            assert_eq!(found, expected, "{table:?}");
+            assert_eq!(output.errors.map_or(0, |errors| errors.num_rows()), error_count, "{table:?}");
+        }
     }
 }

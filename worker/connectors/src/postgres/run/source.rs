@@ -6,7 +6,7 @@ use super::scan::{ScanDeclaration, ScanEvent, ScanPosition, ScanThread, TableSca
 use crate::connector::OpenContext;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
-use crate::format::{ErrorRows, RowDecoder, decoder};
+use crate::format::{DecodeError, ErrorRows, RowDecoder, decoder};
 use crate::metrics::SourceNotice;
 use crate::net::retry::jitter;
 use crate::postgres::options::PostgresSettings;
@@ -116,25 +116,12 @@ pub(super) fn batch(
 ) -> Result<RecordBatch> {
     let mut batches = Vec::new();
     for row in rows.iter().map(AsRef::as_ref) {
-        // A column of type json may contain line breaks, which the decoder must not see.
-        let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
-        line.push(b'\n');
-        loop {
-            let DecodeProgress { stop, .. } = decoder.decode(&line, true);
-            match stop {
-                DecodeStopReason::Input => break,
-                DecodeStopReason::Full => batches.push(decoder.take()?),
-                DecodeStopReason::Bad(error) => {
-                    if let Some(errors) = &mut errors {
-                        errors.push(table, None, None, &error);
-                        break;
-                    }
-
-                    let row: String = row.chars().take(200).collect();
-                    return Err(Error::invalid(format!("table `{table}`: {error}, in the row {row}; {ANY_VALUE}")));
-                }
-            }
-        }
+        let Some(error) = decode_row(decoder, row, &mut batches)? else { continue };
+        let Some(errors) = &mut errors else {
+            let row: String = row.chars().take(200).collect();
+            return Err(Error::invalid(format!("table `{table}`: {error}, in the row {row}; {ANY_VALUE}")));
+        };
+        errors.push(table, None, None, &error);
     }
 
     batches.push(decoder.take()?);
@@ -143,6 +130,25 @@ pub(super) fn batch(
         return Ok(batches.swap_remove(0));
     }
     concat_batches(&schema, &batches).internal(|| format!("cannot concatenate the rows of table `{table}`"))
+}
+
+/// Adds a row to the decoder, or returns why it cannot be decoded.
+pub(super) fn decode_row(
+    decoder: &mut dyn RowDecoder,
+    row: &str,
+    full_batches: &mut Vec<RecordBatch>,
+) -> Result<Option<DecodeError>> {
+    // A column of type json may contain line breaks, which the decoder must not see.
+    let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
+    line.push(b'\n');
+    loop {
+        let DecodeProgress { stop, .. } = decoder.decode(&line, true);
+        match stop {
+            DecodeStopReason::Input => return Ok(None),
+            DecodeStopReason::Full => full_batches.push(decoder.take()?),
+            DecodeStopReason::Bad(error) => return Ok(Some(error)),
+        }
+    }
 }
 
 /// The name of the column that the table's WATERMARK is computed from, if that is a single one.
