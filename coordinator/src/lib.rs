@@ -1,5 +1,12 @@
 //! EdgeFlow's JobManager: plans SQL into an operator graph, stores checkpoint manifests, and coordinates the jobs. It
 //! processes no rows: workers run an `ef_proto::plan::Plan`.
+//!
+//! - Decisions: `leader` makes them with `scheduler` and `checkpoint_machine`, and `meta` is the resulting state.
+//! - Storage: `raft` is the log of decisions, or `file_log` on a device. `manifests` has checkpoints and savepoints.
+//! - Connections: `api` serves users, `workers` the workers, and `group` the other coordinators. `uplink` connects a site
+//!   to its parent, `fleet` manages child sites, and `models` follows the model registry.
+//! - Diagnostics: `stall`, `failure` and `losses` explain a job's problems. `insight` has findings, traces and charts.
+//! - Security: `access` authorizes calls, `security` has the certificates, and `audit` records changes.
 
 pub mod access;
 pub mod api;

@@ -1,4 +1,7 @@
 //! Converts bytes to columns and back. Decoders write directly into column builders; connectors provide the bytes.
+//!
+//! `factory.rs` chooses a decoder, and `encode/` has the encoders. `options/` parses the options of formats, and `infer/`
+//! infers columns from a sample.
 
 mod avro;
 pub mod avro_schema;
