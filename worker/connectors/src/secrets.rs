@@ -1,6 +1,6 @@
 //! Where this worker's secrets come from: files of a directory (`--secrets-dir`, as a Kubernetes secret is mounted),
-//! then environment variables (`EDGEFLOW_SECRET_<NAME>`). A secret is read whenever a connection is opened, so that
-//! the next connection uses a changed one, and it is not stored.
+//! then environment variables (`EDGEFLOW_SECRET_<NAME>`). Values are not cached here, so a connector that resolves a
+//! secret for each connection gets a rotated one.
 
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::secret::{SecretString, SecretTemplate, check_name};

@@ -74,8 +74,10 @@ const READ_DEFAULTS: OptionSpec = OptionSpec::new(
 const NULL_STRING: OptionSpec =
     OptionSpec::new("write-null-string-literal", OptionSpec::TEXT, "Text for NULL in arrays and maps of strings.")
         .or("");
+const SKIP_MALFORMED: OptionSpec =
+    OptionSpec::new(IGNORE_ERRORS.name, OptionSpec::FLAG, "A malformed message is skipped and counted.").or("false");
 pub const PROTOBUF_OPTIONS: &[&OptionSpec] =
-    &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
+    &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &SKIP_MALFORMED];
 
 const AVRO_ENCODING: OptionSpec =
     OptionSpec::new("encoding", "'binary'", "Avro encoding; only binary is supported.").or("binary");
