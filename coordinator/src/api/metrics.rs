@@ -252,9 +252,13 @@ fn checkpoint_parts(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
 }
 
 fn value(counter: Counter, counts: &CounterValues) -> String {
+    format_in_base_unit(counter, counts[counter])
+}
+
+fn format_in_base_unit(counter: Counter, count: u64) -> String {
     match counter.unit() {
-        CounterUnit::Milliseconds => seconds(counts[counter]).to_string(),
-        _ => counts[counter].to_string(),
+        CounterUnit::Milliseconds => seconds(count).to_string(),
+        _ => count.to_string(),
     }
 }
 
@@ -320,8 +324,12 @@ fn losses(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
             let (Some(all), Some(kept)) = (&job.losses, &job.kept_losses) else { continue };
             let all = all.counts()[counter];
             let kept = kept.counts()[counter];
-            for (at, rows) in [("here", all.saturating_sub(kept)), ("sites", kept)] {
-                page.sample(&name, &[("job", &job.id), ("name", &job.name), ("at", at)], rows);
+            for (at, lost) in [("here", all.saturating_sub(kept)), ("sites", kept)] {
+                page.sample(
+                    &name,
+                    &[("job", &job.id), ("name", &job.name), ("at", at)],
+                    format_in_base_unit(counter, lost),
+                );
             }
         }
     }

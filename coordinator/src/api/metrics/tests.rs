@@ -217,6 +217,18 @@ fn output_is_valid_prometheus_format_and_labels_round_trip() {
 }
 
 #[test]
+fn lost_video_is_exported_in_seconds() {
+    let mut counts = CounterValues::default();
+    counts[Counter::LostVideo] = 1_500;
+    let mut values = metric_values();
+    values.jobs[2].job.losses = Some(Losses::new(&counts));
+
+    let samples = parse(&render(&values, 10_000)).expect("a valid page");
+    let lost = samples.iter().find(|sample| sample.0 == "edgeflow_job_lost_video_seconds_total");
+    assert_eq!(lost.map(|sample| sample.2), Some(1.5));
+}
+
+#[test]
 fn each_stall_reason_has_its_own_sample() {
     let samples = parse(&render(&metric_values(), 10_000)).expect("a valid page");
     let waiting = |name: &str, label: &str, of: &str| {
