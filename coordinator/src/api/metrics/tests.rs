@@ -326,3 +326,17 @@ fn reference_of_metrics_is_current() {
         generated::check_generated_part("reference/metrics.md", section, &table);
     }
 }
+
+#[test]
+fn manual_names_only_metrics_that_exist() {
+    let samples = parse(&render_every_metric()).expect("a valid page");
+    let mut known: BTreeSet<&str> = samples.iter().map(|sample| sample.0.as_str()).collect();
+    // Workers serve this metric themselves.
+    known.insert("edgeflow_worker_ready");
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
+    let manual = std::fs::read_to_string(path).expect("the manual");
+    let words = manual.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
+    let unknown: Vec<&str> = words.filter(|word| word.starts_with("edgeflow_") && !known.contains(word)).collect();
+    assert!(unknown.is_empty(), "docs/reference/metrics.md names {unknown:?}");
+}
