@@ -55,7 +55,7 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
     let normalizer = ExprNormalizer::new(select);
     let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.normalize(expr)).collect();
     let selects =
-        sets.iter().map(|set| build_select_for_set(select, set, &sets, &keys_of_all_sets, &normalizer, scope));
+        (0..sets.len()).map(|index| build_select_for_set(select, index, &sets, &keys_of_all_sets, &normalizer, scope));
     if let Some(union) = selects.reduce(union_all) {
         *body = union;
     }
@@ -208,17 +208,20 @@ fn union_all(left: SetExpr, right: SetExpr) -> SetExpr {
 
 fn build_select_for_set(
     select: &Select,
-    set: &GroupingSetExprs,
+    set_index: usize,
     sets: &[GroupingSetExprs],
     keys_of_all_sets: &HashSet<Expr>,
     normalizer: &ExprNormalizer,
     scope: &mut RelationScope<'_>,
 ) -> SetExpr {
+    let set = &sets[set_index];
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
     select.projection.iter_mut().for_each(alias_column_with_own_name);
 
-    let keys_of_this_set = set.iter().map(|expr| normalizer.normalize(expr)).collect();
+    let keys_of_this_set = normalize_set(set, normalizer);
+    let group_id =
+        sets[..set_index].iter().filter(|earlier| normalize_set(earlier, normalizer) == keys_of_this_set).count();
     let keys_as_written: HashSet<&Expr> = set.iter().collect();
     let other_keys_as_written = sets.iter().flatten().filter(|expr| !keys_as_written.contains(expr)).collect();
     let mut visitor = UngroupedToNull {
@@ -226,6 +229,7 @@ fn build_select_for_set(
         keys_of_all_sets,
         keys_of_this_set,
         other_keys_as_written,
+        group_id,
         scope,
         tables: vec![],
         subquery_depth: 0,
@@ -242,6 +246,10 @@ fn build_select_for_set(
         select.distinct = Some(Distinct::Distinct);
     }
     SetExpr::Select(Box::new(select))
+}
+
+fn normalize_set(set: &[Expr], normalizer: &ExprNormalizer) -> HashSet<Expr> {
+    set.iter().map(|expr| normalizer.normalize(expr)).collect()
 }
 
 /// Aliases a selected column, so that it keeps its name in grouping sets that replace it by NULL.
@@ -265,6 +273,8 @@ struct UngroupedToNull<'a, 'c> {
     keys_of_this_set: HashSet<Expr>,
     /// The other grouping sets' expressions as written, which earlier planner editions replace in any subquery.
     other_keys_as_written: HashSet<&'a Expr>,
+    /// The value of `GROUP_ID()`: the number of earlier grouping sets with the same keys.
+    group_id: usize,
     scope: &'a mut RelationScope<'c>,
     /// The tables of the subqueries' SELECTs around the visited expression.
     tables: Vec<FromTables>,
@@ -320,6 +330,10 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
             }
             // Each level inside a protected expression is counted, because `post_visit_expr` subtracts one for each.
             None if self.protected_depth > 0 => Operands::Protected,
+            None if self.is_group_id_of_repeated_set(expr) && is_edition_at_least(PlannerEdition::Fourth) => {
+                *expr = bigint_literal(self.group_id as u64);
+                Operands::Protected
+            }
             None if self.is_grouped_only_by_other_sets(expr) => {
                 *expr = Expr::Value(Value::Null.with_empty_span());
                 Operands::Protected
@@ -359,6 +373,12 @@ impl UngroupedToNull<'_, '_> {
                 Operands::Protected
             }
         }
+    }
+
+    /// A later rewrite replaces all other calls of `GROUP_ID()` by 0.
+    fn is_group_id_of_repeated_set(&self, expr: &Expr) -> bool {
+        let Expr::Function(function) = expr else { return false };
+        self.group_id > 0 && self.subquery_depth == 0 && function.name.to_string().eq_ignore_ascii_case("GROUP_ID")
     }
 
     fn select_has_aggregate(&self) -> bool {

@@ -36,7 +36,7 @@ pub const FUNCTIONS: &[FunctionEntry] = functions! {
     "grouping sets" {
         "GROUPING(a, …), GROUPING_ID(a, …)":
             "One bit per argument, which is 1 if the row aggregates over all values of that column";
-        "GROUP_ID()": "Always 0, even if a grouping set is repeated";
+        "GROUP_ID()": "In SELECT and HAVING, numbers the repetitions of a grouping set from 0";
     }
 
     "patterns" {
