@@ -52,6 +52,14 @@ pub enum StateBackendKind {
 /// Returns the state backend that a job selects with `SET 'state.backend'`. The default is memory.
 pub fn backend(config: &BTreeMap<String, String>) -> Result<StateBackendKind, Error> {
     match config.get("state.backend").map(String::as_str) {
+        // Flink's key never fails a job, because released SQL sets it in builds without RocksDB too.
+        None if config.get("state.backend.type").is_some_and(|backend| backend == "rocksdb") => {
+            if cfg!(feature = "rocksdb") {
+                return Ok(StateBackendKind::RocksDb);
+            }
+            tracing::warn!("SET 'state.backend.type' has no effect: this binary lacks RocksDB");
+            Ok(StateBackendKind::Memory)
+        }
         None | Some("memory" | "hashmap") => Ok(StateBackendKind::Memory),
         Some("rocksdb") if cfg!(feature = "rocksdb") => Ok(StateBackendKind::RocksDb),
         Some("rocksdb") => Err(Error::not_built("'state.backend' = 'rocksdb': RocksDB")),
@@ -126,6 +134,19 @@ pub fn data_address(given: Option<&str>, listens: SocketAddr) -> Result<String, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backend_type_selects_rocksdb_if_built_and_not_overridden() {
+        let mut config = BTreeMap::from([("state.backend.type".to_string(), "forst".to_string())]);
+        assert_eq!(backend(&config), Ok(StateBackendKind::Memory));
+
+        config.insert("state.backend.type".into(), "rocksdb".into());
+        let expected = if cfg!(feature = "rocksdb") { StateBackendKind::RocksDb } else { StateBackendKind::Memory };
+        assert_eq!(backend(&config), Ok(expected));
+
+        config.insert("state.backend".into(), "memory".into());
+        assert_eq!(backend(&config), Ok(StateBackendKind::Memory));
+    }
 
     #[test]
     fn memory_is_a_size_or_a_share() {

@@ -52,6 +52,7 @@ pub fn plan_part(
         let bound = bind(sql, vars, &options.file_tables, inspector)?;
 
         let mut notices = config::list_unknown_key_notices(&bound.config);
+        notices.extend(config::warn_of_unknown_backend_type(&bound.config));
         notices.extend(bound.notices.iter().cloned());
         notices.extend(bound.catalog.tables.values().filter_map(|table| table.ignored_clause_warning()));
         // A table whose full buffer drops rows weakens the delivery guarantees computed below.

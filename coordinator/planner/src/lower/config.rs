@@ -30,6 +30,8 @@ const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong 
 
 pub const RUNTIME_MODE: &str = "execution.runtime-mode";
 
+/// Flink's name for `state.backend`. Released SQL may give it any value, so an unknown one only causes a warning.
+const BACKEND_TYPE: &str = "state.backend.type";
 const UPSERT_MATERIALIZE: &str = "table.exec.sink.upsert-materialize";
 /// The option that declares that changelog sources may deliver duplicate events.
 const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
@@ -42,6 +44,7 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     ("pipeline.max-parallelism", is_max_parallelism, "an integer from 1 to 32768"),
     ("pipeline.name", is_not_empty, "a name"),
     ("state.backend", is_state_backend, "'memory' or 'rocksdb'"),
+    (BACKEND_TYPE, |_| true, "'hashmap' or 'rocksdb'"),
     (options::ACCESS_KEY, is_secret_reference, REFERENCE),
     (options::ACCOUNT, is_not_empty, "the name of a storage account"),
     (options::ALLOW_HTTP, is_boolean, "true or false"),
@@ -216,6 +219,14 @@ pub fn list_unknown_key_notices(config: &BTreeMap<String, SessionSetting>) -> Ve
     notices
 }
 
+pub fn warn_of_unknown_backend_type(config: &BTreeMap<String, SessionSetting>) -> Option<String> {
+    let SessionSetting { value, span } = config.get(BACKEND_TYPE)?;
+    if is_state_backend(value.trim()) {
+        return None;
+    }
+    Some(format!("line {}: SET '{BACKEND_TYPE}' has no effect unless it is 'hashmap' or 'rocksdb'", span.line))
+}
+
 fn is_known_key(key: &str) -> bool {
     catalog::list_settings().any(|(known_key, ..)| known_key == key)
 }
@@ -375,7 +386,7 @@ fn normalize_value(key: &str, value: &str) -> String {
     let lowercase = value.to_ascii_lowercase();
     match key {
         "state.backend" if lowercase == "hashmap" => "memory".to_string(),
-        "state.backend" | "tier" | "exchange.compression" | "restart-strategy.type" => lowercase,
+        "state.backend" | BACKEND_TYPE | "tier" | "exchange.compression" | "restart-strategy.type" => lowercase,
         _ => value.to_string(),
     }
 }

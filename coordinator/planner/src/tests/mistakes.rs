@@ -1,6 +1,6 @@
 //! Tests the warnings and remedies for typical mistakes.
 
-use super::{TABLES, bound, refused};
+use super::{AnyModel, TABLES, bound, refused};
 
 fn list_notices(expression: &str) -> Vec<String> {
     bound(&format!("{TABLES}SELECT {expression} AS x FROM s")).notices
@@ -42,5 +42,16 @@ fn computed_columns_get_the_same_warnings() {
         let table = format!("CREATE TABLE t (k STRING, tags ARRAY<INT>, x AS {expression})");
         let notices = bound(&format!("{table} WITH ('connector' = 'datagen'); SELECT x FROM t")).notices;
         assert!(notices.len() == 1 && notices[0].contains(warning), "{expression}: {notices:?}");
+    }
+}
+
+#[test]
+fn backend_type_reaches_the_plan_and_an_unknown_one_gets_a_warning() {
+    for (backend, warnings) in [("RocksDB", 0), ("hashmap", 0), ("forst", 1)] {
+        let sql = format!("SET 'state.backend.type' = '{backend}'; {TABLES}SELECT k FROM s");
+        let job = crate::plan_part(&sql, &Default::default(), Default::default(), &AnyModel).expect("valid SQL");
+
+        assert_eq!(job.plan.config["state.backend.type"], backend.to_lowercase());
+        assert_eq!(job.notices.len(), warnings, "{:?}", job.notices);
     }
 }

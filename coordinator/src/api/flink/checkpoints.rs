@@ -107,11 +107,12 @@ pub async fn config(job: FlinkJobPath) -> FlinkResult {
     let interval_ms = job.graph().await?.checkpoint_interval_ms;
     let config =
         JobConfig::parse(&options).map_err(|error| Error::invalid(error.to_string()))?.checkpoints.config(interval_ms);
+    let backend = options.get("state.backend").or_else(|| options.get("state.backend.type"));
     Ok(Json(json!({
         "mode": "exactly_once", "interval": interval_ms.unwrap_or(i64::MAX as u64), "timeout": config.timeout_ms,
         "min_pause": config.min_pause_ms, "max_concurrent": 1, "externalization": { "enabled": true,
         "delete_on_cancellation": false },
-        "state_backend": options.get("state.backend").map_or("default", String::as_str),
+        "state_backend": backend.map_or("default", String::as_str),
         "checkpoint_storage": "filesystem",
         "unaligned_checkpoints": false, "aligned_checkpoint_timeout": 0, "checkpoints_after_tasks_finish": true,
         "state_changelog_enabled": false,

@@ -76,6 +76,7 @@ const QUERIES: &[SettingEntry] = &[
 
 const STATE: &[SettingEntry] = &[
     ("state.backend", "`memory`", "Use `rocksdb` for [state](../operate/state.md) that does not fit in memory"),
+    ("state.backend.type", "`hashmap`", "Flink's name for `state.backend`, which takes precedence"),
     ("table.exec.state.ttl", "off", "Time to live (TTL) of state; `0 s` keeps state forever"),
     (
         "worker.memory",
