@@ -3,14 +3,14 @@
 use super::pattern::ParsedTieBreak;
 use super::rewriter::{QueryRewriter, try_visit};
 use super::table::{
-    identifier_parts, match_arguments_to_parameters, parse_descriptor, parse_string, parse_table_argument,
-    parse_table_order,
+    find_nested_key, identifier_parts, match_arguments_to_parameters, parse_descriptor, parse_string,
+    parse_table_argument, parse_table_order,
 };
 use super::table_call::{ParsedProcessCall, TableCall};
 use crate::logical::udf::CatalogFunction;
 use crate::logical::udf_signature::ProcessSignature;
 use crate::statement::tokens::TABLE_ARGUMENT;
-use crate::text::build::{as_unnamed_argument, unnamed_arguments};
+use crate::text::build::as_unnamed_argument;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::token::to_sql_span;
 use datafusion_sql::sqlparser::ast::{
@@ -133,17 +133,9 @@ fn check_table_clauses(table: &Expr, span: SqlSpan) -> Result<(), PlannerError> 
         return Err(PlannerError::new(format!("`{clause}` is not allowed in a table argument"), span));
     }
 
-    let arguments = unnamed_arguments(function).unwrap_or_default();
-    let table_name = arguments.first().and_then(identifier_parts).and_then(|mut parts| parts.pop());
-    let sort_columns = parse_table_order(table).iter().map(|order| &order.expr);
-    for column in arguments.iter().skip(1).chain(sort_columns) {
-        if let Expr::CompoundIdentifier(parts) = column
-            && let [.., qualifier, _] = parts.as_slice()
-            && table_name.as_ref().is_none_or(|name| !name.value.eq_ignore_ascii_case(&qualifier.value))
-        {
-            let message = format!("`{column}` is not a column of the table; select a nested field in a view first");
-            return Err(PlannerError::new(message, to_sql_span(column.span())));
-        }
+    if let Some(column) = find_nested_key(table) {
+        let message = format!("`{column}` is not a column of the table; select a nested field in a view first");
+        return Err(PlannerError::new(message, to_sql_span(column.span())));
     }
     Ok(())
 }

@@ -56,6 +56,7 @@ impl QueryRewriter<'_> {
                     return Err(usage_error(signature, format!("ORDER BY in {name} is not supported"), value_span));
                 }
 
+                self.name_spans.notices.extend(warn_of_nested_key(value));
                 call.input = input;
                 call.partition_by = partition_by;
                 try_visit(&mut call.input, self)?;
@@ -182,6 +183,34 @@ pub(super) fn parse_table_argument(value: &Expr) -> Option<(TableFactor, Vec<Ide
         }
         other => Some((table_factor_from_name(identifier_parts(other)?.into(), None), vec![])),
     }
+}
+
+/// The first PARTITION BY or ORDER BY key of a table argument that is qualified by something other than the table.
+pub(super) fn find_nested_key(table: &Expr) -> Option<Expr> {
+    let Expr::Function(function) = table else { return None };
+    let arguments = unnamed_arguments(function).unwrap_or_default();
+    let table_name = arguments.first().and_then(identifier_parts).and_then(|mut parts| parts.pop());
+
+    let sort_columns = parse_table_order(table).iter().map(|order| &order.expr);
+    for column in arguments.iter().skip(1).chain(sort_columns) {
+        if let Expr::CompoundIdentifier(parts) = column
+            && let [.., qualifier, _] = parts.as_slice()
+            && table_name.as_ref().is_none_or(|name| !name.value.eq_ignore_ascii_case(&qualifier.value))
+        {
+            return Some(column.clone());
+        }
+    }
+    None
+}
+
+/// Released SQL may have such a key in a built-in function, and its state is keyed by the column, so it is no error.
+fn warn_of_nested_key(table: &Expr) -> Option<String> {
+    let key = find_nested_key(table)?;
+    let column = identifier_parts(&key)?.pop()?;
+    Some(format!(
+        "line {}: PARTITION BY `{key}` uses the table's column `{}`; select a nested field in a view first",
+        column.span.start.line, column.value
+    ))
 }
 
 /// The ORDER BY of a table argument.

@@ -55,3 +55,12 @@ fn backend_type_reaches_the_plan_and_an_unknown_one_gets_a_warning() {
         assert_eq!(job.notices.len(), warnings, "{:?}", job.notices);
     }
 }
+
+#[test]
+fn nested_partition_key_gets_a_warning() {
+    let warning = "line 8: PARTITION BY `place.k` uses the table's column `k`; select a nested field in a view first";
+    for (key, expected) in [("place.k", vec![warning]), ("s.k", vec![]), ("k", vec![])] {
+        let call = format!("SESSION(TABLE s PARTITION BY {key}, DESCRIPTOR(ts), INTERVAL '1' MINUTE)");
+        assert_eq!(bound(&format!("{TABLES}SELECT k FROM TABLE({call})")).notices, expected);
+    }
+}
