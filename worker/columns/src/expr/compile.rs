@@ -6,19 +6,20 @@ use super::{arithmetic, cast, compare, functions, like, logic};
 use crate::error::{Error, Result};
 use arrow_array::{Array, StructArray};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
+use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
 
 /// Compiles `expr` for rows with the schema `input` into a tree of vectorized functions.
 pub(crate) fn program(expr: &Expr, input: &Schema) -> Result<ExprNode> {
-    expr.validate(input).map_err(|e| Error::invalid(format!("{expr}: {e}")))?;
+    expr.validate(input).map_err(|e| Error::invalid(format!("{}: {e}", format_as_sql(expr))))?;
     let mut root = node(expr)?;
     root.name_columns(input);
     Ok(root)
 }
 
 fn node(expr: &Expr) -> Result<ExprNode> {
-    let wrong = |e: String| Error::invalid(format!("{expr}: {e}"));
+    let wrong = |e: String| Error::invalid(format!("{}: {e}", format_as_sql(expr)));
     match &expr.kind {
         ExprKind::Column(index) => Ok(ExprNode::Column(*index)),
         ExprKind::Literal(value) => Ok(ExprNode::Constant(constant(value, &expr.ty).map_err(wrong)?)),
@@ -67,11 +68,31 @@ fn node(expr: &Expr) -> Result<ExprNode> {
                 functions::CompiledCall::Node(node) => node,
                 functions::CompiledCall::Kernel { kernel, args, pure: true } => apply(expr, kernel, args),
                 functions::CompiledCall::Kernel { kernel, args, pure } => {
-                    ExprNode::Apply { kernel, args, text: expr.to_string(), pure }
+                    ExprNode::Apply { kernel, args, text: format_as_sql(expr), pure }
                 }
             })
-            .map_err(|e| if e.message.starts_with(function.as_str()) { wrong(e.message) } else { e }),
+            .map_err(|e| match e.message.strip_prefix(function.as_str()) {
+                Some(cause) if Builtin::by_name(function).is_some() => wrong(cause.trim_start_matches(": ").into()),
+                Some(_) => wrong(e.message),
+                None => e,
+            }),
     }
+}
+
+/// Formats an expression for error messages, with `CONVERT_TZ` in place of the internal name `ef_convert_tz`.
+fn format_as_sql(expr: &Expr) -> String {
+    let mut renamed = expr.clone();
+    rename_builtins(&mut renamed);
+    renamed.to_string()
+}
+
+fn rename_builtins(expr: &mut Expr) {
+    if let ExprKind::Call { function, .. } = &mut expr.kind
+        && let Some(builtin) = Builtin::by_name(function)
+    {
+        *function = builtin.shown();
+    }
+    expr.children_mut().into_iter().for_each(rename_builtins);
 }
 
 fn null_operand(op: UnaryOp, ty: &DataType) -> DataType {
@@ -91,7 +112,7 @@ pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<ExprNode> {
     {
         return Ok(ExprNode::Constant(array));
     }
-    Err(Error::invalid(format!("{expr}: is {}, where {wanted} is expected", expr.ty)))
+    Err(Error::invalid(format!("{}: is {}, where {wanted} is expected", format_as_sql(expr), expr.ty)))
 }
 
 /// Builds a call node, or folds it to a constant if all arguments are constant. If folding fails, the call is left
@@ -99,7 +120,7 @@ pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<ExprNode> {
 /// takes.
 fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
     let fixed = !args.is_empty() && args.iter().all(|arg| arg.constant().is_some());
-    let node = ExprNode::Apply { kernel, args, text: expr.to_string(), pure: true };
+    let node = ExprNode::Apply { kernel, args, text: format_as_sql(expr), pure: true };
     if fixed
         && let Ok(ColumnOrConstant::Constant(array)) =
             node.evaluate(&EvalInput { columns: &[], len: 1, now_ms: 0, watermark_ms: None })
@@ -110,7 +131,7 @@ fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
 }
 
 fn binary(expr: &Expr, op: BinaryOp, left: &Expr, right: &Expr) -> Result<ExprNode> {
-    let wrong = |e: String| Error::invalid(format!("{expr}: {e}"));
+    let wrong = |e: String| Error::invalid(format!("{}: {e}", format_as_sql(expr)));
     if matches!(op, BinaryOp::And | BinaryOp::Or) {
         let left = operand(left, &DataType::Boolean)?;
         let right_node = operand(right, &DataType::Boolean)?;

@@ -192,3 +192,16 @@ fn calc_filters_then_projects_and_copies_nothing_when_all_pass() {
     let all = run(binary(BinaryOp::Or, unary(UnaryOp::IsNull, col()), binary(BinaryOp::Gt, col(), int(0)))).unwrap();
     assert_eq!(all.column(0).to_data().buffers()[0].as_ptr(), batch.column(1).to_data().buffers()[0].as_ptr());
 }
+
+#[test]
+fn errors_name_functions_as_sql_does() {
+    let zones = column(&DataType::String, &[LiteralValue::String("Mars".into())]);
+    let (schema, rows) = batch(vec![(&DataType::String, zones)]);
+
+    // A literal zone fails when the call is compiled, and a column when it is evaluated.
+    for zone in [text("Mars"), Expr::column(0, DataType::String)] {
+        let expr = call(Builtin::ConvertTz, vec![text("1970-01-01 00:00:00"), text("UTC"), zone]);
+        let message = evaluate(&expr, &schema, &rows).expect_err("an unknown zone").message;
+        assert!(message.starts_with("CONVERT_TZ(") && !message.contains("ef_"), "{message}");
+    }
+}
