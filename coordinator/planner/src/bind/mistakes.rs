@@ -26,7 +26,25 @@ pub(super) fn warn_of_likely_mistakes(query: &ast::Query, plan: &LogicalPlan, sp
     if reads_array_at_zero(plan) {
         notices.push(format!("line {}: the query {READS_AT_ZERO}", span.line));
     }
+    // Most uses of TABLESAMPLE are refused earlier. Released SQL may have one after a call or with a group window.
+    if ast::Visit::visit(query, &mut TableSampleSearch).is_break() {
+        notices.push(format!("line {}: TABLESAMPLE has no effect; the query reads all rows", span.line));
+    }
     notices
+}
+
+/// A syntax tree visitor that stops at the first TABLESAMPLE.
+struct TableSampleSearch;
+
+impl ast::Visitor for TableSampleSearch {
+    type Break = ();
+
+    fn pre_visit_table_factor(&mut self, factor: &ast::TableFactor) -> ControlFlow<()> {
+        match factor {
+            ast::TableFactor::Table { sample: Some(_), .. } => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        }
+    }
 }
 
 /// Lists the warnings for the computed columns of `statement`, which declares `table`.

@@ -64,3 +64,15 @@ fn nested_partition_key_gets_a_warning() {
         assert_eq!(bound(&format!("{TABLES}SELECT k FROM TABLE({call})")).notices, expected);
     }
 }
+
+#[test]
+fn ignored_tablesample_gets_a_warning() {
+    for query in [
+        "SELECT k FROM TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' DAY) TABLESAMPLE BERNOULLI (10)",
+        "SELECT k FROM s, UNNEST(ARRAY[1]) AS u(x) TABLESAMPLE BERNOULLI (10)",
+        "SELECT COUNT(*) FROM s TABLESAMPLE BERNOULLI (10) GROUP BY TUMBLE(ts, INTERVAL '1' DAY)",
+    ] {
+        let notices = bound(&format!("{TABLES}{query}")).notices;
+        assert_eq!(notices, ["line 8: TABLESAMPLE has no effect; the query reads all rows"], "{query}");
+    }
+}
