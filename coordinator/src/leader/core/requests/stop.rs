@@ -11,7 +11,7 @@ use crate::leader::core::views::check_job_not_owned_by_parent;
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::{JobRecord, JobState, MetaCommand, SitePartsMode, StopParameters};
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{CancelJobRequest, CancelJobResponse, StopJobRequest, StopJobResponse};
@@ -83,7 +83,13 @@ impl<'a> RequestHandler<'a> {
             return Ok(job);
         }
 
-        self.view.find_job_in_state(&request.job, &[JobState::Running], "stop")
+        self.view.find_job_in_state(&request.job, &[JobState::Running], "stop").map_err(|mut error| {
+            if CLUSTER && can_stop_at_last_checkpoint(job) {
+                error.message +=
+                    "; `efctl stop --force`, without --savepoint or --drain, ends it at its last checkpoint";
+            }
+            error
+        })
     }
 
     /// Ends a job immediately.
@@ -154,9 +160,9 @@ fn check_job_can_drain(job: &JobRecord) -> Result<(), Error> {
 
 /// Such a job cannot take a final checkpoint, so it is suspended at its last one.
 pub fn is_forced_stop_of_undeployed_job(request: &StopJobRequest, job: &JobRecord) -> bool {
-    request.force
-        && !request.drain
-        && request.savepoint.is_none()
-        && job.job_id_at_parent().is_none()
-        && matches!(job.state, JobState::Pending | JobState::Restarting)
+    request.force && !request.drain && request.savepoint.is_none() && can_stop_at_last_checkpoint(job)
+}
+
+fn can_stop_at_last_checkpoint(job: &JobRecord) -> bool {
+    job.job_id_at_parent().is_none() && matches!(job.state, JobState::Pending | JobState::Restarting)
 }

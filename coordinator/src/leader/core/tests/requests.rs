@@ -45,6 +45,17 @@ fn width(cluster: &ScriptedCluster, region: u32) -> usize {
 }
 
 #[test]
+fn refused_stop_of_a_pending_job_suggests_force() {
+    let mut cluster = ScriptedCluster::new();
+    cluster.submit("j", &plan("", 1, &[]));
+    cluster.pass(20);
+
+    let id = cluster.ask(stop());
+    let refused = cluster.replies[&id].as_ref().expect_err("the job has no workers");
+    assert!(refused.message.contains("PENDING") && refused.message.contains("`efctl stop --force`"), "{refused}");
+}
+
+#[test]
 fn single_job_process_accepts_no_other_job_and_no_new_revision() {
     let mut cluster = ScriptedCluster::alone();
     for replace in ["", "j"] {
