@@ -38,8 +38,8 @@ pub struct TlsFlags {
 /// Flags for this coordinator's position in the hierarchy: parent, site name, tier and labels.
 #[derive(clap::Args, Debug)]
 pub struct SiteFlags {
-    /// Run as a site of this parent coordinator: HOST:PORT or a URL; several are tried in turn. This and the following
-    /// flags are remembered in the data directory
+    /// Run as a site of this parent coordinator: HOST:PORT or a URL; several are tried in turn. The parent, site, tier
+    /// and labels are remembered in the data directory
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub parent: Vec<String>,
     /// The token that `efctl token create` prints for joining the parent or the peers, or a file that contains it
