@@ -5,7 +5,7 @@
 //!
 //! A reading is buffered until the watermark has passed it. So a key's state is its tallies plus the readings within
 //! the watermark delay, however long the windows are. A reading is late if a newer one of its key has been aggregated,
-//! or its slice has been emitted.
+//! or its slice has been emitted. A tally takes about 50 bytes.
 
 mod series;
 mod tally;
