@@ -35,7 +35,7 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
         "CREATE FUNCTION",
         "CREATE FUNCTION fahrenheit AS 'functions.wasm'; SELECT fahrenheit(v) FROM t;",
         Differs(
-            "takes [WebAssembly modules](functions.md) instead of Java, Scala or Python classes; they run sandboxed, even on the smallest gateway. \
+            "takes [WebAssembly modules](functions.md) instead of Java, Scala or Python classes. \
              A [process table function](functions.md#process-table-functions) takes one insert-only table",
         ),
     ),
@@ -172,8 +172,8 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
     ),
 ];
 
-const BEGIN: &str = "<!-- The lines from here on come from coordinator/planner/src/tests/manual.rs. -->\n";
-const END: &str = "<!-- To here. -->\n";
+const BEGIN: &str = "<!-- generated: Flink SQL support -->\n";
+const END: &str = "<!-- end generated -->\n";
 
 /// The row of a feature in the manual, which lists only the differences.
 fn line(part: &str, here: &FlinkSupport) -> String {
