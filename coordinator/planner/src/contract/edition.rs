@@ -59,7 +59,7 @@ pub enum PlannerEdition {
     ///   them learns at the sites, and they are deduplicated there.
     /// - Beside ROLLUP, CUBE and GROUPING SETS, an OVER window is refused instead of computed for each set, and a sort
     ///   key with an aggregate or GROUPING means the column that selects it.
-    /// - `GROUP_ID()` numbers the repetitions of a grouping set.
+    /// - `GROUP_ID()` numbers the repetitions of a grouping set, and DISTINCT applies to the rows of all sets together.
     #[default]
     Fourth,
 }

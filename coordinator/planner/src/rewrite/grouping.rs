@@ -56,9 +56,16 @@ pub fn expand_grouping_sets(body: &mut SetExpr, scope: &mut RelationScope<'_>) -
     let keys_of_all_sets: HashSet<Expr> = sets.iter().flatten().map(|expr| normalizer.normalize(expr)).collect();
     let selects =
         (0..sets.len()).map(|index| build_select_for_set(select, index, &sets, &keys_of_all_sets, &normalizer, scope));
-    if let Some(union) = selects.reduce(union_all) {
-        *body = union;
+    let Some(mut union) = selects.reduce(union_all) else { return Ok(()) };
+
+    // Different sets can give equal rows.
+    if let SetExpr::SetOperation { set_quantifier, .. } = &mut union
+        && select.distinct == Some(Distinct::Distinct)
+        && is_edition_at_least(PlannerEdition::Fourth)
+    {
+        *set_quantifier = SetQuantifier::None;
     }
+    *body = union;
     Ok(())
 }
 
