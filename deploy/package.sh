@@ -50,7 +50,7 @@ mkdir -p "$package/DEBIAN" "$package/usr/bin" "$documents" "$package/usr/share/b
 	"$package/usr/lib/systemd/system" "$package/etc/default"
 cp -P "$work/$name/bin/"* "$package/usr/bin/"
 cp -r "$work/$name/lib/edgeflow" "$package/usr/lib/"
-cp -r "$share/README.md" "$share/docs" "$share/examples" "$share/grafana" "$share/prometheus" "$documents/"
+cp -r "$share/README.md" "$share/docs" "$share/examples" "$share/functions" "$share/grafana" "$share/prometheus" "$documents/"
 $emulator "$package/usr/bin/efctl" completion bash >"$package/usr/share/bash-completion/completions/efctl"
 cp deploy/*.service "$package/usr/lib/systemd/system/"
 cp deploy/debian/default "$package/etc/default/edgeflow"
