@@ -19,7 +19,7 @@ pub(super) const MODE: OptionSpec = OptionSpec::new(
 pub(super) const KEY: OptionSpec = OptionSpec::new(
     "key",
     "a name",
-    "Name of a single Redis stream or channel for all rows; if unset, each PRIMARY KEY value has its own.",
+    "Name of a single Redis stream or channel for all rows; if unset, the key prefix alone is the name.",
 );
 pub(super) const TTL: OptionSpec = OptionSpec::new(
     "ttl",
