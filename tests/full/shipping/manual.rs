@@ -169,8 +169,12 @@ fn planned(declared: &BTreeMap<String, String>, text: &str, work: &Path) -> Opti
 }
 
 /// Whether a SQL example of the manual reads only local files and terminates.
-fn runs_here(text: &str) -> bool {
-    let mut connectors = text.split("'connector' = '").skip(1).filter_map(|rest| rest.split('\'').next());
+fn runs_here(declared: &BTreeMap<String, String>, text: &str) -> bool {
+    let mut used_tables = declared.clone();
+    used_tables.retain(|name, _| has(text, name));
+    let whole = with_tables(&used_tables, text);
+
+    let mut connectors = whole.split("'connector' = '").skip(1).filter_map(|rest| rest.split('\'').next());
     statements(text).into_iter().any(is_query) && connectors.all(|connector| connector == "filesystem")
 }
 
@@ -257,8 +261,9 @@ fn examples_of_the_manual_run_as_they_stand() {
                 let given = GIVEN.iter().find(|(name, start, _)| *name == page.name && text.starts_with(start));
                 let text = format!("{}{text}", given.map(|(.., tables)| format!("{tables}\n")).unwrap_or_default());
                 query = Some(with_tables(&declared, &text));
-                let failed = planned(&declared, &text, work)
-                    .or_else(|| query.as_ref().filter(|_| runs_here(&text)).and_then(|query| sql("run", query, work)));
+                let failed = planned(&declared, &text, work).or_else(|| {
+                    query.as_ref().filter(|_| runs_here(&declared, &text)).and_then(|query| sql("run", query, work))
+                });
                 let tables =
                     statements(&text).into_iter().filter_map(|text| Some((table(text)?.to_string(), text.to_string())));
                 declared.extend(tables);
