@@ -317,9 +317,10 @@ impl<'a> Simulation<'a> {
             .try_for_each(|insert| self.check_sink(insert, "before the end"))
     }
 
-    /// Ends the input, and commits all results.
+    /// Ends the input, after the last row of a slow file, and commits all results.
     fn finish(&mut self) -> Checked {
         let drains = self.scenario.has(Feature::Drain);
+        lock(&self.outside.inputs).is_file_slow = false;
         lock(&self.outside.inputs).is_closed = !drains;
         match self.clusters.as_mut_slice() {
             [cluster] if drains => cluster.stop(true, self.scenario.events.contains(&Event::Kill))?,
