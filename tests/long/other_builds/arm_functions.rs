@@ -28,14 +28,12 @@ fn emulated_devices_return_the_same_rows() {
     let expected = EfctlRun::sql(work.path(), &sql).done().success().stdout;
     assert!(expected.lines().count() > 50);
 
-    for (processor, emulator, libraries) in
-        [("aarch64", "qemu-aarch64", "/usr/aarch64-linux-gnu"), ("armv7", "qemu-arm", "/usr/arm-linux-gnueabihf")]
-    {
+    for (processor, emulator) in [("aarch64", "qemu-aarch64"), ("armv7", "qemu-arm")] {
         let runtime = format!("{runtimes}/ef-runtime-wasm-{processor}");
         let binary = program::build(work.path(), &sql, &["--for", processor, "--runtime", &runtime]);
 
         let mut emulated = Command::new(emulator);
-        emulated.args(["-L", libraries]).arg(binary).arg("-q").current_dir(work.path());
+        emulated.arg(binary).arg("-q").current_dir(work.path());
         let output = emulated.output().expect("QEMU starts: apt install qemu-user");
         assert!(output.status.success(), "{processor}: {}", String::from_utf8_lossy(&output.stderr));
         assert_eq!(sort_lines(&String::from_utf8_lossy(&output.stdout)), sort_lines(&expected), "{processor}");
