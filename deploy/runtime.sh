@@ -57,12 +57,7 @@ out=$(cd "$out" && pwd)
 # cargo links again when the name changes.
 script="$out/runtime-$(cksum <"$out/runtime.ld" | cut -d ' ' -f 1).ld"
 mv "$out/runtime.ld" "$script"
-link="-Wl,-T,$script"
-# rustup's compiler links with LLD on x86-64, which can merge identical functions.
-if [ "$processor $own" = "x86_64 x86_64" ] && rustc --print sysroot | grep -q /toolchains/; then
-	link="$link,--icf=all"
-fi
 RUSTFLAGS="$flags" TARGET_CFLAGS="$c" HOST_CFLAGS="$c" "${CARGO:-cargo}" rustc --locked --profile runtime --target "$target" \
-	--package ef-client --bin ef-runtime --no-default-features --features "lean,$features" -- "-Clink-arg=$link"
+	--package ef-client --bin ef-runtime --no-default-features --features "lean,$features" -- "-Clink-arg=-Wl,-T,$script"
 install -m 755 "$out/$target/runtime/ef-runtime" "$out/release/ef-runtime-$name-$processor"
 echo "$out/release/ef-runtime-$name-$processor"
