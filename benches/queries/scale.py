@@ -61,6 +61,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--event-rate", type=positive, default=10_000, help="Nexmark events per second of event time; default: 10000")
     add("--flink", action="store_true", help="also run Flink in state, nexmark and nexmark-results")
     add("--flink-limit", type=float, metavar="N", help="stop Flink at N times EdgeFlow's CPU time, which gives a lower bound")
+    add("--flink-seconds", type=float, default=0, metavar="S", help="with --flink-limit: give Flink at least S CPU seconds")
 
     args = parser.parse_intermixed_args()
     for selection in args.benchmarks:

@@ -114,7 +114,7 @@ def run_flink(flink: Flink, name: str, sql: str, cpu_limit: float | None) -> Fli
 
 
 def time_flink(suite: Suite, flink: Flink, name: str, sql: str, is_updating: bool, ours: Run) -> FlinkRun:
-    cpu_limit = suite.args.flink_limit and suite.args.flink_limit * ours.cpu_seconds
+    cpu_limit = suite.args.flink_limit and max(suite.args.flink_limit * ours.cpu_seconds, suite.args.flink_seconds)
     if not is_updating:
         return run_flink(flink, name, sql, cpu_limit)
 
