@@ -83,27 +83,15 @@ fn same(a: &str, b: &str, tolerance: f64) -> bool {
 /// Panics with the first difference. Rows are paired by their `exact` leading columns in sorted order, then compared
 /// column by column.
 #[track_caller]
-pub fn assert_same(what: &str, mut found: Vec<StringRow>, mut expected: Vec<StringRow>, tolerance: f64) {
-    if let Err(difference) = compare(&mut found, &mut expected, tolerance) {
+pub fn assert_same(what: &str, found: Vec<StringRow>, expected: Vec<StringRow>, tolerance: f64) {
+    if let Err(difference) = compare(&found, &expected, tolerance) {
         panic!("{what}: {difference}");
     }
 }
 
 /// Returns a description of the first difference, if there is one.
-pub fn compare(found: &mut [StringRow], expected: &mut [StringRow], tolerance: f64) -> Result<(), String> {
-    // Leave floating-point columns out of the sort key: a difference in their last digits must not change a row's position.
-    let key = |row: &StringRow| -> StringRow {
-        row.iter().map(|v| if v.contains('.') && number(v).is_some() { String::new() } else { v.clone() }).collect()
-    };
-    let order = |a: &StringRow, b: &StringRow| {
-        key(a).cmp(&key(b)).then_with(|| {
-            let numbers = |r: &StringRow| r.iter().filter_map(|v| number(v)).collect::<Vec<_>>();
-            numbers(a).partial_cmp(&numbers(b)).unwrap_or(std::cmp::Ordering::Equal)
-        })
-    };
-    found.sort_by(order);
-    expected.sort_by(order);
-    for (i, (f, e)) in found.iter().zip(expected.iter()).enumerate() {
+pub fn compare(found: &[StringRow], expected: &[StringRow], tolerance: f64) -> Result<(), String> {
+    for (i, (f, e)) in sort_rows(found).into_iter().zip(sort_rows(expected)).enumerate() {
         if !f.iter().zip(e).all(|(a, b)| same(a, b, tolerance)) {
             return Err(format!("row {i} of {} in order: found {f:?}, expected {e:?}", expected.len()));
         }
@@ -112,6 +100,19 @@ pub fn compare(found: &mut [StringRow], expected: &mut [StringRow], tolerance: f
         return Err(format!("{} rows found, {} expected", found.len(), expected.len()));
     }
     Ok(())
+}
+
+fn sort_rows(rows: &[StringRow]) -> Vec<&StringRow> {
+    let mut keyed: Vec<_> = rows.iter().map(|row| (build_sort_key(row), row)).collect();
+    keyed.sort_by(|a, b| a.0.partial_cmp(&b.0).unwrap_or(std::cmp::Ordering::Equal));
+    keyed.into_iter().map(|(_, row)| row).collect()
+}
+
+/// Floating-point columns only break ties: a difference in their last digits must not change a row's position.
+fn build_sort_key(row: &[String]) -> (Vec<&str>, Vec<f64>) {
+    let exact =
+        row.iter().map(|value| if value.contains('.') && number(value).is_some() { "" } else { value.as_str() });
+    (exact.collect(), row.iter().filter_map(|value| number(value)).collect())
 }
 
 #[cfg(test)]
@@ -125,7 +126,7 @@ mod tests {
     #[test]
     fn comparison_sees_a_missing_a_double_and_a_wrong_row() {
         let good = || rows(&["a,1,0.5", "b,2,0.25", "b,2,0.25"]);
-        let check = |found: &[&str]| compare(&mut rows(found), &mut good(), 1e-9);
+        let check = |found: &[&str]| compare(&rows(found), &good(), 1e-9);
         assert_eq!(check(&["b,2,0.25", "a,1,0.5000000000001", "b,2,0.25"]), Ok(()));
         assert!(check(&["a,1,0.5", "b,2,0.25"]).is_err());
         assert!(check(&["a,1,0.5", "a,1,0.5", "b,2,0.25"]).is_err());
