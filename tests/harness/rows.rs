@@ -70,6 +70,13 @@ pub fn directory(path: &Path) -> String {
     text
 }
 
+/// The sorted lines of a sink's directory. Unlike the tests, this crate is optimized, which matters for a million lines.
+pub fn read_sorted_lines(path: &Path) -> Vec<String> {
+    let mut lines: Vec<String> = directory(path).lines().map(String::from).collect();
+    lines.sort_unstable();
+    lines
+}
+
 fn number(text: &str) -> Option<f64> {
     text.parse().ok()
 }

@@ -54,17 +54,26 @@ fn wall_times_and_instants_agree_around_every_transition() {
         let minutes: Vec<i64> = (-3 * 1440..3 * 1440).map(|minute| change + minute * MINUTE).collect();
         let walls: Vec<i64> = minutes.iter().map(|instant| zone.wall_ms(*instant)).collect();
         assert_ne!(walls[3 * 1440 - 1] + MINUTE, walls[3 * 1440], "{name}: nothing changes there");
+
+        let mut occurrences = std::collections::BTreeMap::<i64, Vec<i64>>::new();
+        for (instant, wall) in minutes.iter().zip(&walls) {
+            occurrences.entry(*wall).or_default().push(*instant);
+        }
+        let mut earliest_from = walls.clone();
+        for i in (1..walls.len()).rev() {
+            earliest_from[i - 1] = earliest_from[i - 1].min(earliest_from[i]);
+        }
+
         for (i, (instant, wall)) in minutes.iter().zip(&walls).enumerate() {
             assert_eq!(clock.wall_ms(*instant), *wall, "{name}");
-            // A local time may occur twice, so find the first tested minute that has it.
-            let first = walls.iter().position(|other| other == wall).expect("itself");
-            assert_eq!(zone.instant_ms(*wall), minutes[first], "{name}");
-            let last = walls.iter().rposition(|other| other == wall).expect("itself");
-            assert_eq!(zone.last_instant_ms(*wall), minutes[last], "{name}");
+            // A local time may occur twice.
+            let instants = &occurrences[wall];
+            assert_eq!(zone.instant_ms(*wall), instants[0], "{name}");
+            assert_eq!(zone.last_instant_ms(*wall), instants[instants.len() - 1], "{name}");
             if i < 2 * 1440 {
                 // The expected value comes from the earliest local time that occurs after the tested instant, starting
                 // one millisecond later.
-                let least = walls[i + 1..].iter().copied().min().expect("more").min(*wall + 1);
+                let least = earliest_from[i + 1].min(*wall + 1);
                 assert_eq!(zone.passed_ms(*instant), least - 1, "{name}, minute {i}");
             }
         }

@@ -2,7 +2,7 @@
 //! equals that of an uninterrupted run, byte for byte.
 
 use ef_tests::events::{readings, readings_ndjson};
-use ef_tests::rows::directory;
+use ef_tests::rows::read_sorted_lines;
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
@@ -29,12 +29,6 @@ fn job(backend: &str) -> String {
     )
 }
 
-fn sorted(path: &Path) -> Vec<String> {
-    let mut lines: Vec<String> = directory(path).lines().map(String::from).collect();
-    lines.sort();
-    lines
-}
-
 fn start(work: &Path, backend: &str, out: &str, bug: Option<(&str, &str)>) -> RunningEfctl {
     let define = format!("out={out}");
     let state = format!("state-{out}");
@@ -58,7 +52,7 @@ pub fn kill_and_compare(seed: u64, backend: &str, bug: Option<(&str, &str)>) -> 
     let uncut = start(work, backend, "uncut", None).wait().expect("efctl runs").success();
     assert!(uncut.stdout.is_empty(), "nothing goes to stdout");
     let longest = (began.elapsed().as_millis() as u64 / 2).max(400);
-    let expected = [sorted(&work.join("uncut")), sorted(&work.join("uncut-kept"))];
+    let expected = [read_sorted_lines(&work.join("uncut")), read_sorted_lines(&work.join("uncut-kept"))];
     assert!(expected[0].len() > 10_000 && expected[1].len() > 100_000, "the job must write enough to lose some");
 
     let (mut kills, mut ends) = (0, 0);
@@ -82,7 +76,7 @@ pub fn kill_and_compare(seed: u64, backend: &str, bug: Option<(&str, &str)>) -> 
         }
         ends += 1;
         for (name, expected) in [out.clone(), format!("{out}-kept")].iter().zip(&expected) {
-            let found = sorted(&work.join(name));
+            let found = read_sorted_lines(&work.join(name));
             if let Some(first) = first_difference(&found, expected) {
                 return Err(format!("{name}: {} lines, {} expected; {first}", found.len(), expected.len()));
             }

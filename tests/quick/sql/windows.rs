@@ -217,7 +217,7 @@ fn window_joins_pair_the_rows_of_equal_windows() {
     let window = |e: &Event| start(e.ts, 1000);
     // Join on a nullable column: a NULL join key matches nothing.
     let equal =
-        |l: &Event, r: &Event| window(l) == window(r) && l.key == r.key && l.value.is_some() && l.value == r.value;
+        |l: &Event, r: &Event| l.key == r.key && window(l) == window(r) && l.value.is_some() && l.value == r.value;
     let kept = |l: &Event, r: &Event| equal(l, r) && l.word < r.word;
     let side = |e: Option<&Event>| [text(e.map(|e| e.id)), text(e.map(|e| e.word))];
     let row = |l: Option<&Event>, r: Option<&Event>| -> StringRow { [side(l), side(r)].concat() };
