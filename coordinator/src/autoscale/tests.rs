@@ -78,7 +78,8 @@ impl Job {
 
 #[test]
 fn eightfold_load_is_caught_up_in_two_minutes_and_released_later() {
-    for seed in 0..500 {
+    let seeds: u64 = if std::env::var_os("EDGEFLOW_LONG").is_some() { 500 } else { 125 };
+    for seed in 0..seeds {
         let mut job = Job::new(seed, 1 + seed as u32 % 4);
         let base = (job.capacity)(job.parallelism) * job.random.random_range(0.55..0.75);
         assert_eq!(job.run(100 + seed % 15, base), [0; 0], "seed {seed}");

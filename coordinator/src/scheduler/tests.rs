@@ -275,7 +275,7 @@ fn check(tasks: &[PlanTask], workers: &[WorkerView], placed: &SchedulerPlacement
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("EDGEFLOW_LONG").is_some() { 2_000 } else { 500 }))]
 
     #[test]
     fn a_placement_is_found_exactly_if_there_is_one(

@@ -272,7 +272,7 @@ pub(super) mod tests {
     /// Every row number is generated exactly once, across restores at random points and parallelisms.
     #[test]
     fn every_row_is_made_once_at_any_parallelism_and_restore_point() {
-        for seed in 0..200 {
+        for seed in 0..crate::testing::count_seeds(200) {
             let mut rng = SmallRng::seed_from_u64(seed);
             let total = rng.random_range(0..40_000);
             let mut made: Vec<u64> = Vec::new();

@@ -258,6 +258,10 @@ mod tests {
         fn entries_read_back_in_order(entries in entries()) {
             prop_assert_eq!(read_all(&write(&entries)), Ok(entries));
         }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(crate::testing::count_seeds(256) as u32))]
 
         #[test]
         fn every_flipped_or_missing_byte_is_detected(entries in entries(), flip in 1..=255u8) {

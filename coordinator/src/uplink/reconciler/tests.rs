@@ -262,7 +262,8 @@ impl World {
 
 #[test]
 fn site_converges_to_the_last_desired_state_despite_failures() {
-    for seed in 0..400 {
+    let seeds = if std::env::var_os("EDGEFLOW_LONG").is_some() { 400 } else { 100 };
+    for seed in 0..seeds {
         let mut world = World::new(seed);
         for _ in 0..300 {
             world.act();

@@ -281,7 +281,8 @@ impl World {
 fn every_line_comes_once_whatever_happens_to_its_file() {
     let seeds = match std::env::var("EF_FOLLOW_SEED") {
         Ok(seed) => seed.parse().map(|seed| seed..seed + 1).unwrap(),
-        Err(_) => 0..150,
+        Err(_) if std::env::var_os("EDGEFLOW_LONG").is_some() => 0..150,
+        Err(_) => 0..38,
     };
     for seed in seeds {
         let mut world = World::new(seed);

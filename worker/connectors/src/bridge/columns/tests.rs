@@ -83,7 +83,7 @@ fn damaged_bytes_are_an_error_and_no_panic() {
     for end in 0..whole.len() {
         assert!(decode_batch(&schema, &whole[..end]).is_err(), "cut at {end}");
     }
-    for _ in 0..20_000 {
+    for _ in 0..crate::testing::count_seeds(20_000) {
         let mut bytes = whole.clone();
         for _ in 0..rng.random_range(1..4) {
             let at = rng.random_range(0..bytes.len());

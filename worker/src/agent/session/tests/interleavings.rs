@@ -157,7 +157,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::count_seeds(512) as u32))]
 
     #[test]
     fn no_interleaving_loses_an_ack_or_applies_a_stale_command(ops in prop::collection::vec(op(), 1..120)) {

@@ -253,7 +253,8 @@ fn random_trees_agree_with_datafusion() {
 
 #[test]
 fn random_trees_agree_with_datafusion_over_a_whole_batch_and_one_row_more() {
-    for seed in 1000..1004 {
+    let seeds = if std::env::var_os("EDGEFLOW_LONG").is_some() { 1000..1004 } else { 1000..1001 };
+    for seed in seeds {
         campaign(&edgeflow, seed, 8193, 24, &mut Tally::default()).unwrap_or_else(|found| panic!("{found}"));
     }
 }
