@@ -17,5 +17,6 @@ mod monitoring;
 mod other_builds;
 mod recovery;
 mod soak;
+mod sql;
 mod stored_data;
 mod web;

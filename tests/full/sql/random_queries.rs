@@ -12,14 +12,12 @@ use std::fmt::Write;
 
 /// Fixed seeds, so that a CI failure is caused by the change under test. The first seeds in the list have found bugs in the past.
 /// `EDGEFLOW_QUERIES=10000` generates that many new queries instead.
-const SEEDS: [u64; 15] =
-    [15659952819503168843, 13113025950724076032, 16832167935926536091, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
+const SEEDS: [u64; 6] = [15659952819503168843, 13113025950724076032, 16832167935926536091, 1, 2, 3];
 /// Number of queries per job.
 const TOGETHER: usize = 20;
 
 #[test]
 fn random_queries_match_duckdb() {
-    let duckdb = DuckDb::find();
     let seeds: Vec<u64> = match std::env::var("EDGEFLOW_QUERIES") {
         Ok(text) => {
             let (queries, first): (usize, u64) = (text.parse().expect("a number"), seed());
@@ -27,7 +25,12 @@ fn random_queries_match_duckdb() {
         }
         Err(_) => SEEDS.to_vec(),
     };
-    for seed in &seeds {
+    check_seeds(&seeds);
+}
+
+pub fn check_seeds(seeds: &[u64]) {
+    let duckdb = DuckDb::find();
+    for seed in seeds {
         if let Err(difference) = compare(*seed, &duckdb) {
             panic!("EDGEFLOW_QUERIES={TOGETHER} EDGEFLOW_SEED={seed}: {difference}");
         }

@@ -36,9 +36,13 @@ pub fn recompute(args: &[&str], files: &[PathBuf]) {
 
 #[test]
 fn time_series_aggregates_of_a_file_match_recomputation() {
+    check_file("250");
+}
+
+pub fn check_file(streams: &str) {
     let work = tempfile::tempdir().expect("a temporary directory");
     let files = [work.path().join("in")];
-    recompute(&["make", &seed().to_string(), STREAMS], &files);
+    recompute(&["make", &seed().to_string(), streams], &files);
     EfctlRun::sql(work.path(), &job("")).args(&["-p", "1"]).done().success();
     recompute(&["check", &work.path().display().to_string()], &files);
 }
