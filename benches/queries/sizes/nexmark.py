@@ -20,6 +20,8 @@ from sizes.suite import Goal, Suite
 
 MEMORY_MB = 2048
 EVENTS = 10_000_000
+#: No metric counts spills. State that takes this share of `--memory` has reached what RocksDB leaves to the operators.
+SPILLING_SHARE = 0.8
 CHECK_MEMORY_MB = 32
 CHECK_EVENTS = 1_000_000
 GROWTH = Goal("Nexmark: cost per event at ten times the events", 2)
@@ -103,7 +105,6 @@ def measure(suite: Suite) -> None:
     queries = load_queries()
     events = suite.scale(EVENTS)
     memory_mb = suite.args.memory_mb or MEMORY_MB
-    stateless_mb = run_query(suite, queries["q0"], events // 10).peak_mb
     warm_up = declare(suite, events // 10, is_flink=True) + write_insert(queries["q4"], suite.directory)
 
     sizes = "state in memory, MB", "largest checkpoint, MB", "peak RSS, MB"
@@ -116,11 +117,9 @@ def measure(suite: Suite) -> None:
                 print_run(query, events, small, "")
                 if "100m" not in suite.args.skip:
                     large = run_query(suite, query, 10 * events)
-                    # No metric counts spills, so the larger state is extrapolated from the smaller one.
-                    state_mb = small.peak_mb - stateless_mb
-                    goal = SPILLED_GROWTH if state_mb < memory_mb < 10 * state_mb else GROWTH
+                    goal = SPILLED_GROWTH if small.cached_mb < SPILLING_SHARE * memory_mb < large.cached_mb else GROWTH
                     growth = suite.record(goal, query.name, large.cpu_seconds / small.cpu_seconds / 10)
-                    print_run(query, 10 * events, large, growth + (", spills" if goal is SPILLED_GROWTH else ""))
+                    print_run(query, 10 * events, large, growth + (", only this run spills" if goal is SPILLED_GROWTH else ""))
                 if flink:
                     from_flink.append(measure_flink(suite, flink, query, events, small))
 
