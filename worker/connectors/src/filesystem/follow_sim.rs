@@ -281,8 +281,7 @@ impl World {
 fn every_line_comes_once_whatever_happens_to_its_file() {
     let seeds = match std::env::var("EF_FOLLOW_SEED") {
         Ok(seed) => seed.parse().map(|seed| seed..seed + 1).unwrap(),
-        Err(_) if std::env::var_os("EDGEFLOW_LONG").is_some() => 0..150,
-        Err(_) => 0..38,
+        Err(_) => 0..crate::testing::count_seeds(150),
     };
     for seed in seeds {
         let mut world = World::new(seed);
