@@ -10,9 +10,11 @@ use s3s::{S3, S3Request, S3Response, S3Result};
 use s3s_fs::FileSystem;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+use tokio::sync::Mutex;
 
 pub const BUCKET: &str = "states";
 pub const ACCESS_KEY: &str = "ef-test-access";
@@ -23,6 +25,7 @@ pub struct TestS3Server {
     directory: tempfile::TempDir,
     service: S3Service,
     address: SocketAddr,
+    put_lock: Arc<Mutex<()>>,
     /// The Tokio runtime that serves requests; None while the server is down.
     runtime: Option<Runtime>,
 }
@@ -42,7 +45,8 @@ impl TestS3Server {
         std::fs::create_dir(directory.path().join(BUCKET)).expect("it is ours");
         let files = FileSystem::new(directory.path()).expect("a directory");
         let root = directory.path().to_path_buf();
-        let store = Store { root, files, put: tokio::sync::Mutex::new(()), ignores_conditions };
+        let put_lock = Arc::new(Mutex::new(()));
+        let store = Store { root, files, put_lock: put_lock.clone(), ignores_conditions };
         let mut builder = S3ServiceBuilder::new(store);
         builder.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         let [port] = crate::servers::ports::free(1)[..] else { unreachable!("one was asked for") };
@@ -50,6 +54,7 @@ impl TestS3Server {
             directory,
             service: builder.build(),
             address: SocketAddr::from(([127, 0, 0, 1], port)),
+            put_lock,
             runtime: None,
         };
         server.up();
@@ -81,6 +86,13 @@ impl TestS3Server {
             }
         });
         self.runtime = Some(runtime);
+    }
+
+    /// Renames a bucket between two puts. A put that is in progress would create the old bucket again.
+    pub fn rename_bucket(&self, from: &str, to: &str) {
+        let _no_puts = self.put_lock.blocking_lock();
+        let root = self.directory.path();
+        std::fs::rename(root.join(from), root.join(to)).expect("only the old bucket exists");
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -142,14 +154,14 @@ impl Drop for TestS3Server {
 struct Store {
     root: PathBuf,
     files: FileSystem,
-    put: tokio::sync::Mutex<()>,
+    put_lock: Arc<Mutex<()>>,
     ignores_conditions: bool,
 }
 
 #[async_trait::async_trait]
 impl S3 for Store {
     async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
-        let _one_at_a_time = self.put.lock().await;
+        let _one_at_a_time = self.put_lock.lock().await;
         // Reject requests for a missing bucket here, because `s3s-fs` would create it.
         if !self.root.join(&request.input.bucket).is_dir() {
             return Err(s3s::s3_error!(NoSuchBucket, "the bucket does not exist"));
@@ -164,7 +176,7 @@ impl S3 for Store {
         &self,
         request: S3Request<CompleteMultipartUploadInput>,
     ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
-        let _one_at_a_time = self.put.lock().await;
+        let _one_at_a_time = self.put_lock.lock().await;
         self.files.complete_multipart_upload(request).await
     }
 

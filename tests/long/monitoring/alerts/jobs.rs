@@ -177,10 +177,9 @@ fn lost_store_and_deleted_bucket_fire_alerts_and_fixes_resolve_them() {
     store.up();
     await_progress();
 
-    let (bucket, backup) = (store.file(""), store.file("").with_file_name("backup"));
-    std::fs::rename(&bucket, &backup).expect("it is ours");
+    store.rename_bucket(BUCKET, "backup");
     watch.fires("JobRestarts", "sums");
     says(ctl, "sums", &["restore it from a backup"]);
-    std::fs::rename(&backup, &bucket).expect("nothing has made the bucket again");
+    store.rename_bucket("backup", BUCKET);
     await_progress();
 }
