@@ -96,10 +96,11 @@ impl JobController<'_> {
         }
     }
 
-    /// Sends a worker its tasks of a failover region. A disconnected worker gets them when it reconnects.
+    /// Sends a worker its tasks of a failover region. For a disconnected worker, the command counts as sent and lost,
+    /// so that the same process gets it when it reconnects.
     pub(super) fn send_deploy_command(&mut self, region: u32, worker_id: &WorkerId) {
         let workers = self.context.workers;
-        let Some(worker) = workers.get(worker_id).filter(|worker| worker.session.is_some()) else { return };
+        let Some(worker) = workers.get(worker_id) else { return };
         let Some(request) = self.build_deploy_request(region, worker_id) else { return };
 
         self.execution.regions.mark_deploy_sent(region, worker_id, worker.hello.boot);

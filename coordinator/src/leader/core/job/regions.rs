@@ -46,7 +46,7 @@ enum RegionPhase {
 /// How far one worker has got in starting its tasks of a failover region.
 #[derive(Clone, Copy)]
 pub struct WorkerDeployState {
-    /// Identifies the worker process that received the Deploy command, so that a worker restart is detected. None if an
+    /// Identifies the worker process that the Deploy command is for, so that a worker restart is detected. None if an
     /// earlier leader sent the command.
     pub boot_id: Option<u64>,
     pub is_running: bool,

@@ -85,6 +85,57 @@ fn region_restarts_if_its_worker_is_lost_during_placement() {
     assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
 }
 
+/// Returns a cluster in which the placement of `j` was committed while its worker `w1` was disconnected.
+fn place_job_on_disconnected_worker() -> ScriptedCluster {
+    let mut cluster = ScriptedCluster::new();
+    cluster.start("w1", 2);
+    cluster.stop_log();
+    cluster.submit("j", &plan("", 1, &[]));
+    cluster.log_once();
+
+    cluster.hang_up("w1");
+    cluster.start_log();
+    assert_eq!(cluster.job("j").state, JobState::Deploying);
+    assert!(cluster.worker("w1").held.is_empty());
+    cluster
+}
+
+#[test]
+fn worker_that_reconnects_during_placement_gets_its_tasks_without_a_restart() {
+    let mut cluster = place_job_on_disconnected_worker();
+    cluster.dial("w1");
+
+    let job = cluster.job("j");
+    assert_eq!((job.state, job.restarts), (JobState::Running, 0), "{:#?}", cluster.transcript);
+}
+
+/// The new process may have other slots, or another address than its peers were given.
+#[test]
+fn worker_that_restarts_during_placement_gets_a_new_deployment() {
+    let mut cluster = place_job_on_disconnected_worker();
+    cluster.kill("w1");
+    assert_worker_gets_a_new_deployment(cluster);
+}
+
+/// The tasks may have run in a process that has ended since, and one deployment must never run twice.
+#[test]
+fn new_leader_does_not_repeat_a_deployment_that_a_worker_lacks() {
+    let mut cluster = place_job_on_disconnected_worker();
+    cluster.restart_leader();
+    assert_worker_gets_a_new_deployment(cluster);
+}
+
+#[track_caller]
+fn assert_worker_gets_a_new_deployment(mut cluster: ScriptedCluster) {
+    let incarnation = cluster.incarnation(COUNTS);
+    cluster.dial("w1");
+    assert!(cluster.worker("w1").held.is_empty(), "{:#?}", cluster.transcript);
+
+    cluster.pass(5_000);
+    assert_eq!(cluster.job("j").state, JobState::Running, "{:#?}", cluster.transcript);
+    assert!(cluster.incarnation(COUNTS) > incarnation);
+}
+
 #[test]
 fn lost_worker_restarts_only_the_regions_that_ran_there() {
     let mut cluster = apart();
