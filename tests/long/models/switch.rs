@@ -102,6 +102,12 @@ fn change(ctl: &EfctlClient, rng: &mut SmallRng) {
     ctl.efctl(&[&["model"], args].concat());
 }
 
+/// Waits until the job has loaded the versions of the last change. On a busy machine, the next kill could come first.
+fn await_switch(ctl: &EfctlClient) {
+    let is_current = || ctl.try_json(&["describe", "model", "m"]).is_some_and(|it| it["uses"][0]["state"] == "CURRENT");
+    assert!(wait::until(PATIENCE, is_current), "{:#}", ctl.json(&["describe", "model", "m"]));
+}
+
 #[test]
 fn versions_switch_at_barriers_despite_kills_during_rollouts() {
     let kills: usize = std::env::var("EDGEFLOW_KILLS").map_or(8, |text| text.parse().expect("a number"));
@@ -119,6 +125,7 @@ fn versions_switch_at_barriers_despite_kills_during_rollouts() {
         cluster.await_ready(who);
         let last = cluster.wait_state(&id, "RUNNING", PATIENCE)["last_checkpoint"].as_u64().expect("an epoch");
         cluster.wait_checkpoint(&id, last + 1);
+        await_switch(&cluster);
     }
     for version in ["1", "2", "3"] {
         cluster.efctl(&["model", "promote", "m", version, "--wait=60s"]).success();

@@ -296,6 +296,9 @@ impl StreamOperator for RegistryPredictOperator {
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
+        if self.switches_at_once {
+            return Ok(());
+        }
         self.versions.switch_to_generation(generation)
     }
 
