@@ -211,6 +211,7 @@ impl WorkloadJob {
     }
 
     /// The start of the job's SQL, with settings that let it survive restarts and failed checkpoints, which the tests provoke.
+    /// The source is parallel, so that a rescale also divides its files anew.
     fn head(&self) -> String {
         let WorkloadJob { backend, checkpoint_interval, settings, .. } = self;
         let input = match &self.medium {
@@ -229,6 +230,7 @@ SET 'restart-strategy.type' = 'fixed-delay';
 SET 'restart-strategy.fixed-delay.attempts' = '1000000';
 SET 'restart-strategy.fixed-delay.delay' = '200 ms';
 SET 'state.backend' = '{backend}';
+SET 'table.exec.source.parallel-monitoring' = 'true';
 CREATE TABLE input (
   source STRING, `partition` INT, seq INT, k STRING, amount BIGINT, ts TIMESTAMP(3),
   WATERMARK FOR ts AS ts - INTERVAL '3' SECOND

@@ -51,7 +51,7 @@ const PARALLELISM: OptionSpec = OptionSpec::new(
     "scan.parallelism",
     OptionSpec::COUNT,
     "Number of subtasks of the source and the operators before the next GROUP BY, join or window; defaults to the \
-     job's parallelism.",
+     job's parallelism, or to 1 for files that are read in order.",
 );
 const SINK_PARALLELISM: OptionSpec = OptionSpec::new(
     "sink.parallelism",

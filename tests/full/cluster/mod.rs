@@ -9,6 +9,7 @@ pub mod first_use;
 pub mod includes;
 pub mod jobs;
 pub mod lost_disks;
+pub mod paused_workers;
 pub mod planned_moves;
 pub mod preview;
 pub mod priorities;

@@ -1,4 +1,4 @@
-//! A monitored file is read once, and subtasks without a new file do not hold the watermark back.
+//! A monitored file is read once, and windows fire at any parallelism.
 
 use super::{await_rows, declare_table, prepare_select, write_parquet};
 use ef_tests::wait::{self, PATIENCE};

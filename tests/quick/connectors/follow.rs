@@ -139,6 +139,7 @@ fn subtasks_without_files_hold_back_no_window() {
     append(work, "a", &(0..100).map(row).collect::<String>());
     let sql = "
         SET 'execution.checkpointing.interval' = '40 ms';
+        SET 'table.exec.source.parallel-monitoring' = 'true';
         CREATE TABLE lines (id BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
         WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'json', 'source.monitor-interval' = '15 ms',
               'scan.watermark.idle-timeout' = '50 ms');

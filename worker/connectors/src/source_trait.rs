@@ -24,8 +24,6 @@ pub enum PollResult {
     Closed(usize),
     /// This subtask has no input for now. Its watermark must not hold back the others.
     Idle,
-    /// This subtask has found input after [`PollResult::Idle`], and holds back event time again.
-    Active,
     /// This source is catching up on old rows. The job's other inputs do not wait for it until the next `Watermark` of
     /// one of its partitions.
     Apart,

@@ -35,6 +35,7 @@ const BACKEND_TYPE: &str = "state.backend.type";
 const UPSERT_MATERIALIZE: &str = "table.exec.sink.upsert-materialize";
 /// The option that declares that changelog sources may deliver duplicate events.
 const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
+const PARALLEL_MONITORING: &str = "table.exec.source.parallel-monitoring";
 
 /// Each SET key with its validator and a description of the accepted values, except the keys that `job_config` parses.
 const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
@@ -64,6 +65,7 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (UPSERT_MATERIALIZE, |text| UpsertMaterialize::parse(text).is_some(), "'AUTO', 'NONE' or 'FORCE'"),
     (EVENTS_DUPLICATE, is_boolean_ignoring_case, "true or false"),
     ("table.exec.source.idle-timeout", is_duration, DURATION),
+    (PARALLEL_MONITORING, is_boolean_ignoring_case, "true or false"),
     ("table.exec.state.ttl", is_duration, DURATION),
     ("table.local-time-zone", is_time_zone, "a name like 'Europe/Berlin', or 'GMT+01:00'"),
     ("worker.memory", is_memory_size, MEMORY_ACCEPTED),
@@ -90,6 +92,8 @@ pub struct PlannerSettings {
     pub progress: Option<WatermarkProgress>,
     /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
     pub events_duplicate: bool,
+    /// Whether monitored files are read with the job's parallelism even if operators wait for their watermark.
+    pub monitors_in_parallel: bool,
     pub upsert_materialize: UpsertMaterialize,
     /// The tier for operators whose placement no table determines.
     pub tier: Option<Tier>,
@@ -124,6 +128,8 @@ impl PlannerSettings {
             idle_timeout_ms: get_positive_duration_ms(config, "table.exec.source.idle-timeout"),
             progress: get_trimmed_value(config, RUNTIME_MODE).and_then(watermark_progress_for_mode),
             events_duplicate: get_trimmed_value(config, EVENTS_DUPLICATE)
+                .is_some_and(|value| value.eq_ignore_ascii_case("true")),
+            monitors_in_parallel: get_trimmed_value(config, PARALLEL_MONITORING)
                 .is_some_and(|value| value.eq_ignore_ascii_case("true")),
             upsert_materialize: get_trimmed_value(config, UPSERT_MATERIALIZE)
                 .and_then(UpsertMaterialize::parse)

@@ -224,15 +224,6 @@ impl WatermarkMerger {
         if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
-    /// Marks the task active again, without a new watermark.
-    pub fn mark_task_active(&mut self) -> WatermarkChange {
-        if std::mem::take(&mut self.idle) {
-            WatermarkChange::Advanced(self.current.unwrap_or(i64::MIN))
-        } else {
-            WatermarkChange::None
-        }
-    }
-
     fn update_minimum_tree(&mut self, channel: usize) {
         let mut changed = channel..channel + 1;
         if self.least.len() < 2 * self.channels.len() {

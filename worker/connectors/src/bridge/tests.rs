@@ -212,7 +212,7 @@ impl Above {
                     self.watermarks.resize(self.watermarks.len().max(partition + 1), i64::MIN);
                     self.watermarks[partition] = self.source.restored_watermark(partition).unwrap_or(i64::MIN);
                 }
-                PollResult::Idle | PollResult::Active | PollResult::Apart | PollResult::End => {}
+                PollResult::Idle | PollResult::Apart | PollResult::End => {}
             }
         }
         panic!("nothing came of it: {:?}", self.rows);

@@ -5,7 +5,6 @@
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
-use super::handover::{NewestFile, WatermarkHandover};
 use super::identity::{self, DISTINCTIVE_BYTES, KnownFile, KnownFileOutcome, ScannedFile, ScannedFileKind};
 use super::input::InputFile;
 use super::listing::{self, FileCodec, InodeId, ListedFile, MissingFilePolicy};
@@ -36,9 +35,6 @@ pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
     pub survey: FileScanCache,
-    pub handover: WatermarkHandover,
-    /// Whether a file is announced one scan before it is read; see [`WatermarkHandover`].
-    pub announces_files: bool,
     /// Whether the subtask still tracks the files of all subtasks from a restored checkpoint. Its first directory scan
     /// drops those of the others.
     pub restored: bool,
@@ -120,12 +116,6 @@ impl FilesystemSource {
             self.wake(index, matches!(fate, KnownFileOutcome::ContinuesIn(_)), monitor, now);
         }
         self.forget(monitor, now);
-
-        let newest =
-            found.iter().filter_map(|found| Some((found.file.modified_ms, &found.file.path, found.row?))).max();
-        let is_own = newest.map(|(.., row)| splits::owner(row, self.place.parallelism) == self.place.index);
-        let has_unread = self.inputs.iter().any(|input| input.is_announced || input.partition.is_some());
-        self.events.extend(monitor.handover.step(has_unread, NewestFile::new(is_own)));
         Ok(())
     }
 
@@ -278,9 +268,7 @@ impl FilesystemSource {
         }
 
         let is_lost = !is_there && input.handle.is_none();
-        let was_announced = std::mem::take(&mut input.is_announced);
         match &mut input.partition {
-            None if more && monitor.announces_files && !was_announced => input.is_announced = true,
             None if more => self.open_partition(index),
             None => {}
             Some(partition) if more => partition.quiet_since = None,

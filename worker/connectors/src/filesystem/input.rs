@@ -29,8 +29,6 @@ pub(super) struct InputFile {
     pub used: u64,
     /// For a monitored file: the offset up to which it was read, including an incomplete last line.
     pub seen: u64,
-    /// The next scan opens a partition for the new rows.
-    pub is_announced: bool,
     /// For a monitored file: the number of consecutive scans that did not find it.
     pub missing: u32,
     /// For a monitored file: the checksum of its first row, which is the same for all copies.
@@ -92,7 +90,6 @@ impl InputFile {
             handle: None,
             used: 0,
             seen,
-            is_announced: false,
             missing: 0,
             row: None,
             tail: None,

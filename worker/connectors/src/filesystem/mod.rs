@@ -15,7 +15,6 @@ mod follow;
 mod follow_sim;
 #[cfg(test)]
 mod follow_tests;
-mod handover;
 mod identity;
 #[cfg(test)]
 mod identity_tests;

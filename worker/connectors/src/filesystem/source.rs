@@ -126,15 +126,7 @@ impl FilesystemSource {
         let monitor = options.monitor_interval_ms.map(|interval| {
             let interval_ms = interval.clamp(1, i64::MAX as u64) as i64;
             let survey = FileScanCache::new(options.compression, FilePreamble::new(format, &source.physical.fields));
-            PathMonitor {
-                interval_ms,
-                next_scan: clock(),
-                survey,
-                restored: false,
-                handover: Default::default(),
-                announces_files: false,
-                lost_bytes: 0,
-            }
+            PathMonitor { interval_ms, next_scan: clock(), survey, restored: false, lost_bytes: 0 }
         });
 
         let table = (source.table.clone(), source.physical.to_arrow(), metadata);
@@ -152,9 +144,6 @@ impl FilesystemSource {
 
         if monitoring {
             this.scan()?;
-            if let Some(monitor) = &mut this.monitor {
-                monitor.announces_files = place.parallelism > 1 && source.watermark.is_some();
-            }
         } else {
             (0..this.inputs.len()).for_each(|index| this.open_partition(index));
         }

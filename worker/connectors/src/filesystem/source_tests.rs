@@ -83,11 +83,6 @@ impl FileSourceFixture {
     }
 }
 
-/// Only a subtask that shares a monitored directory with others may report that it is idle.
-fn may_be_idle(source: &FilesystemSource) -> bool {
-    !source.is_bounded() && source.place.parallelism > 1
-}
-
 /// Reads up to `batches` batches. Returns the first column's values with their partition, and the outcome (`Ok(true)`
 /// if the source has ended). A partition's watermark is the largest value that it has delivered.
 pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize, i64)>, Result<bool>) {
@@ -96,14 +91,7 @@ pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize,
         match source.poll(&watermarks) {
             Err(error) => return (rows, Err(error)),
             Ok(PollResult::End) => return (rows, Ok(true)),
-            Ok(PollResult::Idle | PollResult::Active) if may_be_idle(source) => {}
-            Ok(
-                PollResult::Idle
-                | PollResult::Active
-                | PollResult::Apart
-                | PollResult::Watermark(..)
-                | PollResult::Quiet(_),
-            ) => {
+            Ok(PollResult::Idle | PollResult::Apart | PollResult::Watermark(..) | PollResult::Quiet(_)) => {
                 panic!("files are not waited for")
             }
             Ok(PollResult::Wait(_)) => return (rows, Ok(false)),
@@ -513,7 +501,6 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
                 PollResult::Opened(partition) => opened.push(partition),
                 PollResult::Closed(partition) => closed.push(partition),
                 PollResult::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
-                PollResult::Idle | PollResult::Active if may_be_idle(source) => {}
                 other => panic!("a monitoring source never ends: {other:?}"),
             }
         }

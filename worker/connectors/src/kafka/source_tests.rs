@@ -162,11 +162,7 @@ fn read(
             }
             PollResult::End => break,
             PollResult::Wait(ms) => std::thread::park_timeout(Duration::from_millis(ms)),
-            PollResult::Opened(_)
-            | PollResult::Closed(_)
-            | PollResult::Idle
-            | PollResult::Active
-            | PollResult::Apart => {}
+            PollResult::Opened(_) | PollResult::Closed(_) | PollResult::Idle | PollResult::Apart => {}
             PollResult::Watermark(..) | PollResult::Quiet(_) => {}
         }
     }

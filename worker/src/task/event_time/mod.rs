@@ -249,7 +249,6 @@ impl SourceEventTime {
             PollResult::Quiet(partition) => self.partitions.mark_partition_idle(*partition),
             PollResult::Closed(partition) => self.close_partition(*partition),
             PollResult::Idle => self.partitions.mark_source_idle_if_inactive(),
-            PollResult::Active => self.partitions.mark_source_active(),
             // The source is catching up on old rows, and the job's other inputs must not wait for it.
             PollResult::Apart => self.partitions.mark_source_idle(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.emissions.drain(..)),

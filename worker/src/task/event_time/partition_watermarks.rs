@@ -105,12 +105,6 @@ impl PartitionWatermarks {
         if self.has_active_partition() { WatermarkChange::None } else { self.merger.mark_task_idle() }
     }
 
-    /// Ends the idleness of a source that is about to open a partition.
-    pub fn mark_source_active(&mut self) -> WatermarkChange {
-        self.all_idle_since = None;
-        self.merger.mark_task_active()
-    }
-
     /// Marks the source as idle, so that downstream operators ignore it until one of its partitions advances.
     pub fn mark_source_idle(&mut self) -> WatermarkChange {
         self.merger.mark_task_idle()

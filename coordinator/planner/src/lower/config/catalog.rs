@@ -45,6 +45,12 @@ const QUERIES: &[SettingEntry] = &[
          overrides it",
     ),
     (
+        "table.exec.source.parallel-monitoring",
+        "`false`",
+        "Whether [monitored files](files.md#monitoring-in-parallel) are read with the job's parallelism even if the job \
+         uses their event time",
+    ),
+    (
         "table.exec.source.cdc-events-duplicate",
         "`false`",
         "Whether a changelog may contain duplicate events. If so, the last row per PRIMARY KEY wins; tables without \

@@ -8,6 +8,8 @@
 //! A port is one output of a node. A job may be divided among tiers, from edge sites up to the cloud; a bridge is a
 //! source or sink that connects two of them.
 
+mod monitoring;
+
 use super::config::PlannerSettings;
 use super::graph::materialize::{ChangeAnalysis, FOREVER_MS};
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, VALUES_TABLE, id, phases, upsert};
@@ -41,6 +43,7 @@ pub fn parallelize_graph(
         edges: Vec::new(),
         parallelisms: Vec::new(),
         is_broadcast_only: mark_broadcast_only_nodes(graph),
+        is_single_monitor: monitoring::mark_single_monitors(graph, settings),
         changes: ChangeAnalysis::new(graph),
     };
 
@@ -63,6 +66,8 @@ struct ParallelPlanBuilder<'a> {
     parallelisms: Vec<u32>,
     /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
     is_broadcast_only: Vec<bool>,
+    /// For each node, whether it is a source of monitored files that one subtask reads by default.
+    is_single_monitor: Vec<bool>,
     changes: ChangeAnalysis,
 }
 
@@ -223,7 +228,9 @@ impl ParallelPlanBuilder<'_> {
         }
 
         let kind = &self.graph.nodes[index].kind;
-        if reason_for_single_subtask(kind).is_some() || self.is_broadcast_only[index] || reads_files_in_order(kind) {
+        let defaults_to_one =
+            self.is_broadcast_only[index] || self.is_single_monitor[index] || reads_files_in_order(kind);
+        if reason_for_single_subtask(kind).is_some() || defaults_to_one {
             Ok(1)
         } else if inherits_input_parallelism(kind) {
             Ok(input_parallelism)

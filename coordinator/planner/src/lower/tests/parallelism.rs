@@ -99,6 +99,26 @@ fn the_local_phase_has_as_many_subtasks_as_its_input() {
 }
 
 #[test]
+fn monitored_files_have_one_reader_if_their_event_time_is_used() {
+    let source_parallelism = |settings: &str, options: &str, query: &str| {
+        let sql = written(query).replace("'format' = 'json'", options);
+        operator(&overridden(&format!("{settings} {sql}"), 4, &[]).unwrap(), "Source").parallelism
+    };
+    let parallel = "SET 'table.exec.source.parallel-monitoring' = 'true';";
+
+    for format in ["json", "parquet"] {
+        let bounded = format!("'format' = '{format}'");
+        let monitored = format!("{bounded}, 'source.monitor-interval' = '1 s'");
+
+        assert_eq!(source_parallelism("", &monitored, TUMBLED), 1, "{format}");
+        assert_eq!(source_parallelism("", &monitored, GROUPED), 4, "{format}");
+        assert_eq!(source_parallelism("", &bounded, TUMBLED), 4, "{format}");
+        assert_eq!(source_parallelism(parallel, &monitored, TUMBLED), 4, "{format}");
+        assert_eq!(source_parallelism("", &format!("{monitored}, 'scan.parallelism' = '3'"), TUMBLED), 3, "{format}");
+    }
+}
+
+#[test]
 fn insert_only_rows_may_be_rebalanced_to_sink_with_own_parallelism() {
     let sql = written("SELECT device_id, CAST(`value` AS BIGINT) FROM nab;");
     let sink = operator(&overridden(&sql, 2, &[]).unwrap(), "Sink").id;

@@ -6,7 +6,6 @@
 
 use super::ImageFilesOptions;
 use crate::error::{Error, ErrorContext, Result};
-use crate::filesystem::handover::{NewestFile, WatermarkHandover};
 use crate::filesystem::listing::{self, ListedFile, MissingFilePolicy};
 use crate::format::{DecodeError, ErrorRows, constant};
 use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
@@ -39,9 +38,6 @@ pub struct ImageFilesSource {
     listed_ms: i64,
     is_open: bool,
     events: VecDeque<PollResult>,
-    handover: WatermarkHandover,
-    /// The files that the next listing releases; see [`WatermarkHandover`]. None: files are read at once.
-    announced: Option<BTreeSet<u64>>,
 }
 
 impl ImageFilesSource {
@@ -71,12 +67,9 @@ impl ImageFilesSource {
             listed_ms: 0,
             is_open: true,
             events: [PollResult::Opened(0)].into(),
-            handover: WatermarkHandover::default(),
-            announced: None,
         };
 
         images.list().map_err(|error| error.with_message(format!("table \"{}\": {error}", images.source.table)))?;
-        images.announced = (place.parallelism > 1 && images.source.watermark.is_some()).then(BTreeSet::new);
         Ok(images)
     }
 
@@ -89,8 +82,7 @@ impl ImageFilesSource {
         let gone = if self.is_bounded() { MissingFilePolicy::Refused } else { MissingFilePolicy::Below };
         let mut files = listing::list(&self.options.path, FileCompression::None, gone)?;
         self.listed_ms = (self.clock)();
-        let newest = NewestFile::new(files.iter().max_by_key(|file| file.modified_ms).map(|file| self.owns(file)));
-        if newest == NewestFile::Missing {
+        if files.is_empty() {
             return Ok(());
         }
 
@@ -100,16 +92,6 @@ impl ImageFilesSource {
             versions.chain(files.iter().flat_map(|file| self.done.range(locate_contents(file))).copied()).collect();
         files.retain(|file| !self.done.contains(&self.key(file)));
 
-        if !self.is_bounded()
-            && let Some(change) = self.handover.step(!files.is_empty(), newest)
-        {
-            self.is_open = matches!(change, PollResult::Active);
-            self.events.extend([if self.is_open { PollResult::Opened(0) } else { PollResult::Closed(0) }, change]);
-        }
-        if let Some(announced) = &mut self.announced {
-            let due = std::mem::replace(announced, files.iter().map(|file| hash_bytes(file.path.as_bytes())).collect());
-            files.retain(|file| due.contains(&hash_bytes(file.path.as_bytes())));
-        }
         self.waiting = files.into();
         Ok(())
     }

@@ -1,11 +1,9 @@
 //! Lists a monitored directory at an interval, and has the scan read its new files.
 
 use super::scan::{Scan, ScanEvent};
-use super::store::StoredFile;
 use crate::error::{ErrorCode, Result};
-use crate::filesystem::handover::{NewestFile, WatermarkHandover};
 use ef_proto::rpc::SubtaskStallKind;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -17,9 +15,7 @@ const GONE_MAX: usize = 256;
 pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>) -> Result<()> {
     let plan = scan.plan.clone();
     let stall = plan.stall_reasons.reporter();
-    let mut handover = WatermarkHandover::default();
     let mut gone = GoneFiles::default();
-    let mut announced: Option<BTreeSet<String>> = None;
 
     loop {
         let listed = plan.list_existing();
@@ -37,16 +33,9 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
             scan.listed = files.iter().map(|file| file.name.clone()).collect();
             scan.check_filter(&files);
 
-            let changed: Vec<&StoredFile> = files.iter().filter(|file| !scan.has_read(file)).collect();
-            if let Some(change) = handover.step(!changed.is_empty(), find_newest(scan, &files)) {
-                scan.send(ScanEvent::Idleness(change))?;
-            }
-            for file in changed.iter().filter(|file| announced.as_ref().is_none_or(|names| names.contains(&file.name)))
-            {
+            let changed: Vec<_> = files.iter().filter(|file| !scan.has_read(file)).collect();
+            for file in changed {
                 scan.read_file(file)?;
-            }
-            if plan.announces_files {
-                announced = Some(changed.iter().map(|file| file.name.clone()).collect());
             }
 
             for name in gone.expire(scan.progress.keys().filter(|name| !scan.listed.contains(*name))) {
@@ -59,14 +48,6 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
             return Ok(());
         }
     }
-}
-
-/// Finds whether this subtask owns the last row group of `files`, which are sorted by time.
-fn find_newest(scan: &Scan, files: &[StoredFile]) -> NewestFile {
-    NewestFile::new(files.iter().rev().find_map(|file| {
-        let progress = scan.progress.get(&file.name)?;
-        Some(scan.plan.owns(&file.name, progress.fingerprint, progress.row_groups.checked_sub(1)?))
-    }))
 }
 
 /// For each deleted file, the number of listings that have missed it.

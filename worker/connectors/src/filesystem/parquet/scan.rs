@@ -8,7 +8,6 @@ use super::prune::PartitionFilter;
 use super::row_group::RowGroupReader;
 use super::store::{FileStore, StoredFile};
 use super::table_log::describe_table_log;
-use crate::PollResult;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::{DecodeError, ErrorRows, constant, parse_column};
 use crate::metrics::{SourceNotice, StallReasons};
@@ -67,8 +66,6 @@ pub enum ScanEvent {
     RowGroupEnded(usize),
     /// The file has been deleted.
     Gone(String),
-    /// [`PollResult::Idle`] or [`PollResult::Active`].
-    Idleness(PollResult),
     Notice(SourceNotice),
     /// All files that were listed have been read.
     CaughtUp,
@@ -96,8 +93,6 @@ pub struct ScanPlan {
     pub filters: Vec<Vec<Expr>>,
     pub is_utc: bool,
     pub ignores_table_log: bool,
-    /// Whether a monitored file is announced one listing before it is read.
-    pub announces_files: bool,
     pub stall_reasons: StallReasons,
 }
 

@@ -8,7 +8,6 @@ use super::scan::{COMPLETE, ScanEvent, ScanPlan, ScanProgress, ScanThread};
 use super::store::{FileStore, split_glob};
 use super::table_log::{describe_table_log, find_enclosing_log};
 use crate::error::{Error, ErrorContext, Result};
-use crate::frame::END_OF_TIME;
 use crate::metrics::SourceNotice;
 use crate::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
@@ -106,7 +105,6 @@ impl ParquetSource {
             is_utc: options.is_utc,
             // A job that has been reading such a table resumes.
             ignores_table_log: options.ignores_table_log || position.files.values().any(|file| file.row_groups > 0),
-            announces_files: place.parallelism > 1 && source.watermark.is_some(),
             stall_reasons: place.stall_reasons.clone(),
         };
 
@@ -244,10 +242,6 @@ impl Source for ParquetSource {
                 ScanEvent::CaughtUp if self.is_bounded() => {
                     self.events.extend([PollResult::Closed(0), PollResult::End])
                 }
-                ScanEvent::Idleness(change) => {
-                    let is_open = matches!(change, PollResult::Active);
-                    self.events.extend([if is_open { PollResult::Opened(0) } else { PollResult::Closed(0) }, change]);
-                }
                 ScanEvent::CaughtUp | ScanEvent::Failed(_) => {
                     self.has_caught_up = true;
                     return Ok(PollResult::Wait(0));
@@ -313,11 +307,7 @@ impl PartitionTimes for ParquetSource {
     }
 
     fn save_watermarks(&mut self, watermarks: &[i64]) {
-        // The partition of an idle subtask is closed, and opens again with its last watermark.
-        let is_idle = !self.is_bounded() && watermarks == [END_OF_TIME];
-        if !is_idle {
-            self.position.watermark = watermarks.first().copied().filter(|watermark| *watermark != i64::MIN);
-        }
+        self.position.watermark = watermarks.first().copied().filter(|watermark| *watermark != i64::MIN);
     }
 
     fn restored_watermark(&self, _lane: usize) -> Option<i64> {
