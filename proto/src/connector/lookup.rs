@@ -60,7 +60,7 @@ const OLD_CACHE_ROWS: OptionSpec = OptionSpec::new(
 const OLD_CACHE_TTL: OptionSpec = OptionSpec::new(
     "lookup.cache.ttl",
     OptionSpec::DURATION,
-    "Flink's older name for lookup.partial-cache.expire-after-write.",
+    "Flink's older name for lookup.partial-cache.expire-after-write; needs lookup.cache.max-rows.",
 );
 
 const OLD_CACHE_MISSING: OptionSpec = OptionSpec::new(
@@ -83,7 +83,7 @@ const CAPACITY: OptionSpec = OptionSpec::new(
 const TIMEOUT: OptionSpec = OptionSpec::new(
     "lookup.async.timeout",
     OptionSpec::DURATION,
-    "Timeout for one key, including all retries; defaults to SET 'table.exec.async-lookup.timeout'.",
+    "Timeout for one lookup, including its retries after errors; defaults to SET 'table.exec.async-lookup.timeout'.",
 );
 
 const MISSING_RETRIES: OptionSpec = OptionSpec::new(
@@ -171,7 +171,7 @@ pub struct LookupOptions {
     pub max_retries: u32,
     /// Maximum concurrent lookups per subtask.
     pub capacity: u32,
-    /// Timeout for one key, including all retries.
+    /// Timeout for one lookup, including its retries after errors.
     pub timeout_ms: u64,
     /// Maximum number of retries of a lookup that found no row. The next field is the delay before each.
     #[serde(default)]
@@ -193,10 +193,13 @@ pub struct LookupCacheOptions {
 
 impl LookupCacheOptions {
     /// Parses the cache options of Flink's JDBC connector from before `'lookup.cache'`. A size or TTL of 0 disables the cache.
-    fn parse_older_names(options: &mut TableOptions, bytes_max: u64) -> Result<Option<Self>, OptionError> {
+    fn parse_older_names(
+        options: &mut TableOptions,
+        bytes_max: u64,
+        missing_keys: bool,
+    ) -> Result<Option<Self>, OptionError> {
         let rows = OLD_CACHE_ROWS.read(options, units::parse_number::<i64>)?;
         let ttl_ms = OLD_CACHE_TTL.read(options, units::parse_duration_ms)?;
-        let missing_keys = OLD_CACHE_MISSING.flag(options)?;
         match (rows, ttl_ms) {
             (Some(rows @ 1..), Some(ttl_ms @ 1..)) => Ok(Some(LookupCacheOptions {
                 rows_max: Some(rows.unsigned_abs()),
@@ -226,14 +229,25 @@ impl LookupOptions {
             return Err(option.error(options, what));
         }
 
+        let has_missing_keys_option = CACHE_MISSING.peek(options).is_some();
         let rows_max = CACHE_ROWS.read(options, units::parse_count)?;
         let bytes_max = CACHE_BYTES.memory_bytes(options)?;
         let expire_after_write_ms = EXPIRE_AFTER_WRITE.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let expire_after_access_ms = EXPIRE_AFTER_ACCESS.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let missing_keys = CACHE_MISSING.flag(options)?;
-        let cache =
-            LookupCacheOptions { rows_max, bytes_max, expire_after_write_ms, expire_after_access_ms, missing_keys };
-        let older = LookupCacheOptions::parse_older_names(options, bytes_max)?;
+        let older_missing_keys = OLD_CACHE_MISSING.flag(options)?;
+        let older = LookupCacheOptions::parse_older_names(options, bytes_max, older_missing_keys)?;
+
+        // A legacy option applies unless its newer counterpart is set.
+        let cache = LookupCacheOptions {
+            rows_max: rows_max.or(older.as_ref().and_then(|older| older.rows_max)),
+            bytes_max,
+            expire_after_write_ms: expire_after_write_ms
+                .or(older.as_ref().and_then(|older| older.expire_after_write_ms)),
+            expire_after_access_ms,
+            missing_keys: if has_missing_keys_option { missing_keys } else { older_missing_keys },
+        };
+
         let max_retries = MAX_RETRIES.number(options)?;
         let own_capacity =
             CAPACITY.read(options, |text| units::parse_number(text).filter(|n| (1..=100_000).contains(n)))?;

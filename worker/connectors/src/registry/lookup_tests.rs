@@ -85,6 +85,28 @@ fn flinks_options_of_caches_retries_and_async_lookups_are_taken() {
 }
 
 #[test]
+fn legacy_cache_options_apply_unless_their_newer_counterparts_are_set() {
+    let legacy =
+        [("lookup.cache.max-rows", "10"), ("lookup.cache.ttl", "1 s"), ("lookup.cache.caching-missing-key", "false")];
+    let newer = [
+        ("lookup.cache", "PARTIAL"),
+        ("lookup.partial-cache.max-rows", "20"),
+        ("lookup.partial-cache.expire-after-write", "2 s"),
+        ("lookup.partial-cache.cache-missing-key", "true"),
+    ];
+    let parse_cache = |added: &[(&str, &str)]| {
+        let (.., options) = parse(&[&REDIS[..], &legacy, added].concat()).expect("accepted");
+        let cache = options.cache.expect("enabled");
+        (cache.rows_max, cache.expire_after_write_ms, cache.missing_keys)
+    };
+
+    assert_eq!(parse_cache(&[]), (Some(10), Some(1_000), false));
+    assert_eq!(parse_cache(&newer[..1]), (Some(10), Some(1_000), false));
+    assert_eq!(parse_cache(&newer[..2]), (Some(20), Some(1_000), false));
+    assert_eq!(parse_cache(&newer), (Some(20), Some(2_000), true));
+}
+
+#[test]
 fn bad_options_are_named_with_what_would_be_accepted() {
     for (base, more, expected) in [
         (&REDIS[..], ("lookup.cache", "FULL"), "found 'FULL', expected 'NONE' or 'PARTIAL'"),
