@@ -275,6 +275,29 @@ mod tests {
     }
 
     #[test]
+    fn forgotten_job_is_not_rewound_to_the_savepoint_that_it_started_from() {
+        let mut meta = with_job(JobState::Finished);
+        let job = JobId("a".into());
+        meta.apply(MetaCommand::CreateSavepoint { id: "last".into(), job, path: "saved/last".into(), at_ms: 1 });
+        meta.apply(MetaCommand::SavepointDone { id: "last".into(), at_ms: 2, bytes: 1 });
+        meta.jobs.clear();
+        let starting_from = |savepoint: &str| JobSpec { from_savepoint: savepoint.into(), ..spec("old", "1") };
+
+        for stale in ["", "saved/first"] {
+            let step = decide(&meta, &starting_from(stale));
+            let is_refused = matches!(&step, ApplyStep::Refuse(message) if message.contains("savepoint last"));
+            assert!(is_refused, "{step:?}");
+
+            let ignoring = JobSpec { ignore_state_of: vec!["a".into()], ..starting_from(stale) };
+            assert_eq!(submission(&meta, "b", &ignoring).1, stale);
+        }
+
+        for newest in ["last", "saved/last", "saved/last/"] {
+            assert_eq!(submission(&meta, "b", &starting_from(newest)).1, newest);
+        }
+    }
+
+    #[test]
     fn interrupted_job_resumes_for_new_sql_or_a_new_resource_unless_its_state_is_ignored() {
         for state in [JobState::Failed, JobState::Cancelled] {
             let meta = with_job(state);

@@ -166,7 +166,7 @@ impl<'a> JobStart<'a> {
     /// The cluster forgets old jobs, but not their savepoints. It cannot tell whether such a job ran on after its savepoint.
     fn check_forgotten_job(&self) -> Option<ApplyStep> {
         let meta = self.context.meta;
-        if !self.spec.from_savepoint.is_empty() || meta.jobs.values().any(|job| job.name == self.spec.name) {
+        if meta.jobs.values().any(|job| job.name == self.spec.name) {
             return None;
         }
         let named = meta
@@ -175,6 +175,13 @@ impl<'a> JobStart<'a> {
             .filter(|it| it.job_name == self.spec.name && it.state == SavepointState::Completed);
         let savepoint =
             named.max_by_key(|it| it.created_at_ms).filter(|it| !self.spec.ignore_state_of.contains(&it.job.0))?;
+
+        // `fromSavepoint` may still name the state that the forgotten job started from.
+        let chosen = self.spec.from_savepoint.trim_end_matches('/');
+        let mut own_savepoints = meta.savepoints.values().filter(|it| it.job == savepoint.job);
+        if own_savepoints.any(|it| it.id == chosen || it.path == chosen) {
+            return None;
+        }
 
         Some(ApplyStep::Refuse(format!(
             "there is savepoint {0} of the earlier job `{1}`. To continue from it, set `fromSavepoint: \"{0}\"`. {2}",
