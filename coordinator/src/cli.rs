@@ -260,8 +260,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         flags.join = None; // the token was for the peers, not for the parent
     }
 
-    let given_key = args.tls.access_secrets.as_ref().map(|secrets| secrets.join("cluster.key"));
-    if let Some(key) = given_key.filter(|key| key.exists() && !args.new_cluster) {
+    if let Some(key) = args.tls.find_cluster_key().filter(|_| !args.new_cluster) {
         group::found_with_key(&args.data_dir, &state, &key, args.id.as_deref(), read_system_ms()).await?;
     }
 

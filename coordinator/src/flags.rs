@@ -101,6 +101,11 @@ impl TlsFlags {
         Some(TlsFiles { certificate, key, roots })
     }
 
+    /// The file in `--access-secrets` that holds the key of a new or restored cluster.
+    pub fn find_cluster_key(&self) -> Option<PathBuf> {
+        self.access_secrets.as_ref().map(|secrets| secrets.join("cluster.key")).filter(|key| key.exists())
+    }
+
     pub fn lives(&self) -> CertificateLifetimes {
         let all = |life| CertificateLifetimes { coordinator: life, worker: life, site: life };
         let planted = if cfg!(feature = "failpoints") { std::env::var(TEST_LIFE).ok() } else { None };

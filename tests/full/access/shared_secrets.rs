@@ -55,3 +55,32 @@ fn each_secret_grants_its_role_until_it_is_replaced() {
     call(&cloud, &secret("rotated"), &["token", "list"]).success();
     assert!(wait::until(PATIENCE, || sites(&cloud).contains("CONNECTED")), "{}", sites(&cloud));
 }
+
+#[test]
+fn serve_founds_and_restores_its_cluster_with_the_given_key() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let access = work.path().join("access");
+    let key = ef_tls::ClusterKey::new().expect("random bytes");
+    fs::create_dir(&access).expect("the test's own directory");
+    fs::write(access.join("admin"), secret("admin")).expect("the test's own directory");
+    fs::write(access.join("cluster.key"), key.reveal()).expect("the test's own directory");
+
+    let flags = ["--tls", "--access-secrets", "../access", "--state-dir", "../state"];
+    let mut cloud = ServeProcess::start(&work.path().join("cloud"), &flags);
+    let data_dir = work.path().join("cloud/data");
+    let used_key = fs::read_to_string(data_dir.join("cluster.key")).expect("a cluster has a key");
+    assert!(used_key.trim_end() == key.reveal(), "the cluster has created a key of its own");
+
+    let copies = work.path().join(format!("state/cluster/{}/metadata", key.cluster_id()));
+    let has_copy = || {
+        let mut files = fs::read_dir(&copies).into_iter().flatten().flatten();
+        files.any(|file| file.file_name().to_string_lossy().chars().all(|c| c.is_ascii_hexdigit() || c == '-'))
+    };
+    assert!(wait::until(PATIENCE, has_copy), "{}", cloud.tail());
+
+    cloud.kill();
+    fs::remove_dir_all(&data_dir).expect("the test's own directory");
+    cloud.restart();
+    assert!(cloud.read_output().contains("the cluster is restored"), "{}", cloud.tail());
+    call(&cloud, &secret("admin"), &["token", "list"]).success();
+}

@@ -148,6 +148,10 @@ async fn serve(
         group::restore(&args.data_dir, &state, key, None, args.force_restore, (service.clocks().wall)()).await?;
     }
 
+    if let Some(key) = args.tls.find_cluster_key().filter(|_| !args.new_cluster) {
+        group::found_with_key(&args.data_dir, &state, &key, None, (service.clocks().wall)()).await?;
+    }
+
     if GroupIdentity::has_peers(&args.data_dir)? {
         let shown = args.data_dir.display();
         return Err(Error::invalid(format!(
