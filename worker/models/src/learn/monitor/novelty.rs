@@ -5,6 +5,7 @@
 
 use super::value_range::ValueRange;
 use super::{Assessment, MonitorSettings, push_bounded};
+use crate::learn::guard::is_error_code;
 use prost::Message;
 
 const FEATURES: usize = 4;
@@ -131,6 +132,11 @@ impl NoveltyDetector {
     }
 
     fn extend_outlier_run(&mut self, settings: &MonitorSettings, value: f64) {
+        // However long an error code lasts, it must not become the new level.
+        if is_error_code(value) && self.outlier_run.last() == Some(&value) {
+            return;
+        }
+
         self.outlier_run.push(value);
         if self.outlier_run.len() >= settings.warm_up_rows {
             let range = NoveltyDetector::find_range(settings, &self.outlier_run);

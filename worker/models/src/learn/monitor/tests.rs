@@ -145,6 +145,18 @@ fn slow_drift_is_unusual_only_without_adapting() {
 }
 
 #[test]
+fn novelty_never_takes_a_lasting_error_code_for_the_new_level() {
+    let mut values = generate_readings(1, 5000);
+    values[3000..4500].fill(ERROR_CODE);
+
+    let (alarms, outliers) = find_alarms(&novelty_settings(), &values);
+
+    assert_eq!(outliers, 1500);
+    assert!(alarms.contains(&4499), "the alarm has ended while the sensor is broken");
+    assert!(alarms.iter().filter(|at| **at >= 4500).count() < 5, "the readings after the repair are flagged");
+}
+
+#[test]
 fn novelty_forgets_a_peak_after_its_memory() {
     let mut values = Vec::from_iter((0..3000).map(|at| f64::from(at % 2)));
     for at in [500, 1000, 2500] {
