@@ -160,7 +160,7 @@ fn check_quantifiers(variables: &[ParsedPatternVariable], span: TokenSpan) -> Re
 
     if variables.iter().all(|variable| variable.min_rows == 0) {
         let message = "every variable of the pattern may be left out, so the pattern could match zero rows";
-        let hint = "accepted: at least one variable that must match a row, as in PATTERN (a b?)";
+        let hint = "accepted: at least one variable that must match a row, as in PATTERN (a? b)";
         return Err(PlannerError::new(message, to_sql_span(span)).hint(hint));
     }
     Ok(())

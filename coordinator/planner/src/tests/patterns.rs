@@ -44,6 +44,6 @@ fn a_pattern_that_needs_no_row_is_refused() {
             "{TABLE}\nSELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts MEASURES a.v AS v PATTERN ({of}) DEFINE a AS a.v > 1);"
         );
         let error = refused(&sql).to_string();
-        assert!(error.contains("may be left out") && error.contains("PATTERN (a b?)"), "{of}: {error}");
+        assert!(error.contains("may be left out") && error.contains("PATTERN (a? b)"), "{of}: {error}");
     }
 }

@@ -34,7 +34,9 @@ pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
     for node in &graph.node {
         let op = node.op_type.as_str();
         if let Some((_, instead)) = REFUSED.iter().find(|(name, _)| *name == op) {
-            return Err(format!("{} is not supported; {instead}{OTHER_RUNTIME}", node.shown()));
+            // The input of a DictVectorizer is a map, which EdgeFlow passes to no runtime.
+            let other_runtime = if op == "DictVectorizer" { "" } else { OTHER_RUNTIME };
+            return Err(format!("{} is not supported; {instead}{other_runtime}", node.shown()));
         }
 
         if op == "Softmax" {

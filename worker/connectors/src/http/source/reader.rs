@@ -62,7 +62,8 @@ pub fn open(
     let mut cursor = IntakeCursor::open("messages", options.log_bytes, place, restored, clock)?;
     if place.durable.is_none() && matches!(options.input, HttpInput::Webhook(_)) {
         cursor.add_notice(
-            "the job has no state directory, so a crash loses requests that were acknowledged and not yet processed",
+            "the job has no local state directory, so a crash loses requests that were acknowledged and not yet \
+             processed",
         );
     }
     // A bounded source that starts fresh must not take the response of an earlier run.
