@@ -211,7 +211,7 @@ impl WorkloadJob {
     }
 
     /// The start of the job's SQL, with settings that let it survive restarts and failed checkpoints, which the tests provoke.
-    /// The source is parallel, so that a rescale also divides its files anew.
+    /// The source is parallel, so that a rescale also redistributes its files.
     fn head(&self) -> String {
         let WorkloadJob { backend, checkpoint_interval, settings, .. } = self;
         let input = match &self.medium {
