@@ -68,7 +68,8 @@ const MIN_SCORE: OptionSpec =
 const IOU: OptionSpec = OptionSpec::new(
     "detect.iou",
     SHARE,
-    "If two boxes of one class have a higher intersection over union, only the better one is kept.",
+    "If two boxes of one class have a higher intersection over union, only the better one is kept. Applies to \
+     yolox, yolov5 and yolov8, with tiles, and with detect.across-classes.",
 )
 .or("0.45");
 const ACROSS: OptionSpec =

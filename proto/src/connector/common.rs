@@ -29,7 +29,8 @@ const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
 const MAX_AHEAD: OptionSpec = OptionSpec::new(
     "watermark.max-ahead",
     "a duration like '1 h', or 'off'",
-    "A row whose timestamp is more than this far ahead of the system clock does not advance event time.",
+    "A row whose timestamp is more than this far ahead of the system clock does not advance event time, unless nearly \
+     all rows are.",
 )
 .or("1 d");
 const MAX_BEHIND: OptionSpec = OptionSpec::new(

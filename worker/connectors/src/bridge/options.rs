@@ -37,7 +37,7 @@ const LISTEN: OptionSpec = OptionSpec::new(
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'fail' or 'continue'",
-    "In the cloud: whether the job fails or counts the loss when a site has dropped unread rows or lost its disk.",
+    "In the cloud: whether the job fails or counts the loss when a site has dropped or lost rows of its log.",
 )
 .or("fail");
 

@@ -30,8 +30,7 @@ const KEY_SEPARATOR: OptionSpec =
         .or(":");
 const FORMAT: OptionSpec = OptionSpec {
     required: false,
-    help: "Format that encodes the whole row as the Redis value; if unset, a string or message is the only \
-     non-key column.",
+    help: "Format that encodes the whole row as the Redis value; if unset, a string is the only non-key column.",
     ..format_options::FORMAT
 };
 

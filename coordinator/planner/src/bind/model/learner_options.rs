@@ -80,8 +80,12 @@ pub(super) const PUBLISH_IF: OptionSpec = OptionSpec::new(
 pub(super) const WINDOW_TIME: OptionSpec =
     OptionSpec::new("window.time", OptionSpec::DURATION, "The length of the training window in event time.");
 
-pub(super) const THRESHOLD: OptionSpec =
-    OptionSpec::new("threshold", POSITIVE, "A row with a higher score is unusual.").or("3");
+pub(super) const THRESHOLD: OptionSpec = OptionSpec::new(
+    "threshold",
+    POSITIVE,
+    "A row with a higher score is unusual. It must be above 1 for `novelty`, and below 1 for `isolation-forest`.",
+)
+.or("3");
 
 pub(super) const WARM_UP: OptionSpec = OptionSpec::new(
     "warm-up.rows",

@@ -59,7 +59,7 @@ const NULL_INPUTS: OptionSpec = OptionSpec::new(
 const GUARD_LATENCY: OptionSpec = OptionSpec::new(
     "guard.latency",
     OptionSpec::DURATION,
-    "If an inference call takes longer, the `latency` guard counts its rows as bad.",
+    "If scoring a batch takes longer, the `latency` guard counts its rows as bad.",
 )
 .or("100 ms");
 

@@ -25,7 +25,8 @@ pub(super) const ON: OptionSpec = OptionSpec::new(
 pub(super) const MIN_ROWS: OptionSpec = OptionSpec::new(
     "publish.min-rows",
     OptionSpec::COUNT,
-    "The minimum number of training rows before the first model version and between versions.",
+    "The minimum number of training rows before the first model version and, unless it is periodic or federated, \
+     between versions.",
 )
 .or("1000");
 /// For 'publish.every' and for federated models.
@@ -35,7 +36,8 @@ pub(super) const PATCH_MEMORY_MIN_ROWS: OptionSpec = MIN_ROWS.or("20");
 pub(super) const ACTION: OptionSpec = OptionSpec::new(
     "publish.action",
     "'promote', 'rollout' or 'register'",
-    "Whether a new version becomes the champion, is rolled out (unless a rollout is running), or is only stored.",
+    "Whether a new version becomes the champion, is rolled out, or is only stored. Without a champion, it is \
+     always promoted; during a rollout, only stored.",
 )
 .or("promote");
 pub(super) const EVERY: OptionSpec = OptionSpec::new(

@@ -41,8 +41,8 @@ const QUERIES: &[SettingEntry] = &[
     (
         "table.exec.source.idle-timeout",
         "off",
-        "Maximum time that an idle partition holds back the watermark. A table's `scan.watermark.idle-timeout` \
-         overrides it",
+        "Time without input after which a partition is [idle](../guides/event-time.md#idle-sources). A table's \
+         `scan.watermark.idle-timeout` overrides it",
     ),
     (
         "table.exec.source.parallel-monitoring",
