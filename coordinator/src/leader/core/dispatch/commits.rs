@@ -76,6 +76,12 @@ impl LeaderCore {
                 self.executions.remove(&submitted.job); // stale state exists if an ended job restarts under the same id
                 self.create_job_execution(&submitted.job, now);
                 self.schedule_waiting_jobs(now);
+
+                // The first site of a tier may have registered while the job was being planned.
+                if Feature::Site.is_built() {
+                    let job = self.meta.jobs.get(&submitted.job);
+                    replan_pending_jobs_for_new_sites(job, &self.meta, &self.config, &mut self.outbox);
+                }
             }
             MetaCommand::Deploy { job, regions, .. } => {
                 if let Some(mut controller) = self.job_controller(&job, now) {
@@ -151,7 +157,7 @@ impl LeaderCore {
             }
             MetaCommand::Site { .. } => {
                 self.notify_workers_of_site_changes();
-                replan_pending_jobs_for_new_sites(&self.meta, &self.config, &mut self.outbox);
+                replan_pending_jobs_for_new_sites(self.meta.jobs.values(), &self.meta, &self.config, &mut self.outbox);
             }
             MetaCommand::DeleteSite { name, .. } => {
                 self.sites.forget_deleted_site(&name, &mut self.outbox);

@@ -105,8 +105,13 @@ pub fn find_sql_for_site(wanted: SiteRevision, meta: &ClusterMetadata) -> Result
 
 /// Replans jobs that have never run and wait for workers in a tier (such as gateway) in which a site has now
 /// connected, so that the site runs that part.
-pub fn replan_pending_jobs_for_new_sites(meta: &ClusterMetadata, config: &LeaderConfig, outbox: &mut Outbox) {
-    for job in meta.jobs.values() {
+pub fn replan_pending_jobs_for_new_sites<'a>(
+    jobs: impl IntoIterator<Item = &'a JobRecord>,
+    meta: &ClusterMetadata,
+    config: &LeaderConfig,
+    outbox: &mut Outbox,
+) {
+    for job in jobs {
         let awaits_first_deployment = job.state == JobState::Pending && !job.has_run();
         let is_split_already = job.part.is_some();
         let is_changing = job.pending.is_some();

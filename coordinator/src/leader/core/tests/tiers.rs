@@ -57,6 +57,20 @@ fn before_the_first_site() -> (ScriptedCluster, ScriptedSite, String) {
 }
 
 #[test]
+fn job_is_replanned_if_the_first_site_registers_during_planning() {
+    let mut cluster = ScriptedCluster::new();
+    cluster.start("w1", 4);
+    let unsplit_plan = plan_of(&SQL.replace("'datagen'", "'datagen', 'tier' = 'gateway'"), 1, &[]);
+    cluster.replan = Some(unsplit_plan.clone());
+
+    let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
+    gateway.dial(&mut cluster).expect("welcome");
+    cluster.submit("pump", &unsplit_plan);
+
+    assert_eq!(cluster.cut.take().expect("the job is split").tiers, [Tier::Gateway, Tier::Cloud]);
+}
+
+#[test]
 fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
     let (mut cluster, gateway, job) = before_the_first_site();
     let replace = |sql| SubmitRequest { replace: job.clone(), ..text(sql) };
