@@ -20,6 +20,9 @@ const certificates = new ua.OPCUACertificateManager({
   rootFolder: `${directory}/pki`,
   automaticallyAcceptUnknownCertificate: true,
 });
+// An unknown client is refused without being recorded: a rejection that is still in flight would undo a later `trust`.
+certificates.rejectCertificate = async () => {};
+
 const server = new ua.OPCUAServer({
   host: HOST,
   port,
