@@ -5,9 +5,10 @@
 
 use crate::leader::core::LeaderCore;
 use crate::leader::core::savepoints::{SavepointCopier, start_savepoint_copy};
+use crate::leader::core::sites::replan_pending_jobs_for_new_sites;
 use crate::leader::core::upgrades::UpgradeTracker;
 use crate::meta::{MetaCommand, SavepointState};
-use ef_proto::features::CLUSTER;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
 
 impl LeaderCore {
@@ -33,6 +34,10 @@ impl LeaderCore {
             if let Some(mut controller) = self.job_controller(&job_id, now) {
                 controller.recover_model_switch_after_failover();
             }
+        }
+
+        if Feature::Site.is_built() {
+            replan_pending_jobs_for_new_sites(self.meta.jobs.values(), &self.meta, &self.config, &mut self.outbox);
         }
 
         self.resume_unfinished_savepoints(now);

@@ -5,7 +5,7 @@ use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, submit, text};
 use crate::access::ApiCaller;
 use crate::leader::core::{LeaderEffect, LeaderEvent, RequestId};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::JobState;
+use crate::meta::{JobState, MetaCommand};
 use ef_proto::ids::JobId;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
@@ -66,6 +66,24 @@ fn job_is_replanned_if_the_first_site_registers_during_planning() {
     let mut gateway = ScriptedSite::new("plant-a", "gateway", 1, 0);
     gateway.dial(&mut cluster).expect("welcome");
     cluster.submit("pump", &unsplit_plan);
+
+    assert_eq!(cluster.cut.take().expect("the job is split").tiers, [Tier::Gateway, Tier::Cloud]);
+}
+
+#[test]
+fn new_leader_repeats_an_unfinished_replan_for_the_first_site() {
+    let mut cluster = ScriptedCluster::new();
+    cluster.start("w1", 4);
+    let unsplit_plan = plan_of(&SQL.replace("'datagen'", "'datagen', 'tier' = 'gateway'"), 1, &[]);
+    cluster.submit("pump", &unsplit_plan);
+    cluster.replan = Some(unsplit_plan);
+    ScriptedSite::new("plant-a", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
+
+    // The leader dies when it has committed the site's record, but not yet the new plan.
+    let site_record = cluster.log.iter().position(|command| matches!(command, MetaCommand::Site { .. }));
+    cluster.log.truncate(site_record.expect("the site is recorded") + 1);
+    cluster.cut = None;
+    cluster.restart_leader();
 
     assert_eq!(cluster.cut.take().expect("the job is split").tiers, [Tier::Gateway, Tier::Cloud]);
 }
