@@ -132,8 +132,8 @@ impl NoveltyDetector {
     }
 
     fn extend_outlier_run(&mut self, settings: &MonitorSettings, value: f64) {
-        // However long an error code lasts, it must not become the new level.
-        if is_error_code(value) && self.outlier_run.last() == Some(&value) {
+        // However long error codes last, they must not become the new level.
+        if is_error_code(value) && self.outlier_run.contains(&value) {
             return;
         }
 

@@ -157,6 +157,20 @@ fn novelty_never_takes_a_lasting_error_code_for_the_new_level() {
 }
 
 #[test]
+fn novelty_never_takes_alternating_error_codes_for_the_new_level() {
+    let mut values = generate_readings(1, 5000);
+    for pair in values[3000..4500].chunks_mut(2) {
+        pair.copy_from_slice(&[-9999.0, 9999.0]);
+    }
+
+    let (alarms, outliers) = find_alarms(&novelty_settings(), &values);
+
+    assert_eq!(outliers, 1500);
+    assert!(alarms.contains(&4499), "the alarm has ended while the sensor is broken");
+    assert!(alarms.iter().filter(|at| **at >= 4500).count() < 5, "the readings after the repair are flagged");
+}
+
+#[test]
 fn novelty_forgets_a_peak_after_its_memory() {
     let mut values = Vec::from_iter((0..3000).map(|at| f64::from(at % 2)));
     for at in [500, 1000, 2500] {
