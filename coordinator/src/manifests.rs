@@ -130,11 +130,22 @@ impl ManifestStore {
             };
         }
 
-        // Compare incarnations (deployment attempt numbers) before epochs: a fenced process may have written a manifest
-        // with a higher epoch whose rows were never committed.
+        self.read_newest_manifest(&epochs).await
+    }
+
+    /// `listed_epochs` are in ascending order.
+    async fn read_newest_manifest(&self, listed_epochs: &[Epoch]) -> Result<Option<Manifest>> {
         let mut newest: Option<Manifest> = None;
-        for epoch in epochs {
-            let manifest = self.read_manifest(epoch).await?;
+        for epoch in listed_epochs {
+            let manifest = match self.read_manifest(*epoch).await {
+                // A fenced process may still be finishing a garbage collection. That deletes only the manifests before
+                // its last completed checkpoint, which is among the listed ones.
+                Err(error) if error.code == ErrorCode::NotFound && Some(epoch) != listed_epochs.last() => continue,
+                read => read?,
+            };
+
+            // Compare incarnations (deployment attempt numbers) before epochs: a fenced process may have written a
+            // manifest with a higher epoch whose rows were never committed.
             if newest.as_ref().is_none_or(|m| (m.incarnation, m.epoch) < (manifest.incarnation, manifest.epoch)) {
                 newest = Some(manifest);
             }

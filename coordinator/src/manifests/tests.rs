@@ -127,6 +127,26 @@ async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
 }
 
 #[tokio::test]
+async fn takeover_tolerates_a_garbage_collection_that_is_in_flight() {
+    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
+        .expect("memory only");
+    let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
+    old.claim_next_incarnation(1).await.expect("claims");
+    for epoch in [1, 2] {
+        old.write_manifest(&manifest(epoch, 1, [])).await.expect("puts");
+    }
+
+    new.claim_next_incarnation(2).await.expect("claims");
+    let listed = new.list_manifest_epochs().await.expect("lists");
+    old.delete_manifest(&path::manifest(Epoch(1))).await.expect("deletes");
+    assert_eq!(new.read_newest_manifest(&listed).await, Ok(Some(manifest(2, 1, []))));
+
+    old.delete_manifest(&path::manifest(Epoch(2))).await.expect("deletes");
+    let error = new.read_newest_manifest(&listed).await.expect_err("the newest checkpoint is never skipped");
+    assert_eq!(error.code, ErrorCode::NotFound);
+}
+
+#[tokio::test]
 async fn checkpoint_of_another_root_is_copied_with_its_files() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| scratch.path().join(name).to_str().expect("utf-8").to_owned();
