@@ -13,11 +13,15 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// Interval between progress updates of the running job.
 const VIEW: Duration = Duration::from_millis(500);
 
 const LIMIT_POLL: Duration = Duration::from_millis(20);
+
+/// Signals this close to the first one are copies of it: `timeout`, for example, signals a process and then its group.
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(100);
 
 /// A job that is running in this process, with the channels to watch and stop it.
 pub struct RunningEmbeddedJob {
@@ -153,20 +157,42 @@ pub fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Out
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
 
     Ok(async move {
-        let mut request = StopRequest::StopWithCheckpoint;
+        let mut first_signal_at: Option<Instant> = None;
         loop {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
                 Some(_) = async { hangup.as_mut()?.recv().await } => {}
             }
+
+            let Some(request) = choose_stop_request(first_signal_at.map(|at| at.elapsed())) else { continue };
             if requests.send(request).await.is_err() {
                 return;
             }
             if request == StopRequest::StopWithCheckpoint {
+                first_signal_at = Some(Instant::now());
                 tell("\nstopping after a last checkpoint; press Ctrl-C again to exit without a checkpoint");
             }
-            request = StopRequest::Cancel;
         }
     })
+}
+
+fn choose_stop_request(since_first_signal: Option<Duration>) -> Option<StopRequest> {
+    match since_first_signal {
+        None => Some(StopRequest::StopWithCheckpoint),
+        Some(elapsed) if elapsed < DUPLICATE_SIGNAL_WINDOW => None,
+        Some(_) => Some(StopRequest::Cancel),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_signal_does_not_cancel_the_last_checkpoint() {
+        assert_eq!(choose_stop_request(None), Some(StopRequest::StopWithCheckpoint));
+        assert_eq!(choose_stop_request(Some(Duration::from_millis(2))), None);
+        assert_eq!(choose_stop_request(Some(Duration::from_millis(300))), Some(StopRequest::Cancel));
+    }
 }
