@@ -29,7 +29,7 @@ fn explain_operator(node: &GraphNode) -> Option<String> {
             (format!("the changelog table `{}`", source.table), "TO_CHANGELOG turns each change into a new row")
         }
         OperatorKind::Join(join) if join.interval.is_none() && join.kind != JoinKind::Inner => (
-            "an outer join or subquery without time bounds".into(),
+            "an outer join, subquery or set operation without time bounds".into(),
             "for final rows, use an inner join, or bound the times, as in b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' HOUR",
         ),
         OperatorKind::TopN(top) if !top.calls.is_empty() => (
