@@ -1,6 +1,6 @@
 //! Recomputes the outputs of learners from rows in the order of their arrival.
 
-use super::outliers::LearnedLabels;
+use super::outliers::LearnedValues;
 use super::{LONG_WINDOW_MS, STEP_MS, time};
 use crate::query::{Row, Training};
 use ef_worker::learn::monitor::{Monitor, MonitorKind, MonitorSettings};
@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 /// Predicts `v` from `v` modulo 3 before learning it, with the default rates of learning.md. Rows with 5 have no label.
 pub fn predict_by_gradient_descent(rows: &[Row]) -> Vec<Row> {
-    let mut learned = LearnedLabels::default();
+    let mut learned = LearnedValues::default();
     let mut learn = |v: i64| {
-        let prediction = fit_and_predict(&learned.labels, v);
+        let prediction = fit_and_predict(&learned.values, v);
         if v != 5 {
-            learned.screen_label(v);
+            learned.screen_value(v);
         }
         prediction.abs()
     };
@@ -36,15 +36,19 @@ pub fn score_against_baseline(rows: &[Row], adapts: bool) -> Vec<Row> {
     /// The detector raises each variance by this factor.
     const RIDGE: f64 = 1.0 + 1e-6;
 
-    let mut learned: Vec<f64> = Vec::new();
+    let mut learned = LearnedValues::for_baseline();
     let mut learn = |v: i64| {
         if v == 7 {
-            learned.clear();
+            learned = LearnedValues::for_baseline();
         }
-        let count = learned.len() as f64;
-        let mean = learned.iter().sum::<f64>() / count;
-        let variance = learned.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count;
-        learned.extend((adapts || count < 3.0).then_some(v as f64));
+
+        let count = learned.values.len() as f64;
+        let mean = learned.values.iter().sum::<i64>() as f64 / count;
+        let variance = learned.values.iter().map(|value| (*value as f64 - mean).powi(2)).sum::<f64>() / count;
+        if adapts || count < 3.0 {
+            learned.screen_value(v);
+        }
+
         (count >= 3.0).then(|| ((v as f64 - mean).abs() / (variance * RIDGE).sqrt().max(1e-9)).min(1e3))
     };
     rows.iter().map(|row| Row { x: row.v.and_then(&mut learn), ..row.clone() }).collect()
