@@ -103,6 +103,11 @@ impl Simulation<'_> {
             return Ok(());
         }
 
+        // The sink of a final answer is still empty. The scenario that this one repeats has made this check.
+        if self.scenario.has(Feature::FinalAnswers) {
+            return Ok(());
+        }
+
         self.pass_time(1_000)?;
         self.commit_all()?;
         self.check_versions()
