@@ -58,7 +58,7 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
 fn other_table(table: &str, what: &str) -> Error {
     Error::invalid(format!(
         "table `{table}`: {what}, so the job cannot resume from its position in this table; give the changed \
-         table another name: then it starts from scratch"
+         table another name and pass --allow-non-restored-state: then it starts from scratch"
     ))
 }
 
