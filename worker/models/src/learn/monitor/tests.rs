@@ -104,6 +104,38 @@ fn sensor_that_was_stuck_at_an_error_code_is_monitored_again() {
 }
 
 #[test]
+fn many_error_codes_in_the_warm_up_hide_no_fault() {
+    for settings in [chart_settings(), novelty_settings()] {
+        for codes in [41, 200, 300] {
+            let mut values = generate_readings(4, 1001);
+            values[50..50 + codes].fill(ERROR_CODE);
+            shift_values(&mut values[1000..], 3.0);
+
+            let (alarms, outliers) = find_alarms(&settings, &values);
+            assert!(alarms.contains(&1000) && outliers >= codes as u64, "{codes} codes: {alarms:?}, {outliers}");
+        }
+    }
+}
+
+#[test]
+fn warm_up_with_any_number_of_error_codes_gives_finite_scores() {
+    for mut settings in [chart_settings(), novelty_settings()] {
+        for warm_up_rows in [3, 6, 20] {
+            settings.warm_up_rows = warm_up_rows;
+            for codes in 0..=warm_up_rows {
+                let mut values = generate_readings(4, 100);
+                values[..codes].fill(ERROR_CODE);
+                values[99] = 1000.0;
+
+                let (alarms, _) = find_alarms(&settings, &values);
+                let is_mostly_readings = 2 * codes < warm_up_rows;
+                assert!(alarms.contains(&99) || !is_mostly_readings, "{codes} codes in {warm_up_rows} rows");
+            }
+        }
+    }
+}
+
+#[test]
 fn each_event_raises_one_alarm_even_after_an_error_code() {
     let mut values = generate_readings(3, 1500);
     values[590] = ERROR_CODE;

@@ -1,8 +1,9 @@
 //! The range of an input's values, and the rule for gross outliers: they are several widths outside it.
 
+use crate::learn::guard::is_error_code;
 use prost::Message;
 
-/// At most one in this many values at each end of a warm-up is an outlier.
+/// Apart from error codes, at most one in this many values at each end of a warm-up is an outlier.
 const TAIL_DIVISOR: usize = 10;
 
 /// Values that are more frequent than one in this many, and within this fraction of the others, are steps of a coarse sensor.
@@ -28,9 +29,22 @@ pub struct ValueRange {
 impl ValueRange {
     pub const EMPTY: ValueRange = ValueRange { low: f64::INFINITY, high: f64::NEG_INFINITY };
 
-    /// The range of the values without their gross outliers. It starts with the middle values, and grows outwards until it
-    /// meets a gap of more than `widths` times its width.
+    /// The range of the values without their gross outliers, which are more than `widths` times its width outside it.
     pub fn without_outliers(values: &[f64], widths: f64) -> ValueRange {
+        // Error codes can fill much more than a tail. Only if there is hardly anything else are they the usual values.
+        let (codes, readings): (Vec<f64>, Vec<f64>) = values.iter().partition(|value| is_error_code(**value));
+        if readings.len() <= (values.len() / TAIL_DIVISOR).max(1) {
+            return ValueRange::grow_from_middle(values, widths);
+        }
+
+        let usual = ValueRange::grow_from_middle(&readings, widths);
+        let mut range = usual;
+        codes.into_iter().filter(|code| !usual.is_outlier(*code, widths)).for_each(|code| range.include(code));
+        range
+    }
+
+    /// Starts with the middle values, and grows outwards until it meets a gap of more than `widths` times its width.
+    fn grow_from_middle(values: &[f64], widths: f64) -> ValueRange {
         let sorted = sort_values(values);
         let tail = sorted.len() / TAIL_DIVISOR;
         let last = sorted.len() - 1;
