@@ -26,7 +26,7 @@ pub(super) const MIN_ROWS: OptionSpec = OptionSpec::new(
     "publish.min-rows",
     OptionSpec::COUNT,
     "The minimum number of training rows before the first model version and, unless it is periodic or federated, \
-     between versions.",
+     between versions. The end of the input may publish a version with fewer.",
 )
 .or("1000");
 /// For 'publish.every' and for federated models.
