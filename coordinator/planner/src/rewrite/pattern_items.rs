@@ -137,7 +137,7 @@ impl PatternItemCollector<'_> {
             }
             "MATCH_PROCTIME" => Some(build_call(Ident::with_span(span, "PROCTIME"), vec![])),
             "PREV" | "NEXT" | "CLASSIFIER" | "MATCH_NUMBER" => {
-                let hint = "accepted: LAST(a.column, 1) for the previous row, FIRST, aggregates";
+                let hint = "accepted: LAST(column, 1) for the previous row, FIRST, aggregates";
                 return Err(unsupported(name, span, hint));
             }
             _ if LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {
