@@ -155,14 +155,15 @@ impl CsvLayoutDetector<'_> {
 
         let mut notes = Vec::new();
         let mut layout = CsvLayout::of_options(self.options, wanted);
-        let mut delimiters = if reading.find_delimiter { &DELIMITERS[..] } else { &[layout.delimiter] };
+        let mut is_delimiter_known = !reading.find_delimiter;
         if let Some((at, end)) = separator(&text[start..]) {
             start += end;
             if reading.find_delimiter {
-                delimiters = DELIMITERS.iter().position(|b| *b == at).map_or(delimiters, |n| &DELIMITERS[n..=n]);
                 layout.delimiter = at;
+                is_delimiter_known = true;
             }
         }
+        let delimiters = if is_delimiter_known { &[layout.delimiter] } else { &DELIMITERS[..] };
 
         if wanted == 0 {
             return Ok(Some(DetectedCsvLayout { layout, preamble: start, notes }));

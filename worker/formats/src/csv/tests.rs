@@ -121,6 +121,7 @@ fn common_dialects_are_detected() {
         ("semicolons", plain.replace(',', ";").into()),
         ("bars", plain.replace(',', "|").into()),
         ("sep line", format!("sep=;\r\n{}", plain.replace(',', ";")).into()),
+        ("sep line with another delimiter", format!("sep=~\n{}", plain.replace(',', "~")).into()),
         ("decimal comma", format!("ts;name;value\n{german}").into()),
         ("blanks behind delimiters", plain.replace(',', ", ").into()),
         (
