@@ -34,6 +34,14 @@ fn empty_value_gets_the_default_folder() {
 }
 
 #[test]
+fn folder_name_may_have_255_bytes() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    write_partitions(work.path(), "FROM (VALUES (1, repeat('x', 250))) AS t (n, site)", "").success();
+
+    assert_eq!(parse_numbers(&prepare_select(work.path(), "n INT", "out", "").done().success().stdout), [1]);
+}
+
+#[test]
 fn row_with_a_long_value_goes_to_the_error_table() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let rows = "FROM (VALUES (1, 'a'), (2, repeat('x', 300)), (3, 'b')) AS t (n, site)";

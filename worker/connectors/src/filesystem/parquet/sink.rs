@@ -238,7 +238,8 @@ impl ParquetSink {
 
                 let value = str::from_utf8(&value).ok().filter(|_| !views[*column].is_null(row));
                 push_folder(name, value, &self.options.default_partition, &mut folders);
-                if folders.len() - start > FOLDER_BYTES_MAX || folders.len() > FOLDERS_BYTES_MAX {
+                let name_bytes = folders.len() - start - "/".len();
+                if name_bytes > FOLDER_BYTES_MAX || folders.len() > FOLDERS_BYTES_MAX {
                     let reason = format!(
                         "a value of the partition column `{name}` is too long; a folder may have {FOLDER_BYTES_MAX} bytes, and \
                          all together {FOLDERS_BYTES_MAX}"
