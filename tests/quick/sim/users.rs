@@ -277,6 +277,13 @@ impl SimCluster {
     /// Generates another SQL revision: pipelines reordered, added or removed, and other settings; sometimes one that cannot run.
     fn other_text(&mut self, number: usize, of: &str) -> String {
         let mut parts: Vec<&'static str> = PARTS.into_iter().filter(|part| of.contains(part)).collect();
+
+        // A revision that removes a pipeline may take effect before this one arrives, which would then add it again.
+        let gone = &self.users.lineages[number].gone;
+        if parts.iter().any(|part| !gone.contains(part)) {
+            parts.retain(|part| !gone.contains(part));
+        }
+
         let first = self.between(0, parts.len() as u64 - 1) as usize;
         parts.rotate_left(first);
         let (change, settings) = (self.between(0, 3), self.between(0, SETTINGS.len() as u64 - 1) as usize);
