@@ -105,8 +105,8 @@ async fn two_claims_never_get_one_incarnation() {
     assert_eq!(ManifestStore::open(&state, JobId("../x".into())).expect_err("leaves").code, ErrorCode::Invalid);
 }
 
-#[tokio::test]
-async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
+/// Two processes on one store. The first owns the job, and has completed the checkpoints 1 and 2.
+async fn open_owner_and_successor() -> [ManifestStore; 2] {
     let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
         .expect("memory only");
     let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
@@ -114,6 +114,12 @@ async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
     for epoch in [1, 2] {
         old.write_manifest(&manifest(epoch, 1, [])).await.expect("puts");
     }
+    [old, new]
+}
+
+#[tokio::test]
+async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
+    let [old, new] = open_owner_and_successor().await;
     old.claim_next_incarnation(1).await.expect("claims for a restart of its own");
     old.write_manifest(&manifest(3, 2, [])).await.expect("still its job");
     new.claim_next_incarnation(2).await.expect("claims");
@@ -128,13 +134,7 @@ async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
 
 #[tokio::test]
 async fn takeover_tolerates_a_garbage_collection_that_is_in_flight() {
-    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
-        .expect("memory only");
-    let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
-    old.claim_next_incarnation(1).await.expect("claims");
-    for epoch in [1, 2] {
-        old.write_manifest(&manifest(epoch, 1, [])).await.expect("puts");
-    }
+    let [old, new] = open_owner_and_successor().await;
 
     new.claim_next_incarnation(2).await.expect("claims");
     let listed = new.list_manifest_epochs().await.expect("lists");
