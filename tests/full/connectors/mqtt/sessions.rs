@@ -56,6 +56,35 @@ fn non_resumable_job_keeps_no_share_of_the_messages() {
 }
 
 #[test]
+fn group_reads_a_retained_message_once() {
+    // After a restart, only MQTT 5 can ask the broker not to send the retained messages again.
+    for (version, qos, starts) in [("5", 1, 2), ("5", 2, 2), ("3.1.1", 1, 1)] {
+        let broker = start_broker(MosquittoOptions::default());
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let connect = || broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
+        connect().retain("sensors/retained", r#"{"id":0}"#).expect("it is taken");
+        let options =
+            format!(", 'topic' = 'sensors/#', 'shared.group' = 'g', 'protocol.version' = '{version}', 'qos' = '{qos}'");
+        let sql = job(&url(&broker), &options);
+
+        for run in 1..=starts {
+            let running = start(work.path(), &sql, &["-p", "3"]);
+            assert!(subscribed(&broker, 3 * run), "{}", errors(work.path()));
+
+            // Each subtask gets some of these, after any retained message.
+            let new_ids = 30 * run - 29..=30 * run;
+            let payloads: Vec<_> = new_ids.map(|id| format!(r#"{{"id":{id}}}"#).into_bytes()).collect();
+            connect().publish("sensors/a", &payloads).expect("they are taken");
+            assert!(wait_for(work.path(), 30 * run + 1), "{:?}\n{}", ids(work.path()), errors(work.path()));
+
+            running.signal(libc::SIGINT);
+            running.wait().expect("it stops");
+            assert_eq!(ids(work.path()).get(&0), Some(&1), "MQTT {version}, QoS {qos}, run {run}");
+        }
+    }
+}
+
+#[test]
 fn broker_with_limits_of_its_own_drops_nothing_for_want_of_a_checkpoint() {
     // Pairs of MQTT table options and message count. The last count is small: with a client id, messages are
     // acknowledged only after a checkpoint, and MQTT 3.1.1 then delivers just 20 at a time.

@@ -85,6 +85,9 @@ pub struct MqttSubscription {
     pub sync_interval_ms: Option<u64>,
     /// The table's options, if several of its filters can match the same topic.
     pub overlapping: Option<Arc<MqttSourceOptions>>,
+    /// Whether another session of this table reads the retained messages. Unlike the MQTT specification, Mosquitto
+    /// sends them to each member of a shared subscription.
+    pub skips_retained: bool,
     /// Set if several jobs share the session.
     pub fan_out: Option<Arc<SessionFanOut>>,
 }

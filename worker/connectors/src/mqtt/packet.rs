@@ -426,9 +426,7 @@ fn build_subscribe(
 
     for filter in filters {
         put_sized(&mut body, filter.as_bytes());
-        // Shared subscriptions never get retained messages.
-        let has_handling = version == MqttVersion::V5 && !filter.starts_with("$share/");
-        body.push(if has_handling { qos | retain_handling } else { qos });
+        body.push(if version == MqttVersion::V5 { qos | retain_handling } else { qos });
     }
     framed(0x82, &body)
 }

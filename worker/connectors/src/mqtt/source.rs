@@ -186,6 +186,7 @@ impl MqttSourceReader {
                 overlapping,
                 pause_max,
                 sync_interval_ms: options.sync_interval_ms,
+                skips_retained: options.group.is_some() && number > 0,
                 fan_out: None,
             };
             slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);

@@ -95,7 +95,9 @@ impl Connection {
             });
         }
 
-        if !self.filter_ids.is_empty() && self.is_copy(publish) {
+        // A broker sets the retain flag only on the messages that it sends in response to a SUBSCRIBE.
+        let is_retained_copy = publish.retain && self.subscription.skips_retained;
+        if is_retained_copy || (!self.filter_ids.is_empty() && self.is_copy(publish)) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }

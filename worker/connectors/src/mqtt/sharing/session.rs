@@ -137,6 +137,7 @@ impl SharedSession {
             pause_max: Duration::from_millis(options.linger_ms.unwrap_or(MqttSourceOptions::LINGER_MS)),
             sync_interval_ms: None,
             overlapping: None,
+            skips_retained: false,
             fan_out: Some(fan_out.clone()),
         };
         let clock = Arc::new(Mutex::new(borrow_clock(clock)));
