@@ -118,6 +118,22 @@ fn many_error_codes_in_the_warm_up_hide_no_fault() {
 }
 
 #[test]
+fn warm_up_of_error_codes_on_both_sides_hides_no_fault() {
+    for settings in [chart_settings(), novelty_settings()] {
+        for codes in [360, 400] {
+            let mut values = generate_readings(4, 1001);
+            for pair in values[..codes].chunks_mut(2) {
+                pair.copy_from_slice(&[-9999.0, 9999.0]);
+            }
+            shift_values(&mut values[1000..], 3.0);
+
+            let (alarms, _) = find_alarms(&settings, &values);
+            assert!(alarms.contains(&1000), "{codes} codes: {alarms:?}");
+        }
+    }
+}
+
+#[test]
 fn warm_up_with_any_number_of_error_codes_gives_finite_scores() {
     for mut settings in [chart_settings(), novelty_settings()] {
         for warm_up_rows in [3, 6, 20] {

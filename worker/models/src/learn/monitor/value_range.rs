@@ -31,10 +31,11 @@ impl ValueRange {
 
     /// The range of the values without their gross outliers, which are more than `widths` times its width outside it.
     pub fn without_outliers(values: &[f64], widths: f64) -> ValueRange {
-        // Error codes can fill much more than a tail. Only if there is hardly anything else are they the usual values.
-        let (codes, readings): (Vec<f64>, Vec<f64>) = values.iter().partition(|value| is_error_code(**value));
-        if readings.len() <= (values.len() / TAIL_DIVISOR).max(1) {
-            return ValueRange::grow_from_middle(values, widths);
+        // Error codes can fill much more than a tail. If there is hardly anything else, the median code counts as the usual
+        // value. A range from one code to another could include all readings, and hide every fault.
+        let (codes, mut readings): (Vec<f64>, Vec<f64>) = values.iter().partition(|value| is_error_code(**value));
+        if readings.len() <= (values.len() / TAIL_DIVISOR).max(1) && !codes.is_empty() {
+            readings.resize(values.len(), sort_values(&codes)[codes.len() / 2]);
         }
 
         let usual = ValueRange::grow_from_middle(&readings, widths);
