@@ -63,6 +63,7 @@ pub enum PlannerEdition {
     /// - Beside ROLLUP, CUBE and GROUPING SETS, an OVER window is refused instead of computed for each set, and a sort
     ///   key with an aggregate or GROUPING means the column that selects it.
     /// - `GROUP_ID()` numbers the repetitions of a grouping set, and DISTINCT applies to the rows of all sets together.
+    /// - DISTINCT in a model metric, such as `ML_MAE`, is refused instead of applied to the losses.
     #[default]
     Fourth,
 }

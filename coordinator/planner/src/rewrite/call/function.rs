@@ -8,6 +8,7 @@ use super::expand::{expand_date_time_call, expand_scalar_call};
 use super::over::sort_nulls_lowest_by_default;
 use super::over::{normalize_frame_bounds, rewrite_rank_as_counts};
 use super::{compose, time_series};
+use crate::contract::edition::{PlannerEdition, is_edition_at_least};
 use crate::functions::LIBRARY;
 use crate::functions::names::{datafusion_function_name, known_function_names};
 use crate::functions::other_dialects::suggest_equivalent;
@@ -182,6 +183,7 @@ fn reject_distinct_model_metric(function: &Function, name: &str, span: TokenSpan
     if name.starts_with("ML_")
         && let FunctionArguments::List(list) = &function.args
         && list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+        && is_edition_at_least(PlannerEdition::Fourth)
     {
         return Err(unsupported(format!("DISTINCT in {name}"), span, "accepted: the metric over a SELECT DISTINCT"));
     }

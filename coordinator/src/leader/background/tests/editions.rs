@@ -58,3 +58,19 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
         assert_eq!(resumed.operators, ran.operators);
     }
 }
+
+#[tokio::test]
+async fn job_with_distinct_in_a_model_metric_can_be_rescaled_but_not_submitted() {
+    let sql = SQL.replace("n BIGINT", "n DOUBLE").replace("COUNT(*)", "ML_MAE(DISTINCT k, v)");
+    let input = |edition| PlanInput { sql: sql.clone(), edition, ..PlanInput::default() };
+    let refusal = input(PlannerEdition::default()).plan(PlanOptions::default()).await.err().expect("it is refused");
+    assert!(refusal.message.contains("DISTINCT in ML_MAE"), "{refusal}");
+
+    let released = input(PlannerEdition::Third).plan(PlanOptions::default()).await.expect("it plans").plan;
+    let job = JobRecord { sql: sql.clone(), plan: released.encode(), overrides: BTreeMap::new(), ..job().await };
+    let request = RescaleJobRequest { parallelism: Some(4), ..RescaleJobRequest::default() };
+    let event = plan_rescale(RequestId(1), job, request, None).await.expect("it plans");
+    let LeaderEvent::Replanned { change, .. } = event else { panic!("{event:?}") };
+
+    assert_eq!(widths(&change).into_iter().max(), Some(4));
+}
