@@ -1,12 +1,31 @@
-//! Masks the credentials in a line of SQL that an error quotes, because errors end up in logs and tickets.
+//! Masks the credentials in the line of SQL that an error quotes, because errors end up in logs and tickets.
 
 /// The endings of the keys of options that hold a credential.
-const CREDENTIAL_KEY_ENDINGS: [&str; 8] =
-    ["password", "token", "secret", "api-key", "secret-key", "authorization", "user-info", "jaas.config"];
+const CREDENTIAL_KEY_ENDINGS: [&str; 11] = [
+    "password",
+    "token",
+    "secret",
+    "api-key",
+    "secret-key",
+    "authorization",
+    "cookie",
+    "user-info",
+    "jaas.config",
+    "key.pem",
+    "keystore.key",
+];
 
-/// Replaces each character of a credential with `*`, so that columns keep their positions. The line may be invalid SQL.
-pub fn mask_credentials(line: &str) -> String {
-    let parts: Vec<&str> = line.split('\'').collect();
+/// Returns a line of `sql`, counted from 1, without its credentials. Their keys may be on earlier lines.
+pub fn quote_masked_line(sql: &str, line_number: usize) -> String {
+    let line_end = sql.split_inclusive('\n').take(line_number).map(str::len).sum();
+    let masked = mask_credentials(&sql[..line_end]);
+
+    masked.lines().nth(line_number - 1).unwrap_or_default().to_owned()
+}
+
+/// Replaces each character of a credential with `*`, so that columns keep their positions. The SQL may be invalid.
+fn mask_credentials(sql: &str) -> String {
+    let parts: Vec<&str> = sql.split('\'').collect();
     let mut masked_parts = Vec::with_capacity(parts.len());
     let mut credential_index = None;
 
@@ -22,7 +41,7 @@ pub fn mask_credentials(line: &str) -> String {
             credential_index = Some(index);
             masked_parts.push(mask_value(part));
         } else {
-            masked_parts.push(mask_url_password(part));
+            masked_parts.push(part.split_inclusive('\n').map(mask_url_password).collect());
         }
     }
 
@@ -36,7 +55,11 @@ fn is_credential_key(key: &str) -> bool {
 
 /// A reference to a secret or a site label stays readable, as the error may be about it.
 fn mask_value(value: &str) -> String {
-    if value.contains("${") { value.to_owned() } else { "*".repeat(value.chars().count()) }
+    if value.contains("${") {
+        return value.to_owned();
+    }
+
+    value.chars().map(|character| if matches!(character, '\n' | '\r') { character } else { '*' }).collect()
 }
 
 fn mask_url_password(text: &str) -> String {
@@ -71,6 +94,17 @@ mod tests {
         ] {
             assert_eq!(mask_credentials(line), masked);
         }
+    }
+
+    #[test]
+    fn credential_is_masked_on_the_lines_after_its_key() {
+        let sql = "-- it's a key\r\n'password' =\r\n  'ab', 'tls.key.pem' = 'BEGIN\r\ncd\r\nEND', wrong\r\n);";
+        let lines: Vec<String> = (1..=7).map(|number| quote_masked_line(sql, number)).collect();
+
+        assert_eq!(
+            lines,
+            ["-- it's a key", "'password' =", "  '**', 'tls.key.pem' = '*****", "**", "***', wrong", ");", ""]
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Code without access to the text reports a [`SqlSpan`]; [`PlannerError::with_source_line`] adds the source line at
 //! the end.
 
-use super::credentials::mask_credentials;
+use super::credentials::quote_masked_line;
 use ef_proto::connector::edit_distance;
 use std::fmt::{self, Display};
 
@@ -103,7 +103,7 @@ impl PlannerError {
     /// Adds the SQL source line at the error's position, without its credentials.
     pub fn with_source_line(mut self, sql: &str) -> PlannerError {
         if self.fragment.is_empty() && self.has_position() {
-            self.fragment = mask_credentials(sql.lines().nth(self.line as usize - 1).unwrap_or_default());
+            self.fragment = quote_masked_line(sql, self.line as usize);
         }
         self
     }
