@@ -387,18 +387,20 @@ fn the_second_name_of_a_file_brings_no_rows() {
 
 #[test]
 fn backup_is_not_read_after_its_original_is_rotated() {
-    let mut followed = follow("");
-    followed.append("x.log", rows([1]));
-    assert_eq!(followed.scan(), [1]);
+    for backup in ["x.log.bak", "x.bak.log", "x.log.20261220", "x-2026-12-20.log"] {
+        let mut followed = follow("");
+        followed.append("x.log", rows([1]));
+        assert_eq!(followed.scan(), [1]);
 
-    fs::copy(followed.path("x.log"), followed.path("x.log.bak")).unwrap();
-    followed.append("x.log", rows([2]));
-    assert_eq!(followed.scan(), [2]);
+        fs::copy(followed.path("x.log"), followed.path(backup)).unwrap();
+        followed.append("x.log", rows([2]));
+        assert_eq!(followed.scan(), [2]);
 
-    fs::rename(followed.path("x.log"), followed.path("x.log.1")).unwrap();
-    followed.append("x.log", rows([3]));
-    let later_rows: Vec<_> = (0..4).flat_map(|_| followed.scan()).collect();
-    assert_eq!(later_rows, [3]);
+        fs::rename(followed.path("x.log"), followed.path("x.log.1")).unwrap();
+        followed.append("x.log", rows([3]));
+        let later_rows: Vec<_> = (0..4).flat_map(|_| followed.scan()).collect();
+        assert_eq!(later_rows, [3], "{backup}");
+    }
 }
 
 #[test]

@@ -290,6 +290,7 @@ fn kinds(
             continue;
         }
 
+        let backup_name = names::BackupName::parse(path);
         let mut copy = None;
         for k in [it.row, None].iter().filter_map(|row| by_row.get(row)).flatten().copied() {
             let original = match fates[k] {
@@ -297,7 +298,7 @@ fn kinds(
                 _ => None,
             };
             let is_named = names::is_copy(path, known[k].path)
-                || names::is_backup_before_rotation(path, known[k].path)
+                || backup_name.predates_rotation_to(known[k].path)
                 || original.is_some_and(|original| names::is_copy(path, &original.file.path));
             if !is_named {
                 continue;

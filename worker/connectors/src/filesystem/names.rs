@@ -17,13 +17,61 @@ pub(super) fn is_copy(copy: &str, original: &str) -> bool {
     if copy == original { copy_packed != original_packed } else { added(copy, original).is_some_and(is_mark) }
 }
 
-/// Whether `backup` may have been copied from a file before that was rotated: `x.log.bak` and `x.log.1`.
-pub(super) fn is_backup_before_rotation(backup: &str, rotated: &str) -> bool {
-    let original = backup.strip_suffix('~').or_else(|| {
-        let (original, extension) = backup.rsplit_once('.')?;
-        BACKUP.contains(&extension.to_ascii_lowercase().as_str()).then_some(original)
-    });
-    backup != rotated && original.is_some_and(|original| is_copy(rotated, original))
+/// The files that a file may be a backup of, judging by its name. Parsed once, as it is compared with every tracked file.
+pub(super) struct BackupName<'a> {
+    path: &'a str,
+    /// Each possible name of the original, and whether the mark says that this is a backup, as `.bak` does.
+    originals: Vec<(String, bool)>,
+}
+
+impl<'a> BackupName<'a> {
+    pub(super) fn parse(path: &'a str) -> BackupName<'a> {
+        let (name, _) = unpacked(Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or_default());
+        let marks = split_off_marks(name).filter(|(_, mark)| !is_rotation_number(mark));
+
+        BackupName { path, originals: marks.map(|(original, mark)| (original, is_backup_mark(mark))).collect() }
+    }
+
+    /// Whether the backup may have been copied from a file before that was rotated: `x.log.bak` and `x.log.1`.
+    ///
+    /// Names that differ only in a number or a date, such as `event-1.json` and `event-2.json`, are separate files even
+    /// if their content is equal. So the backup must be named as one, unless the rotated file has logrotate's number.
+    pub(super) fn predates_rotation_to(&self, rotated: &str) -> bool {
+        if self.originals.is_empty() || self.path == rotated {
+            return false;
+        }
+
+        let in_subdirectory = || names(rotated, self.path).map(|(rotated, _)| rotated);
+        let rotated = names(self.path, rotated).map(|(_, rotated)| rotated).or_else(in_subdirectory);
+        let Some((rotated, _)) = rotated.map(unpacked) else { return false };
+
+        self.originals.iter().any(|(original, is_named_backup)| {
+            (*is_named_backup && is_copy(rotated, original))
+                || rotated.strip_prefix(original).is_some_and(is_rotation_number)
+        })
+    }
+}
+
+/// Each way to read a file name as the name of an original and a mark, at its end or before its extension.
+fn split_off_marks(name: &str) -> impl Iterator<Item = (String, &str)> {
+    let extension_start = name.rfind('.').unwrap_or(name.len());
+
+    name.match_indices(is_separator)
+        .flat_map(move |(start, _)| [start..name.len(), start..extension_start])
+        .filter(|mark| mark.start > 0 && !mark.is_empty() && is_mark(&name[mark.clone()]))
+        .map(|mark| (format!("{}{}", &name[..mark.start], &name[mark.end..]), &name[mark]))
+}
+
+fn is_backup_mark(mark: &str) -> bool {
+    mark.ends_with('~') || mark.split(is_separator).any(|part| BACKUP.contains(&part.to_ascii_lowercase().as_str()))
+}
+
+fn is_rotation_number(mark: &str) -> bool {
+    mark.strip_prefix('.').is_some_and(|number| number.parse::<u16>().is_ok())
+}
+
+fn is_separator(character: char) -> bool {
+    ".-_:+~".contains(character)
 }
 
 /// Whether the file `later` may have the former content of the file `earlier`: it is a copy, has the same name in a
@@ -59,7 +107,6 @@ fn added<'a>(copy: &'a str, original: &str) -> Option<&'a str> {
 /// Whether the string is a file name suffix that marks a rotated file or backup: a separator, then a number, date, time
 /// or word such as `bak`.
 fn is_mark(text: &str) -> bool {
-    let is_separator = |c: char| ".-_:+~".contains(c);
     let is_part = |part: &str| {
         let lower = part.to_ascii_lowercase();
         let numbers = MONTHS.iter().fold(lower.clone(), |text, month| text.replacen(month, "", 1));
@@ -125,10 +172,31 @@ mod tests {
 
     #[test]
     fn backup_belongs_to_the_rotated_files_of_its_original() {
-        assert!(is_backup_before_rotation("/d/x.log.bak", "/d/x.log.1"));
-        assert!(is_backup_before_rotation("/d/x.log~", "/d/x-20261220.log.gz"));
-        assert!(!is_backup_before_rotation("/d/x.log.2", "/d/x.log.1"));
-        assert!(!is_backup_before_rotation("/d/y.log.bak", "/d/x.log.1"));
+        for (backup, rotated) in [
+            ("/d/x.log.bak", "/d/x.log.1"),
+            ("/d/x.log~", "/d/x-20261220.log.gz"),
+            ("/d/x.bak.log", "/d/x.log.1"),
+            ("/d/x.log.bak.gz", "/d/x.log.2.gz"),
+            ("/d/x.log.old-20261220", "/d/x.log-20261221"),
+            ("/d/x.log.20261220", "/d/x.log.1"),
+            ("/d/x-2026-12-20.log", "/d/x.log.1.gz"),
+            ("/d/saved/x.log.bak", "/d/x.log.1"),
+            ("/d/x.log.bak", "/d/rotated/x.log.1"),
+        ] {
+            assert!(BackupName::parse(backup).predates_rotation_to(rotated), "{backup} before {rotated}");
+        }
+        for (backup, rotated) in [
+            ("/d/x.log.2", "/d/x.log.1"),
+            ("/d/x.log.bak", "/d/x.log.bak"),
+            ("/d/y.log.bak", "/d/x.log.1"),
+            ("/d/one/x.log.bak", "/d/two/x.log.1"),
+            ("/d/event-2.json", "/d/event-1.json"),
+            ("/d/x-20261221.csv", "/d/x-20261220.csv"),
+            ("/d/x.log.20261221", "/d/x.log.20261220"),
+            ("/d/ü.log.bak", "/d/é.log.1"),
+        ] {
+            assert!(!BackupName::parse(backup).predates_rotation_to(rotated), "{backup} before {rotated}");
+        }
     }
 
     #[test]
