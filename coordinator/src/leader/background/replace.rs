@@ -93,7 +93,7 @@ pub async fn plan_replacement(
         losses.mapping = savepoint::list_state_mappings(manifest, &plan);
     }
     if let (Some(old_split), Some(context)) = (&job.part, split_context) {
-        losses.record_losses_at_sites(&old_input, &input, old_split, context).await?;
+        losses.record_losses_at_sites(&old_input, &input, old_split, split.as_ref(), context).await?;
         if !allow_non_restored_state {
             losses.check_nothing_lost_at_sites(&old_bridges, &bridges)?;
         }

@@ -7,8 +7,8 @@
 use super::Result;
 use super::plan_input::PlanInput;
 use super::tier_split::{TierSplitContext, plan_for_location};
-use crate::meta::TierSplit;
-use crate::planner::{self, JobPartSpec, PlannedJob};
+use crate::meta::{SiteRecord, TierSplit};
+use crate::planner::{self, JobPartSpec, PlanOptions, PlannedJob};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::SinkConnector;
 use ef_proto::error::{Error, ErrorKind};
@@ -16,6 +16,7 @@ use ef_proto::ids::OperatorId;
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance};
 use ef_proto::wire::generated::control::{SiteJob, StateMapping};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The `new_parallelism` by which a [`StateMapping`] reports that the state is dropped.
@@ -191,6 +192,56 @@ pub fn list_state_mappings_at_sites(
         }
     }
     mappings.into_values().collect()
+}
+
+/// Removes the mappings of operators that continue at their site, as they do if a narrower selector still selects it.
+/// `locations` are those of both revisions. Sites that match the same locations have the same plans, so one of them is
+/// planned for all.
+pub async fn remove_mappings_of_unchanged_operators(
+    mappings: Vec<StateMapping>,
+    old: &PlanInput,
+    new: &PlanInput,
+    locations: &BTreeSet<&PlacementConstraint>,
+    split_context: &TierSplitContext,
+) -> Vec<StateMapping> {
+    let mut changed_by_locations = BTreeMap::new();
+    let mut remaining = Vec::new();
+
+    for mapping in mappings {
+        let name = &mapping.site;
+        let site = &split_context.sites[name];
+        let matches: Vec<bool> =
+            locations.iter().map(|location| location.matches(site.tier, name, &site.labels)).collect();
+
+        let changed = match changed_by_locations.entry((site.tier, matches)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(find_changes_at_site(old, new, name, site, &split_context.cut).await),
+        };
+
+        // If the site cannot be planned, its state may be lost.
+        let is_unchanged = changed.as_ref().is_ok_and(|changed| !changed.contains(&mapping.operator));
+        if !is_unchanged {
+            remaining.push(mapping);
+        }
+    }
+    remaining
+}
+
+/// Returns the ids of the stateful operators that do not continue unchanged at one site.
+async fn find_changes_at_site(
+    old: &PlanInput,
+    new: &PlanInput,
+    name: &str,
+    site: &SiteRecord,
+    local_part: &JobPartSpec,
+) -> Result<Vec<String>> {
+    let site_part =
+        JobPartSpec { here: site.tier, site: name.into(), labels: site.labels.clone(), ..local_part.clone() };
+    let options = PlanOptions { cut: Some(site_part), ..PlanOptions::default() };
+    let old_part = old.plan(options.clone()).await?;
+    let new_part = new.plan(options).await?;
+
+    Ok(list_changed_operators(&old_part, &new_part).iter().map(|changed| changed.operator.id.to_string()).collect())
 }
 
 /// Returns how many keys, windows and rows an operator holds at a site. None if dropping them would lose nothing that

@@ -9,6 +9,7 @@ use super::{Result, site_state, site_streams};
 use crate::meta::TierSplit;
 use crate::planner::PlannedBridges;
 use ef_proto::error::{Error, ErrorKind};
+use ef_proto::features::CLUSTER;
 use ef_proto::state_loss::{left as describe_unrestored_state, summary as summarize_losses};
 use ef_proto::wire::generated::control::*;
 
@@ -28,12 +29,23 @@ impl StateLossReport {
         &mut self,
         old: &PlanInput,
         new: &PlanInput,
-        split: &TierSplit,
+        old_split: &TierSplit,
+        new_split: Option<&TierSplit>,
         split_context: &TierSplitContext,
     ) -> Result<()> {
         let local_part = &split_context.cut;
-        self.changes_at_sites = site_state::find_changed_site_operators(old, new, split, local_part).await?;
+        self.changes_at_sites = site_state::find_changed_site_operators(old, new, old_split, local_part).await?;
         self.at_sites = site_state::list_state_mappings_at_sites(&self.changes_at_sites, split_context);
+
+        if CLUSTER
+            && let Some(new_split) = new_split
+            && new_split.places != old_split.places
+        {
+            let locations = old_split.places.iter().chain(&new_split.places).collect();
+            let mappings = std::mem::take(&mut self.at_sites);
+            self.at_sites =
+                site_state::remove_mappings_of_unchanged_operators(mappings, old, new, &locations, split_context).await;
+        }
         Ok(())
     }
 

@@ -121,7 +121,7 @@ pub async fn plan_submission(
     let mut losses = StateLossReport::default();
     let old_split = split_context.and_then(|context| context.predecessor.as_ref()?.part.as_ref());
     if let (Some(predecessor), Some(old_split), Some(context)) = (&predecessor, old_split, split_context) {
-        losses.record_losses_at_sites(&predecessor.input, &input, old_split, context).await?;
+        losses.record_losses_at_sites(&predecessor.input, &input, old_split, split.as_ref(), context).await?;
     }
     if let Some(manifest) = savepoint_manifest {
         check_savepoint_fits_plan(manifest, &plan, allow_non_restored_state, &mut losses)?;
