@@ -30,10 +30,17 @@ pub(super) struct DecisionEntry {
 /// A decoded notification from the leader's log, such as a committed entry or a restored snapshot.
 pub(super) type DecisionLogOutput = LogOutput<Box<DecisionEntry>, Box<ClusterMetadata>>;
 
+/// An entry that the log has not accepted.
+pub(super) enum RefusedEntry {
+    /// The log's queue is full, so the entry must be proposed again later.
+    Deferred(Box<DecisionEntry>),
+    /// The log will never accept the entry, for example because it is too large.
+    Rejected(Box<DecisionEntry>, Error),
+}
+
 /// A log that commits the leader's decisions in order, and takes and returns them as typed values instead of bytes.
 pub(super) trait TypedDecisionLog: Send + Sync {
-    /// Proposes an entry to the log. If the log's queue is full, the entry is handed back as the error.
-    fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>>;
+    fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), RefusedEntry>;
 
     /// Replaces the entries up to `index` with a snapshot of `state`.
     fn compact(&mut self, index: u64, state: &ClusterMetadata);
@@ -61,16 +68,15 @@ pub(super) struct JsonDecisionLog<L> {
 }
 
 impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
-    fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
+    fn propose(&self, term: u64, entry: Box<DecisionEntry>) -> Result<(), RefusedEntry> {
         let encoded = serde_json::to_vec(&entry).expect("plain data always serializes");
         match self.log.propose(term, encoded.into()) {
-            Err(error) if error.code == ErrorCode::Unavailable => return Err(entry),
+            Err(error) if error.code == ErrorCode::Unavailable => Err(RefusedEntry::Deferred(entry)),
             // The log's next outputs will announce that this term is over.
-            Err(error) if error.code == ErrorCode::NotLeader => {}
-            Err(error) => tracing::error!(%error, "the coordinator's decision log has rejected an entry"),
-            Ok(()) => {}
+            Err(error) if error.code == ErrorCode::NotLeader => Ok(()),
+            Err(error) => Err(RefusedEntry::Rejected(entry, error)),
+            Ok(()) => Ok(()),
         }
-        Ok(())
     }
 
     fn compact(&mut self, index: u64, state: &ClusterMetadata) {

@@ -6,7 +6,7 @@
 //! the next start has nothing to do.
 
 use super::core::{JobProgress, LeaderConfig};
-use super::decisions::{DecisionEntry, DecisionLogOutput, TypedDecisionLog};
+use super::decisions::{DecisionEntry, DecisionLogOutput, RefusedEntry, TypedDecisionLog};
 use super::driver::{LeaderClock, LeaderLoop, LeaderOptions};
 use super::mailbox::LeaderHandle;
 use super::stores::{CheckpointStores, SingleJobStart};
@@ -116,8 +116,8 @@ struct SingleJobLog {
 }
 
 impl TypedDecisionLog for SingleJobLog {
-    fn propose(&self, _term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
-        self.proposals.try_send(entry).map_err(|refused| refused.into_inner())
+    fn propose(&self, _term: u64, entry: Box<DecisionEntry>) -> Result<(), RefusedEntry> {
+        self.proposals.try_send(entry).map_err(|refused| RefusedEntry::Deferred(refused.into_inner()))
     }
 
     /// Does nothing: this log stores no entries.

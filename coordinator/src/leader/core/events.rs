@@ -37,6 +37,12 @@ pub enum LeaderEvent {
         id: ProposalId,
         command: MetaCommand,
     },
+    /// The replicated log will never commit this proposal, for example because it is too large.
+    Rejected {
+        id: ProposalId,
+        command: MetaCommand,
+        error: Error,
+    },
     /// A worker has opened a control stream, which `session` identifies.
     Connected {
         session: SessionId,

@@ -112,6 +112,12 @@ impl Outbox {
         }
     }
 
+    /// Drops what has waited for a proposal that will never be committed, and sends `error` to its caller.
+    pub fn abandon_proposal(&mut self, proposal: ProposalId, error: Error) {
+        self.deferred_effects.remove(&proposal);
+        self.emit_effects_waiting_for(proposal, Err(error));
+    }
+
     /// Forgets the term and all that waits for a commit. Proposal ids are never reused.
     pub fn reset_for_follower(self) -> Outbox {
         Outbox { effects: self.effects, proposal_count: self.proposal_count, ..Outbox::default() }

@@ -162,7 +162,7 @@ impl LeaderLoop {
     }
 
     /// Runs `work` in a background task and feeds its result back to the loop as an event.
-    fn spawn_event_task(&self, work: impl Future<Output = LeaderEvent> + Send + 'static) {
+    pub(super) fn spawn_event_task(&self, work: impl Future<Output = LeaderEvent> + Send + 'static) {
         let results = self.result_sender.clone();
         tokio::spawn(async move {
             // A send error means that the loop has ended and the process is exiting.

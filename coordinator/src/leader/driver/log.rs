@@ -9,7 +9,7 @@
 use super::auditing::identify_audit_author;
 use super::{EffectCause, LeaderLoop, REPLICATION_FEATURE_LEVEL, answers, replication};
 use crate::leader::core::{LeaderEvent, ProposalId};
-use crate::leader::decisions::{DecisionEntry, DecisionLogOutput, undecodable_entry_error};
+use crate::leader::decisions::{DecisionEntry, DecisionLogOutput, RefusedEntry, undecodable_entry_error};
 use crate::log::LogOutput;
 use crate::meta::MetaCommand;
 use ef_proto::error::Error;
@@ -51,9 +51,21 @@ impl LeaderLoop {
     /// committed.
     pub(super) fn flush_proposals(&mut self) {
         while let Some(entry) = self.unproposed.pop_front() {
-            if let Err(entry) = self.log.propose(self.term.unwrap_or(NO_TERM), entry) {
-                return self.unproposed.push_front(entry);
+            match self.log.propose(self.term.unwrap_or(NO_TERM), entry) {
+                Ok(()) => {}
+                Err(RefusedEntry::Deferred(entry)) => return self.unproposed.push_front(entry),
+                Err(RefusedEntry::Rejected(entry, error)) => self.report_rejected_entry(*entry, error),
             }
+        }
+    }
+
+    /// The event is queued, because the effects of the step that has proposed the entry are still being executed.
+    fn report_rejected_entry(&self, entry: DecisionEntry, error: Error) {
+        tracing::error!(%error, "the coordinator's decision log has rejected an entry");
+
+        if CLUSTER {
+            let event = LeaderEvent::Rejected { id: ProposalId(entry.id), command: entry.command, error };
+            self.spawn_event_task(std::future::ready(event));
         }
     }
 

@@ -13,6 +13,7 @@ use crate::leader::core::{LeaderCore, ProposalId};
 use crate::meta::MetaCommand;
 use crate::meta::access::{AccessChange, MemberRecord};
 use crate::meta::fleet::FleetChange;
+use ef_proto::error::Error;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::WorkerId;
 use ef_tls::MemberRole;
@@ -47,6 +48,18 @@ impl LeaderCore {
         }
 
         self.sites.send_changed_job_lists(&self.meta, &mut self.outbox);
+    }
+
+    /// Answers the caller of a command that the log has rejected, and lets its job accept another change.
+    pub(super) fn abandon_rejected_command(&mut self, proposal: ProposalId, command: &MetaCommand, error: &Error) {
+        let message = format!("the coordinator cannot store this change, so nothing has changed: {}", error.message);
+        self.outbox.abandon_proposal(proposal, error.with_message(message));
+
+        if let MetaCommand::Rescale { job, .. } = command
+            && let Some(execution) = self.executions.get_mut(job)
+        {
+            execution.change.set_proposed(false);
+        }
     }
 
     /// A job's deadline depends on the replicated state. Only the frequent commands are worth a distinction.

@@ -34,6 +34,7 @@ impl LeaderCore {
             }
             LeaderEvent::LogFull(is_full) => self.leadership.set_log_full(is_full, now),
             LeaderEvent::Applied { id, command } => self.apply_committed_command(id, command, now),
+            LeaderEvent::Rejected { id, command, error } => self.abandon_rejected_command(id, &command, &error),
             LeaderEvent::BecameLeader { term } => self.become_leader(term, now),
             LeaderEvent::BecameFollower if CLUSTER => self.become_follower(now),
             LeaderEvent::BecameFollower => {}

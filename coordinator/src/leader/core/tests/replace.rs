@@ -5,7 +5,7 @@ use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan_of};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobRevision, JobState, PlanBasis, PlanChange, ReplacementStage};
 use ef_proto::checkpoint::StateSummary;
-use ef_proto::error::ErrorCode;
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::{ON_TRIAL, Plan};
 use ef_proto::wire::generated::control::{
@@ -68,6 +68,23 @@ fn given_up(cluster: &ScriptedCluster) -> String {
         ReplacementStage::GivenUp(reason) => reason,
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn revision_that_the_log_rejects_is_answered_and_does_not_block_the_next() {
+    let mut cluster = running(&[("w1", 4)]);
+    cluster.stop_log();
+    let request_id = ask(&mut cluster, request(OTHER));
+    assert!(!cluster.replies.contains_key(&request_id));
+
+    cluster.reject_proposals(&Error::invalid("too large"));
+    let error = cluster.replies[&request_id].as_ref().expect_err("it was not stored");
+    assert!(error.message.ends_with("nothing has changed: too large"), "{error}");
+    assert!(cluster.job("j").replacement.is_none());
+
+    replace(&mut cluster, OTHER);
+    cluster.pass(3_000);
+    assert_eq!(cluster.job("j").revision, 2);
 }
 
 #[test]

@@ -297,6 +297,14 @@ impl ScriptedCluster {
         self.log_once();
     }
 
+    /// Rejects the entries proposed to the paused log, and unpauses it.
+    pub fn reject_proposals(&mut self, error: &Error) {
+        self.log_is_paused = false;
+        for (id, command) in std::mem::take(&mut self.proposed) {
+            self.step(LeaderEvent::Rejected { id, command, error: error.clone() });
+        }
+    }
+
     /// Commits the entries proposed to the fake log so far. Entries that they cause to be proposed stay uncommitted.
     pub fn log_once(&mut self) {
         let mut events = VecDeque::new();
