@@ -307,7 +307,7 @@ impl Connection {
                     if self.now_ms() - since >= GOOD_MS {
                         failures = 0;
                     }
-                    let Err(link_error) = end else { return };
+                    let Err(link_error) = end else { return self.delete_v311_session(attempt).await };
                     link_error
                 }
             };

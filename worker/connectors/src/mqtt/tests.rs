@@ -254,7 +254,14 @@ fn unresumable_session_is_deleted_and_others_stay() {
             assert_eq!(client.next(), ClientPacket::Unsubscribe(vec!["$share/g/a".into()]));
         }
         assert_eq!(client.next(), ClientPacket::Disconnect(last && version == "5"), "{version}, last: {last}");
+        let client_id = client.id.clone();
         drop(client);
+
+        if last && version == "3.1.1" {
+            let mut cleaner = broker.accept(false);
+            assert_eq!((&cleaner.id, cleaner.clean_start), (&client_id, true));
+            assert_eq!(cleaner.next(), ClientPacket::Disconnect(false));
+        }
         leaving.join().unwrap();
     }
 }

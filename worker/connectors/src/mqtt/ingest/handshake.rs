@@ -7,7 +7,11 @@ use crate::mqtt::packet::{self, ConnAck};
 use bytes::BytesMut;
 use ef_proto::connector::MqttVersion;
 use ef_proto::features::CLUSTER;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+
+/// How long a job that is ending waits for the connection that deletes its session.
+const SESSION_DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Connection {
     /// Returns the SUBSCRIBE packets of a new connection, to be sent once any loss of the old broker session is recorded on disk.
@@ -115,7 +119,7 @@ impl Connection {
         let MqttSubscription { filters, new_filters, .. } = &self.subscription;
 
         let gone: &[String] = match (forget, version) {
-            // Sessions of 3.1.1 do not expire by themselves. Without subscriptions they get no messages.
+            // If `delete_v311_session` fails, a session without subscriptions at least gets no messages.
             (true, MqttVersion::V311) => filters,
             // Unsubscribe from newly added filters: without a completed checkpoint, the job may be rolled back to SQL
             // that lacks them.
@@ -138,6 +142,25 @@ impl Connection {
             std::io::Result::Ok(())
         };
         let _ = tokio::time::timeout(GOODBYE, goodbye).await;
+    }
+
+    /// Deletes a session that no job will resume. MQTT 3.1.1 can only do that by connecting with a clean session, and
+    /// its sessions do not expire. `attempt` selects the broker.
+    pub(super) async fn delete_v311_session(&self, attempt: usize) {
+        if !self.shared.forgotten.get() || self.dialler.connection.version != MqttVersion::V311 {
+            return;
+        }
+
+        match tokio::time::timeout(SESSION_DELETION_TIMEOUT, self.dialler.dial(attempt, true)).await {
+            Ok(Ok(mut link)) => {
+                let disconnect = async {
+                    link.writing.write_all(&packet::disconnect(MqttVersion::V311, true)).await?;
+                    link.writing.shutdown().await
+                };
+                let _ = tokio::time::timeout(GOODBYE, disconnect).await;
+            }
+            _ => tracing::warn!("{}: the session could not be deleted, and remains at the broker", self.name),
+        }
     }
 }
 
