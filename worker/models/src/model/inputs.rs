@@ -242,6 +242,11 @@ fn fit(port: &ModelGraphInput, fields: &[Field], array_shape: Option<&[usize]>) 
     fields.get(..count)?.iter().all(|field| fits(&field.ty)).then_some((count, shape))
 }
 
+/// Whether an axis other than the batch has no fixed length.
+fn has_open_axis(port: &ModelGraphInput) -> bool {
+    port.shape.as_ref().is_none_or(|shape| shape.iter().skip(1).any(Option::is_none))
+}
+
 /// The error for columns that do not fit the graph, with the columns that would.
 fn misfit(ports: &[ModelGraphInput], fields: &[Field], array_shape: Option<&[usize]>) -> String {
     let hint = match ports {
@@ -257,6 +262,9 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field], array_shape: Option<&[usi
             }
             _ => "numeric columns".into(),
         },
+        _ if fields.iter().any(|field| arrays::depth(&field.ty).0 > 0) && ports.iter().any(has_open_axis) => {
+            "a graph whose ARRAY inputs have fixed shapes".into()
+        }
         _ => {
             let width = |port: &ModelGraphInput| port.shape.as_ref().and_then(|shape| *shape.get(1)?).unwrap_or(1);
             format!(
@@ -307,4 +315,22 @@ pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
         Arrow::Boolean => column.as_boolean().values().iter().map(|v| if v { 1.0 } else { 0.0 }).collect(),
         other => return Err(Error::invalid(format!("a model's input cannot be of type {other}"))),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_for_several_array_inputs_with_open_axes_asks_for_fixed_shapes() {
+        let kind = TensorElementType::Float32;
+        let names = ["a", "b"];
+        let ports =
+            names.map(|name| ModelGraphInput { name: name.into(), kind, declared: kind, shape: Some(vec![None; 2]) });
+        let arrays = names.map(|name| Field::new(name, DataType::Array(DataType::Float32.into()), true));
+        let numbers = names.map(|name| Field::new(name, DataType::Float32, true));
+
+        assert!(misfit(&ports, &arrays, None).ends_with("ARRAY inputs have fixed shapes would be accepted"));
+        assert!(misfit(&ports, &numbers[..1], None).contains("2 columns"));
+    }
 }
