@@ -200,6 +200,11 @@ impl KafkaDeliveryReports {
         std::mem::take(&mut *lock(&self.acknowledged))
     }
 
+    /// Whether a record has failed or was refused, either of which fails a transaction.
+    pub fn has_undelivered(&self) -> bool {
+        self.failure().is_some() || !lock(&self.refused).is_empty()
+    }
+
     pub fn take_refused(&self) -> Vec<RefusedRecord> {
         std::mem::take(&mut *lock(&self.refused))
     }

@@ -376,7 +376,8 @@ impl TransactionalProducer {
         let mut seen = deliveries.delivered();
         loop {
             let flushed = insist(&self.whose, PATIENCE, producer, stop, || match producer.flush(PIECE) {
-                Err(KafkaError::Flush(_)) if deliveries.failure().is_some() => Ok(()),
+                // The records that were in flight behind a refused one are never acknowledged.
+                Err(KafkaError::Flush(_)) if deliveries.has_undelivered() => Ok(()),
                 result => result,
             });
             match flushed {
