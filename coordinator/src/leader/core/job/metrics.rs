@@ -9,13 +9,15 @@ use super::plans::{is_sink, is_source, list_all_subtasks};
 use crate::stall::waits_for_time;
 use ef_proto::compact::CompactCollect;
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
-use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use ef_proto::plan::{Plan, PlanOperator};
 use ef_proto::rpc::{SinkBacklog, SubtaskLoad};
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 const RATE_INTERVAL_MS: u64 = 1000;
+/// The number of checkpoints whose slowest task is kept: the latest completed one, and those after it.
+const SLOWEST_TASKS_MAX: usize = 16;
 
 /// The metrics of one job, from its workers' heartbeats.
 #[derive(Default)]
@@ -24,8 +26,8 @@ pub struct ExecutionMetrics {
     losses_before_restarts: CounterValues,
     /// How each task's thread spent its time between its last two heartbeats.
     task_times: BTreeMap<SubtaskId, TaskTime>,
-    /// The slowest task in the latest checkpoint that tasks have reported on.
-    slowest_task: Option<SlowestTask>,
+    /// The slowest task of each recent checkpoint, oldest first.
+    slowest_tasks: Vec<SlowestTask>,
     rows_per_second: JobRowCounts,
     /// When `rows_per_second` was last computed, and the totals at that time.
     measured_ms: u64,
@@ -53,9 +55,9 @@ impl ExecutionMetrics {
             self.task_times.insert(load.subtask, time);
         }
 
-        if let Some(slowest) = find_new_slowest_task(self.slowest_task.as_ref(), load) {
-            let name = plan.operator(load.subtask.operator).map(|operator| operator.name.clone()).unwrap_or_default();
-            self.slowest_task = Some(SlowestTask { name, ..slowest });
+        if let Some(slowest) = record_checkpoint_duration(&mut self.slowest_tasks, load) {
+            slowest.name =
+                plan.operator(load.subtask.operator).map(|operator| operator.name.clone()).unwrap_or_default();
         }
 
         self.loads.insert(load.subtask, load.clone());
@@ -158,8 +160,10 @@ impl ExecutionMetrics {
             .max_by_key(|time| time.busy_ms)
     }
 
-    pub fn slowest_checkpoint_task(&self) -> Option<&SlowestTask> {
-        self.slowest_task.as_ref()
+    /// Prefers a completed checkpoint, because only the fast tasks have reported on one that is still in progress.
+    pub fn slowest_checkpoint_task(&self, last_completed: Option<Epoch>) -> Option<&SlowestTask> {
+        let completed = self.slowest_tasks.iter().rfind(|task| Some(Epoch(task.epoch)) <= last_completed);
+        completed.or(self.slowest_tasks.last())
     }
 
     /// The rows that wait to be sent to the parent coordinator. None if the job sends no rows there.
@@ -235,23 +239,35 @@ fn compute_task_time(previous: &CounterValues, current: &CounterValues) -> Optio
     Some(TaskTime { busy_ms, idle_ms, blocked_ms })
 }
 
-/// Returns this subtask as the slowest task if it took longer for the same checkpoint than the slowest so far, or
-/// reports a newer checkpoint.
-fn find_new_slowest_task(slowest_so_far: Option<&SlowestTask>, load: &SubtaskLoad) -> Option<SlowestTask> {
+/// Stores and returns this subtask as the slowest of its latest checkpoint, unless another has taken at least as long.
+fn record_checkpoint_duration<'a>(
+    slowest_tasks: &'a mut Vec<SlowestTask>,
+    load: &SubtaskLoad,
+) -> Option<&'a mut SlowestTask> {
     // The checkpoint counters hold the id of the subtask's latest checkpoint, and the duration of each of its phases.
     let epoch = load.counts[Counter::Epoch];
     let durations = load.counts.only(|counter| counter.kind() == CounterKind::Checkpoint && counter != Counter::Epoch);
-    let duration_ms = sum_durations_ms(&durations);
-
-    let slowest_epoch = slowest_so_far.map_or(0, |task| task.epoch);
-    let slowest_ms = slowest_so_far.map_or(0, |task| sum_durations_ms(&CounterValues::from(&task.parts)));
-    let is_new_slowest = epoch > slowest_epoch || (epoch == slowest_epoch && duration_ms > slowest_ms);
-    if !is_new_slowest {
+    if epoch == 0 {
         return None;
     }
 
+    let position = slowest_tasks.partition_point(|task| task.epoch < epoch);
+    if let Some(slowest) = slowest_tasks.get(position).filter(|task| task.epoch == epoch) {
+        if sum_durations_ms(&durations) <= sum_durations_ms(&CounterValues::from(&slowest.parts)) {
+            return None;
+        }
+        slowest_tasks.remove(position);
+    }
+
     let operator = load.subtask.operator.to_string();
-    Some(SlowestTask { epoch, operator, index: load.subtask.index, parts: durations.into(), ..Default::default() })
+    let task =
+        SlowestTask { epoch, operator, index: load.subtask.index, parts: durations.into(), ..Default::default() };
+    slowest_tasks.insert(position, task);
+    if slowest_tasks.len() > SLOWEST_TASKS_MAX {
+        slowest_tasks.remove(0);
+    }
+
+    slowest_tasks.iter_mut().find(|task| task.epoch == epoch)
 }
 
 fn sum_durations_ms(durations: &CounterValues) -> u64 {
@@ -274,18 +290,29 @@ mod tests {
     }
 
     #[test]
-    fn slowest_task_is_from_the_latest_checkpoint() {
+    fn slowest_task_is_from_the_latest_completed_checkpoint() {
         let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };
         let load = |operator, epoch, upload| {
             let load = SubtaskLoad::new(deployment.clone(), SubtaskId { operator: OperatorId(operator), index: 0 });
             load.with(Counter::Epoch, epoch).with(Counter::Upload, upload)
         };
-        let mut slowest = None;
+        let mut metrics = ExecutionMetrics::default();
+        let slowest = |metrics: &ExecutionMetrics, last_completed: Option<u64>| {
+            metrics.slowest_checkpoint_task(last_completed.map(Epoch)).map(|task| (task.epoch, task.parts["upload_ms"]))
+        };
+
         let mut seen = Vec::new();
         for load in [load(1, 0, 0), load(1, 7, 50), load(2, 7, 40), load(3, 7, 60), load(1, 8, 5), load(2, 7, 90)] {
-            slowest = find_new_slowest_task(slowest.as_ref(), &load).or(slowest);
-            seen.push(slowest.as_ref().map(|task| (task.epoch, task.parts["upload_ms"])));
+            record_checkpoint_duration(&mut metrics.slowest_tasks, &load);
+            seen.push(slowest(&metrics, None));
         }
         assert_eq!(seen, [None, Some((7, 50)), Some((7, 50)), Some((7, 60)), Some((8, 5)), Some((8, 5))]);
+        assert_eq!(slowest(&metrics, Some(7)), Some((7, 90)), "checkpoint 8 is still in progress");
+        assert_eq!(slowest(&metrics, Some(8)), Some((8, 5)));
+
+        for epoch in 9..100 {
+            record_checkpoint_duration(&mut metrics.slowest_tasks, &load(1, epoch, 1));
+        }
+        assert_eq!(metrics.slowest_tasks.len(), SLOWEST_TASKS_MAX);
     }
 }

@@ -147,6 +147,8 @@ impl ClusterView<'_> {
         };
         let guarantees = if CLUSTER { list_delivery_guarantees(job, &plan) } else { Vec::new() };
 
+        let last_completed = job.latest_checkpoint().map(|checkpoint| checkpoint.epoch);
+
         Ok(JobDescription {
             job: Some(self.summarize_job(job)),
             plan: plan::text(&plan),
@@ -163,7 +165,7 @@ impl ClusterView<'_> {
             config: plan.config.clone(),
             restored_from: job.restored_from.clone(),
             backlog: execution.and_then(unsent_backlog).as_ref().map(Into::into),
-            slowest: execution.and_then(|execution| execution.metrics.slowest_checkpoint_task()).cloned(),
+            slowest: execution.and_then(|execution| execution.metrics.slowest_checkpoint_task(last_completed)).cloned(),
         })
     }
 
