@@ -20,7 +20,7 @@ pub(super) fn is_copy(copy: &str, original: &str) -> bool {
 /// The files that a file may be a backup of, judging by its name. Parsed once, as it is compared with every tracked file.
 pub(super) struct BackupName<'a> {
     path: &'a str,
-    /// Each possible name of the original, and whether the mark says that this is a backup, as `.bak` does.
+    /// Each possible name of the original, and whether the mark is that of a backup, such as `.bak`.
     originals: Vec<(String, bool)>,
 }
 

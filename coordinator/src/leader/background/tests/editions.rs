@@ -63,7 +63,7 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
 async fn job_with_distinct_in_a_model_metric_can_be_rescaled_but_not_submitted() {
     let sql = SQL.replace("n BIGINT", "n DOUBLE").replace("COUNT(*)", "ML_MAE(DISTINCT k, v)");
     let input = |edition| PlanInput { sql: sql.clone(), edition, ..PlanInput::default() };
-    let refusal = input(PlannerEdition::default()).plan(PlanOptions::default()).await.err().expect("it is refused");
+    let refusal = input(PlannerEdition::default()).plan(PlanOptions::default()).await.expect_err("it is refused");
     assert!(refusal.message.contains("DISTINCT in ML_MAE"), "{refusal}");
 
     let released = input(PlannerEdition::Third).plan(PlanOptions::default()).await.expect("it plans").plan;
