@@ -162,8 +162,13 @@ impl ExecutionMetrics {
 
     /// Prefers a completed checkpoint, because only the fast tasks have reported on one that is still in progress.
     pub fn slowest_checkpoint_task(&self, last_completed: Option<Epoch>) -> Option<&SlowestTask> {
-        let completed = self.slowest_tasks.iter().rfind(|task| Some(Epoch(task.epoch)) <= last_completed);
-        completed.or(self.slowest_tasks.last())
+        let mut completed = self.slowest_tasks.iter().rev().filter(|task| Some(Epoch(task.epoch)) <= last_completed);
+        let Some(latest) = completed.next() else { return self.slowest_tasks.last() };
+
+        // The heartbeat of the slowest task arrives after its acknowledgement has completed the checkpoint.
+        let awaits_heartbeat =
+            |previous: &&SlowestTask| self.loads.values().any(|load| load.counts[Counter::Epoch] == previous.epoch);
+        completed.next().filter(awaits_heartbeat).or(Some(latest))
     }
 
     /// The rows that wait to be sent to the parent coordinator. None if the job sends no rows there.
@@ -309,6 +314,10 @@ mod tests {
         assert_eq!(seen, [None, Some((7, 50)), Some((7, 50)), Some((7, 60)), Some((8, 5)), Some((8, 5))]);
         assert_eq!(slowest(&metrics, Some(7)), Some((7, 90)), "checkpoint 8 is still in progress");
         assert_eq!(slowest(&metrics, Some(8)), Some((8, 5)));
+
+        let behind = load(2, 7, 90);
+        metrics.loads.insert(behind.subtask, behind);
+        assert_eq!(slowest(&metrics, Some(8)), Some((7, 90)), "a task has not reported on checkpoint 8");
 
         for epoch in 9..100 {
             record_checkpoint_duration(&mut metrics.slowest_tasks, &load(1, epoch, 1));
