@@ -4,9 +4,10 @@
 
 use rand::Rng;
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+use tokio::net::TcpSocket;
 
 const PORTS: Range<u16> = 10_000..32_000;
 /// Minimum number of ports that a range must have for the tests to allocate from it.
@@ -26,12 +27,21 @@ pub fn free(count: usize) -> Vec<u16> {
             return found;
         }
         let port = rand::rng().random_range(ports.clone());
-        if !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        if !given.contains(&port) && bind_probe(port).is_ok() {
             given.insert(port);
             found.push(port);
         }
     }
     panic!("no {count} free ports on 127.0.0.1 in {ports:?}");
+}
+
+/// Binds the port without listening. A child that another thread is starting holds a copy of the socket until it runs
+/// its program, and a listening copy would accept a test's connections in place of the server.
+fn bind_probe(port: u16) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
 }
 
 /// The first port of the kernel's ephemeral range.
@@ -51,6 +61,17 @@ fn below(first: Option<u16>) -> Range<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn open_probe_accepts_no_connection_and_does_not_block_the_server() {
+        let address = (Ipv4Addr::LOCALHOST, free(1)[0]);
+        let _inherited_copy = bind_probe(address.1).expect("the port is free");
+        assert!(TcpStream::connect(address).is_err());
+
+        let _server = TcpListener::bind(address).expect("the probe does not block it");
+        assert!(bind_probe(address.1).is_err());
+    }
 
     #[test]
     fn ports_are_unique_and_below_ephemeral_range() {
