@@ -35,8 +35,8 @@ pub fn free(count: usize) -> Vec<u16> {
     panic!("no {count} free ports on 127.0.0.1 in {ports:?}");
 }
 
-/// Binds the port without listening. A child that another thread is starting holds a copy of the socket until it runs
-/// its program, and a listening copy would accept a test's connections in place of the server.
+/// Binds the port without listening. A child that another thread is starting holds a copy of the socket until it calls
+/// `exec`, and a listening copy would accept a test's connections in place of the server.
 fn bind_probe(port: u16) -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
