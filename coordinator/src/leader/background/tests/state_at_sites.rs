@@ -1,21 +1,31 @@
 //! Tests of the state that new SQL would drop at sites.
 
 use super::*;
+use crate::meta::TierSplit;
+
+fn build_input(sql: &str) -> PlanInput {
+    PlanInput { sql: sql.into(), ..PlanInput::default() }
+}
+
+/// Splits the job between gateways and the cloud.
+async fn plan_tier_split(input: &PlanInput, context: &TierSplitContext) -> TierSplit {
+    let mut planned = input.plan(PlanOptions::default()).await.expect("it plans");
+    planned.tiers = vec![Tier::Gateway, Tier::Cloud];
+
+    let split = tier_split::build_tier_split(input, Some(context), None, &mut planned).await.expect("it plans");
+    split.expect("the job runs at sites")
+}
 
 #[tokio::test]
 async fn revision_that_drops_site_state_is_refused() {
-    let source = |sql: &str| PlanInput { sql: sql.into(), ..PlanInput::default() };
-    let (old, division) = (source(DIVIDED), division(&["a"]));
-    let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
-    planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::build_tier_split(&old, division.as_ref(), None, &mut planned)
-        .await
-        .expect("it plans")
-        .expect("it is divided");
-    let cut = division.expect("one").cut;
+    let old = build_input(DIVIDED);
+    let context = division(&["a"]).expect("one");
+    let split = plan_tier_split(&old, &context).await;
+    let cut = context.cut;
+
     let check = async |sql: String| {
         site_state::check_no_site_state_lost(
-            &site_state::find_changed_site_operators(&old, &source(&sql), &part, &cut).await.expect("it plans"),
+            &site_state::find_changed_site_operators(&old, &build_input(&sql), &split, &cut).await.expect("it plans"),
         )
     };
     assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, Ok(()));
@@ -29,13 +39,10 @@ async fn revision_that_drops_site_state_is_refused() {
 
 #[tokio::test]
 async fn narrower_selector_drops_state_at_the_sites_that_it_leaves_out() {
-    let select = |pattern: &str| PlanInput { sql: DIVIDED.replace("plant=b", pattern), ..PlanInput::default() };
+    let select = |pattern: &str| build_input(&DIVIDED.replace("plant=b", pattern));
     let old = select("plant=b*");
     let context = division(&["a", "b1"]).expect("one");
-    let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
-    planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let split = tier_split::build_tier_split(&old, Some(&context), None, &mut planned).await.expect("it plans");
-    let split = split.expect("it is divided");
+    let split = plan_tier_split(&old, &context).await;
 
     for (pattern, keeps_state) in [("plant=b*", true), ("plant=b", false), ("plant=b1", false)] {
         let changes = site_state::find_changed_site_operators(&old, &select(pattern), &split, &context.cut).await;
@@ -45,17 +52,12 @@ async fn narrower_selector_drops_state_at_the_sites_that_it_leaves_out() {
 
 #[tokio::test]
 async fn state_dropped_at_sites_is_counted_from_their_last_report() {
-    let source = |sql: &str| PlanInput { sql: sql.into(), ..PlanInput::default() };
-    let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
-    let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
-    planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::build_tier_split(&old, Some(&division), None, &mut planned)
-        .await
-        .expect("it plans")
-        .expect("it is divided");
-    let new = source(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
-    let left = site_state::find_changed_site_operators(&old, &new, &part, &division.cut).await.expect("it plans");
-    let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|changed| &changed.operator);
+    let old = build_input(DIVIDED);
+    let mut context = division(&["a", "b", "b", "b"]).expect("one");
+    let split = plan_tier_split(&old, &context).await;
+    let new = build_input(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
+    let changes = site_state::find_changed_site_operators(&old, &new, &split, &context.cut).await.expect("it plans");
+    let mut changed = changes.iter().flat_map(|(_, changed)| changed).map(|changed| &changed.operator);
     let sink = changed.find(|op| op.name.starts_with("Sink")).expect("it sends rows up");
     let counted = |rows| {
         let holds = Some((&StateSummary { rows, ..StateSummary::default() }).into());
@@ -67,13 +69,13 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
         ..control::SiteJob::default()
     };
     let nothing = control::SiteJob { holdings: Some(control::Holdings::default()), ..control::SiteJob::default() };
-    for (site, said) in division.sites.values_mut().zip([counted(5), counted(3120), older, nothing]) {
-        site.jobs = vec![control::SiteJob { job: "pumps-1".into(), ..said }];
+    for (site, report) in context.sites.values_mut().zip([counted(5), counted(3120), older, nothing]) {
+        site.jobs = vec![control::SiteJob { job: "pumps-1".into(), ..report }];
     }
-    let lost = site_state::list_state_mappings_at_sites(&left, &division);
-    let told: Vec<(&str, u64)> =
+    let lost = site_state::list_state_mappings_at_sites(&changes, &context);
+    let lost_rows: Vec<(&str, u64)> =
         lost.iter().map(|one| (one.site.as_str(), one.holds.expect("it is counted").rows)).collect();
-    assert_eq!(told, [("b/2", 3120), ("b/3", 7)], "plant a goes on");
+    assert_eq!(lost_rows, [("b/2", 3120), ("b/3", 7)], "plant a keeps its state");
 }
 
 /// Adding a `late.table` makes edge sites send raw rows instead of partial aggregates, from which late rows cannot be
@@ -91,16 +93,14 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
         ),
         ..PlanInput::default()
     };
-    let (slices, rows, division) = (text(""), text(", 'late.table' = 'late'"), division(&["a"]));
-    let mut planned = slices.plan(PlanOptions::default()).await.expect("it plans");
-    planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::build_tier_split(&slices, division.as_ref(), None, &mut planned)
-        .await
-        .expect("it plans")
-        .expect("it is divided");
-    let cut = division.expect("one").cut;
-    let left = site_state::find_changed_site_operators(&slices, &rows, &part, &cut).await.expect("it plans");
-    let error = site_state::check_no_site_state_lost(&left).expect_err("slices of the sites");
+    let slices = text("");
+    let rows = text(", 'late.table' = 'late'");
+    let context = division(&["a"]).expect("one");
+    let split = plan_tier_split(&slices, &context).await;
+    let cut = context.cut;
+
+    let changes = site_state::find_changed_site_operators(&slices, &rows, &split, &cut).await.expect("it plans");
+    let error = site_state::check_no_site_state_lost(&changes).expect_err("slices of the sites");
     assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
     // Replace the SQL at the parent coordinator, where the state at risk is the read position in the streams from edge sites.
     let above = async |text: &PlanInput| {
@@ -120,11 +120,9 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
 async fn narrower_selector_lists_only_the_sites_that_it_leaves_out() {
     let mut context = division(&["a", "b1", "b1", "b2"]).expect("one");
     let split_with = async |selector: &str| {
-        let input = PlanInput { sql: DIVIDED.replace("plant=b", selector), ..PlanInput::default() };
-        let mut planned = input.plan(PlanOptions::default()).await.expect("it plans");
-        planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-        let split = tier_split::build_tier_split(&input, Some(&context), None, &mut planned).await.expect("it plans");
-        (input, split.expect("it is divided"))
+        let input = build_input(&DIVIDED.replace("plant=b", selector));
+        let split = plan_tier_split(&input, &context).await;
+        (input, split)
     };
     let (old, old_split) = split_with("plant=b*").await;
     let (new, new_split) = split_with("plant=b1").await;
