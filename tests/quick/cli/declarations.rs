@@ -134,6 +134,15 @@ fn epoch_in_the_other_unit_gets_one_warning() {
 }
 
 #[test]
+fn epoch_in_the_other_unit_gets_a_warning_after_a_null() {
+    for column in ["n BIGINT", "n DOUBLE", "n FLOAT", "n DECIMAL(12, 1)"] {
+        let run = select_from_json("{}\n{\"n\":1798880000}\n", column, "TO_TIMESTAMP_LTZ(n, 3) AS ts").success();
+
+        assert_eq!(run.stderr.matches("looks like epoch").count(), 1, "{column}: {}", run.stderr);
+    }
+}
+
+#[test]
 fn wrong_column_type_gets_a_remedy() {
     assert_contains(&select_from_json("{\"n\":85.5}\n", "n INT", "n").stderr, &["DOUBLE or DECIMAL"]);
     assert_contains(&select_from_json("{\"m\":{\"n\":1}}\n", "n INT", "n").stderr, &["needs a ROW column"]);

@@ -10,12 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// From 2001-01-01 to 2100-01-01.
 const PLAUSIBLE_SECONDS: Range<i64> = 978_307_200..4_102_444_800;
 
-/// Makes `kernel` warn at most once. Only the first value of each batch is checked, so there is no cost per row.
+/// Makes `kernel` warn at most once. Only the first non-NULL value of each batch is checked, to save time per row.
 pub(super) fn add_unit_check(kernel: Kernel, argument_type: DataType, expects_seconds: bool) -> Kernel {
     let has_warned = AtomicBool::new(false);
     Box::new(move |args, rows| {
-        if rows > 0
-            && let Some(epoch) = read_first_value(&args[0], &argument_type)
+        if let Some(epoch) = read_first_value(&args[0], &argument_type, rows)
             && let Some(warning) = describe_wrong_unit(epoch, expects_seconds)
             && !has_warned.swap(true, Ordering::Relaxed)
         {
@@ -25,15 +24,25 @@ pub(super) fn add_unit_check(kernel: Kernel, argument_type: DataType, expects_se
     })
 }
 
-fn read_first_value(values: &ColumnOrConstant, ty: &DataType) -> Option<i64> {
+fn read_first_value(values: &ColumnOrConstant, ty: &DataType, rows: usize) -> Option<i64> {
     match ty {
-        DataType::Float64 => values.cells::<Float64Array>().get(0).map(|value| value as i64),
-        DataType::Float32 => values.cells::<Float32Array>().get(0).map(|value| value as i64),
-        DataType::Decimal { scale, .. } => {
-            let power = decimal::POWERS[(*scale).clamp(0, 38) as usize];
-            i64::try_from(values.cells::<Decimal128Array>().get(0)? / power).ok()
+        DataType::Float64 => {
+            let cells = values.cells::<Float64Array>();
+            (0..rows).find_map(|row| cells.get(row)).map(|value| value as i64)
         }
-        integer => longs(values, integer).ok()?.get(0),
+        DataType::Float32 => {
+            let cells = values.cells::<Float32Array>();
+            (0..rows).find_map(|row| cells.get(row)).map(|value| value as i64)
+        }
+        DataType::Decimal { scale, .. } => {
+            let cells = values.cells::<Decimal128Array>();
+            let power = decimal::POWERS[(*scale).clamp(0, 38) as usize];
+            i64::try_from((0..rows).find_map(|row| cells.get(row))? / power).ok()
+        }
+        integer => {
+            let cells = longs(values, integer).ok()?;
+            (0..rows).find_map(|row| cells.get(row))
+        }
     }
 }
 
