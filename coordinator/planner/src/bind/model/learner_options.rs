@@ -42,7 +42,7 @@ pub(super) const CLIP: OptionSpec =
 pub(super) const CLASSES: OptionSpec = OptionSpec::new(
     "classes",
     "2 to 256 different labels, separated by commas",
-    "The labels of a classifier, as numbers or strings. The default also matches a BOOLEAN.",
+    "The labels of a classifier, as integers or strings. The default also matches a BOOLEAN.",
 )
 .or("0, 1");
 

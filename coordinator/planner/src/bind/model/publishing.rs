@@ -18,7 +18,7 @@ pub(super) const INTERVAL: OptionSpec = OptionSpec::new(
 .or("15 min");
 pub(super) const ON: OptionSpec = OptionSpec::new(
     "publish.on",
-    "'loss', 'drift' or both",
+    "'loss', 'drift' or 'loss,drift'",
     "Also publish a model version when the training loss changes or an input drifts.",
 )
 .or("");

@@ -102,7 +102,7 @@ impl ModelFunctionCall<'_> {
         if (has_string_classes && !is_text) || (has_no_classes && is_text) {
             return self.reject_call(
                 format!("the label `{}` is {ty}, which model `{}` does not predict", ident.value, model.name),
-                "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
+                "accepted: a STRING label if any of the model's 'classes' is not an integer, else a number or a BOOLEAN",
             );
         }
         let cast_type = matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64);
