@@ -169,7 +169,8 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         ),
         StallKind::Workers => (
             "waits to start",
-            "Start another worker or one with more --slots, end a job that is not needed, or use fewer subtasks.",
+            "Start another worker, with the --tier that the job needs. If there are such workers, you can also give \
+             them more --slots, end a job that is not needed, or use fewer subtasks.",
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
         StallKind::Failure if is_of_store(cause) => {

@@ -141,7 +141,8 @@ impl ModelRegistry {
         self.check_known(model).await?;
         let aliases = self.latest(model).await?.state.unwrap_or_default().aliases;
         let known = aliases.keys().cloned().collect::<Vec<_>>().join(", ");
-        let missing = || format!("model `{model}` has no alias `{version}`; accepted: a number, or one of: {known}");
+        let accepted = if known.is_empty() { "a number".to_owned() } else { format!("a number, or one of: {known}") };
+        let missing = || format!("model `{model}` has no alias `{version}`; accepted: {accepted}");
         self.version(model, *aliases.get(version).ok_or_else(|| Error::new(ErrorCode::NotFound, missing()))?).await
     }
 

@@ -201,6 +201,9 @@ fn register_accepts_a_faithful_quantization_and_refuses_a_ruined_one() {
         refused.code == Some(1) && refused.stderr.contains("is not registered: the new model and version 1 disagree"),
         "{refused:?}"
     );
+
+    let without_images = register("yolox_nano_int8.onnx", &["--like", "1", "--images", "."]);
+    assert!(without_images.stderr.contains("the directory has no readable image"), "{without_images:?}");
 }
 
 #[test]

@@ -53,6 +53,18 @@ async fn repeated_commit_finds_its_version_and_does_not_undo_a_rollback() {
 }
 
 #[tokio::test]
+async fn model_without_aliases_accepts_only_a_number() {
+    let directory = tempfile::tempdir().unwrap();
+    let registry = open(&directory);
+    let (version, bytes) = version("weights");
+    registry.add(version, bytes).await.unwrap();
+
+    let error = registry.find("m", "champion").await.unwrap_err();
+
+    assert_eq!(error.message, "model `m` has no alias `champion`; accepted: a number");
+}
+
+#[tokio::test]
 async fn damaged_file_is_refused_and_registering_it_again_repairs_it() {
     let directory = tempfile::tempdir().unwrap();
     let (registry, (version, bytes)) = (open(&directory), version("weights"));

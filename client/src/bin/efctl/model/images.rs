@@ -64,6 +64,7 @@ pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize
     let wrong = |what: String| Exit::Usage(format!("{}: {what}", directory.display()));
     let mut matched = 0;
     let mut objects = 0;
+    let mut has_images = false;
 
     for entry in std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?.flatten() {
         let path = entry.path();
@@ -85,10 +86,14 @@ pub fn disagreement(files: [&[u8]; 2], directory: &Path) -> Result<(usize, usize
                 let old = detectors[1].detect(&old_image).map_err(Exit::Failed);
                 let (more_matched, more_objects) = matched_share(&new?, &old?);
                 (matched, objects) = (matched + more_matched, objects + more_objects);
+                has_images = true;
             }
         }
     }
 
+    if !has_images {
+        return Err(wrong("the directory has no readable image; subdirectories are not searched".into()));
+    }
     if objects == 0 {
         return Err(wrong(
             "neither version finds an object with a score of 0.5 in these images, so they cannot be compared".into(),
