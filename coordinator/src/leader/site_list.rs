@@ -1,11 +1,12 @@
-//! Limits the list of descendants that a site reports. Its parent stores the list in one Raft entry of at most 1 MiB.
+//! Limits the list of descendants that a site reports. Its parent stores the list in one Raft entry.
 
 use ef_proto::wire::generated::control::SitesBelow;
 use std::collections::BTreeMap;
 
 pub(super) const DESCENDANTS_MAX: usize = 10_000;
 
-/// The rest of the entry is for the site's own labels, its jobs, and the names of deleted sites.
+/// Earlier releases accept entries of only 1 MiB. The rest of that is for the site's own labels, its jobs, and the
+/// names of deleted sites.
 const LIST_KIB_MAX: usize = 900;
 
 /// The JSON around a site's name, and around a label's key and value. Escapes are not counted.

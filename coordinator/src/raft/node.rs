@@ -19,8 +19,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Capacity of the queue from the Raft thread to the state machine. Each item holds at most one 1 MiB entry, so at most
-/// 16 MiB are queued; only a snapshot may be larger.
+/// Capacity of the queue from the Raft thread to the state machine. Each item holds at most one 4 MiB entry, so at most
+/// 64 MiB are queued; only a snapshot may be larger.
 const OUTPUTS: usize = 16;
 
 /// Capacity of the queue of packets for other nodes. Raft limits the entries in flight to each node, so only heartbeats

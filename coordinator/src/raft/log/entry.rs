@@ -25,7 +25,7 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
         EntryType::EntryConfChangeV2 => MEMBERS,
         EntryType::EntryConfChange => unreachable!("members are changed only with `ConfChangeV2`"),
     };
-    let context_bytes = u32::try_from(context.len()).expect("a proposal is at most 1 MiB");
+    let context_bytes = u32::try_from(context.len()).expect("the size of a proposal is limited");
     let mut value = Vec::with_capacity(1 + 8 + 4 + context.len() + data.len() + 4);
     value.push(kind);
     value.extend(term.to_be_bytes());
