@@ -161,6 +161,13 @@ struct Store {
 #[async_trait::async_trait]
 impl S3 for Store {
     async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+        // Receive the body before taking the lock, so that a slow upload does not delay the other puts.
+        if let Some(body) = request.input.body.take() {
+            let received = s3s::Body::from(body).store_all_limited(usize::MAX).await;
+            let bytes = received.map_err(|error| s3s::s3_error!(IncompleteBody, "{error}"))?;
+            request.input.body = Some(s3s::Body::from(bytes).into());
+        }
+
         let _one_at_a_time = self.put_lock.lock().await;
         // Reject requests for a missing bucket here, because `s3s-fs` would create it.
         if !self.root.join(&request.input.bucket).is_dir() {
