@@ -40,6 +40,7 @@ protect_host() {
 }
 
 start() { "$@" >"$1.log" 2>&1 & }
+supervise() { until "$@" >>"$1.log" 2>&1; do sleep 1; done & }
 retry() { until "$@" >/dev/null 2>&1; do sleep 0.2; done; }
 
 protect_host
@@ -132,7 +133,8 @@ start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --sec
 	--root-ca-file certificates/apiserver.crt --service-account-private-key-file accounts.key \
 	--flex-volume-plugin-dir "$work/volume-plugins" --pvclaimbinder-sync-period 1s
 start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
-start kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip "$address"
+# Pods outlive the kubelet, which a real node's service manager restarts when it fails.
+supervise kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip "$address"
 start kube-proxy --kubeconfig kubeconfig --proxy-mode nftables --masquerade-all --oom-score-adj 0 \
 	--conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 start coredns -conf Corefile
