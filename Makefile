@@ -107,7 +107,9 @@ test-long long-test: test-binaries
 	@sh deploy/setup.sh test
 	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test, make arm-functions-test)"
 	$(NEW_SEED) $(PROMISES) --test-threads $(THREADS) --skip quick:: --skip full:: --skip long::other_builds:: \
-		$(if $(TEST),,--skip long::kubernetes::) $(SELECTED)
+		$(if $(TEST),,--skip long::kubernetes:: --skip long::job_tests::) $(SELECTED)
+	@# This one runs alone, because it overloads the cores on purpose, and other tests would miss their timeouts.
+	$(if $(TEST),,$(PROMISES) long::job_tests:: $(SELECTED))
 	@# These run alone, because an autoscaled job cannot become faster on cores that are busy.
 	$(if $(TEST),,$(NEW_SEED) $(PROMISES) long::kubernetes:: $(SELECTED))
 	EDGEFLOW_LONG=1 PROPTEST_RNG_SEED=$$(date +%s) $(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib -- $(SELECTED)
