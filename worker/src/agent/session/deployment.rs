@@ -49,6 +49,8 @@ pub(super) struct RetainedReports {
     pub committed: BTreeMap<SubtaskId, Epoch>,
     /// Acks and declines of the checkpoint in progress.
     pub checkpoint_responses: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
+    /// Whether a task has requested a checkpoint since the last trigger. A broadcast join may wait for its barrier.
+    pub wants_checkpoint: bool,
     pub failed: Option<(OperatorId, Error)>,
     /// The response to the last `Prepare` command (load model versions). It is not resent after a reconnect, because
     /// the coordinator asks again.
@@ -142,7 +144,10 @@ impl TrackedDeployment {
         match &command {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
             AgentCommand::Trigger { epoch, .. } if *epoch <= self.triggered_epoch => return None,
-            AgentCommand::Trigger { epoch, .. } => self.triggered_epoch = *epoch,
+            AgentCommand::Trigger { epoch, .. } => {
+                self.triggered_epoch = *epoch;
+                self.retained.wants_checkpoint = false;
+            }
             AgentCommand::Complete { epoch } | AgentCommand::Abort { epoch } => self.record_finished_checkpoint(*epoch),
             AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
@@ -230,7 +235,10 @@ impl TrackedDeployment {
                 self.retained.failed.get_or_insert((operator, error));
                 Some(QueuedReport::Failed(id.clone()))
             }
-            DeploymentReport::CheckpointWanted => Some(QueuedReport::CheckpointWanted(id.clone())),
+            DeploymentReport::CheckpointWanted => {
+                self.retained.wants_checkpoint = true;
+                Some(QueuedReport::CheckpointWanted(id.clone()))
+            }
             DeploymentReport::Prepared { .. } => {
                 self.retained.prepared = Some(report);
                 Some(QueuedReport::Prepared(id.clone()))
@@ -253,6 +261,9 @@ impl TrackedDeployment {
             reports.push(QueuedReport::CheckpointResponse(id.clone(), *epoch, *subtask));
         }
 
+        if retained.wants_checkpoint {
+            reports.push(QueuedReport::CheckpointWanted(id.clone()));
+        }
         if retained.failed.is_some() {
             reports.push(QueuedReport::Failed(id.clone()));
         }

@@ -88,8 +88,6 @@ impl CoordinatorSession {
             }
             // `Stopped` is the response to every `Cancel`, even if this worker does not know the tasks to cancel.
             QueuedReport::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
-            // A task's request for an early checkpoint is not resent after a reconnect: the regular checkpoint schedule
-            // still applies.
             QueuedReport::CheckpointWanted(id) => {
                 if !self.deployments.contains_key(&id) {
                     return None;

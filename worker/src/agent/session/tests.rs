@@ -424,3 +424,18 @@ fn drain_ends_when_nothing_can_move_the_tasks() {
     late.now = late.session.next_tick_ms().expect("the deadline");
     assert_eq!((late.now, late.step(Event::Tick)), (25_000, cancel.to_vec()));
 }
+
+#[test]
+fn request_for_a_checkpoint_is_resent_until_one_is_triggered() {
+    use rpc::DeploymentReport::{CheckpointWanted, Running};
+
+    let mut fixture = SessionFixture::new();
+    fixture.order(1, deploy());
+    fixture.event(1, Running);
+    fixture.event(1, CheckpointWanted);
+    assert_eq!(fixture.said(), [Running, CheckpointWanted]);
+    assert_eq!(fixture.connect(), [Running, CheckpointWanted]);
+
+    fixture.order(1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 });
+    assert_eq!(fixture.connect(), [Running]);
+}
