@@ -62,7 +62,6 @@ impl UnitPoller {
             self.reporter.report_skipped_polls(skipped);
 
             self.poll_units().await;
-            self.reporter.finish_poll();
             sleep_until(self.started_at + Duration::from_millis(self.schedule.next_poll_ms())).await;
         }
         Ok(())
@@ -97,6 +96,7 @@ impl UnitPoller {
 
             if units.len() == 0 {
                 record.set_next_poll(next_poll_ms);
+                record.has_response = Some(self.reporter.finish_poll());
             }
             if self.records.send(record).await.is_err() {
                 return;

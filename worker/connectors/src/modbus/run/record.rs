@@ -55,6 +55,8 @@ impl ReadFailure {
 pub struct EncodedRecord {
     pub bytes: Vec<u8>,
     pub readings: u64,
+    /// Whether any unit has responded to the poll. None unless this is the poll's last part.
+    pub has_response: Option<bool>,
 }
 
 impl EncodedRecord {
@@ -67,7 +69,7 @@ impl EncodedRecord {
             bytes.extend(range.start.to_be_bytes());
             bytes.extend(range.count.to_be_bytes());
         }
-        EncodedRecord { bytes, readings: 0 }
+        EncodedRecord { bytes, readings: 0, has_response: None }
     }
 
     pub fn set_next_poll(&mut self, next_poll_ms: i64) {

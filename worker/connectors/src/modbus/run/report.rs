@@ -72,10 +72,10 @@ impl PollReporter {
         }
     }
 
-    pub fn finish_poll(&mut self) {
+    /// Reports the poll's failures, and returns whether any unit has responded.
+    pub fn finish_poll(&mut self) -> bool {
         let has_response = std::mem::take(&mut self.has_response);
         let disconnection = self.disconnection.take();
-        self.log.status.set_connected(has_response);
         if has_response {
             self.stalls.clear();
         } else {
@@ -86,6 +86,7 @@ impl PollReporter {
             // These readings become rows, whose NULLs the decoder counts.
             self.log.status.report_gap(&self.table, 0, self.describe_failure(failure, &reads), self.log.now_ms());
         }
+        has_response
     }
 
     pub fn report_skipped_polls(&self, polls: u64) {

@@ -34,6 +34,11 @@ impl RecordStore {
                     Err(AppendError::Closed) => return,
                     Err(error) => self.report_loss(&error, record.readings),
                 }
+
+                // A broadcast join takes the silence of a connected source as the end of its table, so this follows the sync.
+                if let Some(has_response) = record.has_response {
+                    self.log.status.set_connected(has_response);
+                }
             }
 
             // With a slow disk the queue is never empty, and the thread would not see its stop signal.
