@@ -123,6 +123,7 @@ pub(super) mod library {
     use crate::error::ErrorContext;
     use perpetual::objective::Objective;
     use perpetual::{Matrix, PerpetualBooster};
+    use std::borrow::Cow;
 
     /// The memory limit by which the `perpetual` crate sizes its histograms. Its default is the machine's free memory.
     const MEMORY_GB: f32 = 0.125;
@@ -159,7 +160,10 @@ pub(super) mod library {
 
     /// Fits the trees and returns them with the base score.
     pub fn grow(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<BoostedTrees> {
-        let booster = booster(learner, columns, targets)?;
+        let inputs = columns.len() / targets.len();
+        let (columns, incomplete_inputs) = append_missing_indicators(columns, targets.len());
+        let booster = booster(learner, &columns, targets)?;
+
         let from_the_root = |tree: &perpetual::tree::core::Tree| {
             let mut order = vec![0];
             let mut nodes = Vec::new();
@@ -169,11 +173,13 @@ pub(super) mod library {
                     continue;
                 }
 
-                // Round the split threshold up to an `f32`. For any `f32` input, `input < threshold` keeps its result.
-                let near = node.split_value as f32;
-                let threshold = if f64::from(near) < node.split_value { near.next_up() } else { near };
-                let feature = node.split_feature;
-                let missing_is_yes = node.missing_node == node.left_child;
+                let (feature, threshold, missing_is_yes) = match node.split_feature.checked_sub(inputs) {
+                    Some(indicator) => {
+                        let threshold = if node.split_value > 0.0 { f32::MAX } else { f32::MIN };
+                        (incomplete_inputs[indicator], threshold, node.split_value > 1.0)
+                    }
+                    None => (node.split_feature, round_up(node.split_value), node.missing_node == node.left_child),
+                };
                 nodes.push(TreeNode::Branch {
                     feature,
                     threshold,
@@ -186,5 +192,26 @@ pub(super) mod library {
             nodes
         };
         Ok((booster.trees.iter().map(from_the_root).collect(), booster.base_score))
+    }
+
+    /// The library splits only between values, so it cannot separate the missing values of an input from all others.
+    /// Appends a column for each input with missing values, which is 1 for them and otherwise 0. Also returns the inputs.
+    fn append_missing_indicators(columns: &[f64], rows: usize) -> (Cow<'_, [f64]>, Vec<usize>) {
+        let mut extended = Cow::Borrowed(columns);
+        let mut incomplete_inputs = Vec::new();
+
+        for (input, values) in columns.chunks_exact(rows).enumerate() {
+            if values.iter().any(|value| value.is_nan()) {
+                extended.to_mut().extend(values.iter().map(|value| f64::from(value.is_nan())));
+                incomplete_inputs.push(input);
+            }
+        }
+        (extended, incomplete_inputs)
+    }
+
+    /// For any `f32` input, `input < threshold` keeps its result.
+    fn round_up(threshold: f64) -> f32 {
+        let near = threshold as f32;
+        if f64::from(near) < threshold { near.next_up() } else { near }
     }
 }

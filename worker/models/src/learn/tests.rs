@@ -127,6 +127,26 @@ fn published_trees_predict_like_the_library_for_every_row() {
     }
 }
 
+#[cfg(feature = "boosting")]
+#[test]
+fn trees_learn_that_an_input_is_missing_even_if_its_values_are_noise() {
+    for (classes, seed) in [0, 2].into_iter().flat_map(|classes| (0..10).map(move |seed| (classes, seed))) {
+        let create_row = |at: usize| {
+            let [noise, value, draw] = [0, 1, 2].map(|column| pseudo_random(10_000 * seed + 3 * at + column) as f32);
+            if draw < 0.3 { [noise, f32::NAN, 1.0] } else { [noise, value, 0.0] }
+        };
+        let rows: Vec<f32> = (0..500).flat_map(create_row).collect();
+        let file = boost::fit(&learner(LearningAlgorithm::BoostedTrees, classes), &rows, 2, None).unwrap().unwrap();
+        let trees = ModelRunner::from_learned_file(&file, 2).unwrap();
+
+        for [noise, value, label] in (500..700).map(create_row) {
+            let scores = boost::predict(&trees, vec![noise, value], 2).unwrap();
+            let error = scores[scores.len() - 1] - f64::from(label);
+            assert!(error.abs() < 0.4, "{classes} classes, seed {seed}: {scores:?} for {value}");
+        }
+    }
+}
+
 #[test]
 fn classifier_has_no_version_before_its_second_class() {
     use ef_proto::plan::{PublishAction, PublishPolicy};
