@@ -1,9 +1,12 @@
 //! Devices that respond late, with an exception, with too many bytes or not at all.
 
-use super::job::{await_printed, check_concurrently, count_status, declare_table, read_table, start_job};
+use super::job::{
+    NO_CHECKPOINTS, await_printed, check_concurrently, count_status, declare_table, read_table, start_job,
+};
 use crate::full::device_input::stop_job;
+use ef_tests::proxy::LinkProxy;
 use ef_tests::servers::modbus::{MockModbusDevice, MockModbusReply, ModbusTransport};
-use ef_tests::wait;
+use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -111,4 +114,33 @@ fn dead_unit_is_left_out_while_the_others_are_polled() {
 
     let (_, summary) = stop_job(running, work.path());
     assert!(summary["lost_messages"].as_u64() >= Some(8) && summary["failed_fields"].as_u64() >= Some(10), "{summary}");
+}
+
+#[test]
+fn broadcast_join_waits_through_the_pauses_between_failed_polls() {
+    let tables = ["t", "(SELECT unit, MAX(a) AS a FROM t GROUP BY unit)"];
+
+    check_concurrently(tables, |joined_table| {
+        let device = MockModbusDevice::start(ModbusTransport::Tcp, |request| request.echo_addresses());
+        let link = LinkProxy::start(device.address(), 1);
+        link.cut();
+
+        let table = declare_table("t", &format!("tcp://{}", link.address()), &COLUMNS, &[("scan.interval", "1 s")])
+            .replace("status STRING METADATA", "PRIMARY KEY (unit) NOT ENFORCED");
+        let sql = format!(
+            "{NO_CHECKPOINTS} {table} CREATE VIEW limits AS SELECT * FROM {joined_table};
+             CREATE TABLE probes (n INT, proc AS PROCTIME())
+             WITH ('connector' = 'datagen', 'rows-per-second' = '5', 'fields.n.min' = '1', 'fields.n.max' = '1');
+             SELECT n, a FROM probes LEFT JOIN limits FOR SYSTEM_TIME AS OF probes.proc ON n = unit"
+        );
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let mut running = start_job(work.path(), &sql);
+
+        assert!(wait::until(PATIENCE, || link.accepted() >= 3 || running.ended()), "{}", running.logged());
+        wait::lasting(Duration::from_secs(3));
+        link.heal();
+
+        let rows = await_printed(&mut running, |rows| rows.len() >= 20);
+        assert!(rows.iter().all(|row| row["a"] == 10), "{joined_table}: {rows:?}");
+    });
 }

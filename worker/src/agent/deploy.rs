@@ -297,8 +297,7 @@ impl<'a> TaskBuilder<'a> {
 
             let mut layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
             if Feature::Joins.is_built() && self.awaits_table_load(op) {
-                // The source of this join's broadcast table sends a barrier once it has read the existing rows.
-                layout.table_end = crate::task::TableEnd::Barrier;
+                layout.table_end = input_layout::choose_loading_table_end(self.plan, op);
             }
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.context.events.clone())))
         };

@@ -25,9 +25,12 @@ pub enum TableEnd {
     /// The table is unbounded, and counts as loaded when no rows have arrived for a while.
     #[default]
     Silence,
-    /// Like `Silence`, for a table that is read from its beginning. If no row arrives at all, its source may just be
-    /// unreachable, so the join waits for the source's first barrier; see [`TableLoad`].
+    /// The table is unbounded, and is read from its beginning. A pause may just mean that its source is disconnected,
+    /// so the join waits for the source's first barrier; see [`TableLoad`].
     Barrier,
+    /// Like `Barrier`, but the waiting stream may block the table's source and its barrier. So a pause after the first
+    /// rows also ends the wait.
+    BarrierWithSharedSource,
     /// The table is bounded.
     Bounded,
     /// The table is bounded, but its sources also feed operators that may be waiting for this task.
@@ -205,10 +208,13 @@ impl BroadcastPreload {
 
     fn is_silent_long_enough(&self) -> bool {
         match self.table_end {
-            TableEnd::Silence | TableEnd::Barrier if self.has_rows => self.silent_ms >= SILENT_MS,
+            TableEnd::Silence | TableEnd::BarrierWithSharedSource if self.has_rows => self.silent_ms >= SILENT_MS,
             TableEnd::Silence => self.silent_ms >= EMPTY_MS,
             // These wait for a barrier or for the table's end, however long that takes.
-            TableEnd::Barrier | TableEnd::Bounded | TableEnd::BoundedWithSharedSource => false,
+            TableEnd::Barrier
+            | TableEnd::BarrierWithSharedSource
+            | TableEnd::Bounded
+            | TableEnd::BoundedWithSharedSource => false,
         }
     }
 }
@@ -272,6 +278,23 @@ mod tests {
         let mut empty = BroadcastPreload::new(vec![false, true], TableEnd::Silence, 1);
         pass_time(&mut empty, 0, EMPTY_MS);
         assert!(!empty.is_channel_blocked(0));
+    }
+
+    #[test]
+    fn pause_after_the_first_rows_ends_the_wait_only_if_the_stream_may_block_the_barrier() {
+        for (end, is_loaded) in [(TableEnd::Barrier, false), (TableEnd::BarrierWithSharedSource, true)] {
+            let mut preload = BroadcastPreload::new(vec![false, true], end, 1);
+            pass_time(&mut preload, 0, 2 * EMPTY_MS);
+            assert!(preload.is_channel_blocked(0), "{end:?}");
+
+            preload.record_frame(1, &rows());
+            pass_time(&mut preload, 2 * EMPTY_MS, 4 * EMPTY_MS);
+            assert_eq!(preload.is_table_loaded(), is_loaded, "{end:?}");
+
+            let barrier = CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 };
+            preload.record_frame(1, &StreamElement::Barrier(barrier));
+            assert!(preload.is_table_loaded(), "{end:?}");
+        }
     }
 
     #[test]

@@ -119,16 +119,24 @@ pub(super) fn is_broadcast_table_edge(plan: &Plan, edge: &PlanEdge) -> bool {
 }
 
 /// Decides how the join's task detects that it has read its whole broadcast table: by silence if the table is
-/// unbounded, and otherwise by its end. That is a `SharedEnd` if blocking the stream could also block the table.
+/// unbounded, and otherwise by its end. Blocking the stream could also block a table with a shared source.
 fn choose_broadcast_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
-    let mut table_side: Vec<OperatorId> =
-        plan.inputs_of(join.id).filter(|edge| is_broadcast_table_edge(plan, edge)).map(|edge| edge.from).collect();
+    let table_side = list_table_senders(plan, join);
     if !table_side.iter().all(|id| plan.is_bounded(*id)) {
         return TableEnd::Silence;
     }
 
-    add_upstream_operators(plan, &mut table_side);
     if can_other_consumer_block_table(plan, table_side) { TableEnd::BoundedWithSharedSource } else { TableEnd::Bounded }
+}
+
+/// Decides the same for an unbounded table whose source sends a barrier once it has read the existing rows.
+pub(super) fn choose_loading_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
+    let table_side = list_table_senders(plan, join);
+    if can_other_consumer_block_table(plan, table_side) { TableEnd::BarrierWithSharedSource } else { TableEnd::Barrier }
+}
+
+fn list_table_senders(plan: &Plan, join: &PlanOperator) -> Vec<OperatorId> {
+    plan.inputs_of(join.id).filter(|edge| is_broadcast_table_edge(plan, edge)).map(|edge| edge.from).collect()
 }
 
 fn add_upstream_operators(plan: &Plan, table_side: &mut Vec<OperatorId>) {
@@ -141,6 +149,8 @@ fn add_upstream_operators(plan: &Plan, table_side: &mut Vec<OperatorId>) {
 }
 
 fn can_other_consumer_block_table(plan: &Plan, mut table_side: Vec<OperatorId>) -> bool {
+    add_upstream_operators(plan, &mut table_side);
+
     // Look for another consumer of these operators that could backpressure them while the join waits. One that reads
     // only from them, such as a sink for bad rows, cannot, but its own consumers must be checked in turn.
     for op in &plan.operators {

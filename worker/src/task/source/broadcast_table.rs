@@ -4,7 +4,8 @@
 
 use super::SourceTask;
 use crate::task::control::send_to_agent;
-use crate::task::{TaskResult, TaskToAgentEvent};
+use crate::task::{TaskControlMessage, TaskResult, TaskToAgentEvent};
+use ef_proto::ids::Epoch;
 
 impl SourceTask {
     pub(super) fn must_defer_checkpoint_and_stop(&self) -> bool {
@@ -38,6 +39,16 @@ impl SourceTask {
         }
         self.resend_deferred_stop();
         Ok(())
+    }
+
+    /// Forgets an aborted checkpoint while the table is loading. Its barrier might not reach the join, so the source
+    /// must request a new checkpoint.
+    pub(super) fn discard_deferred_trigger(&mut self, aborted: Epoch) {
+        if self.table_load.is_some() {
+            let is_aborted =
+                |trigger: &mut _| matches!(trigger, TaskControlMessage::Trigger(epoch, _) if *epoch <= aborted);
+            self.state.deferred_trigger.take_if(is_aborted);
+        }
     }
 
     fn pause_broadcast_table_load(&mut self, now_ms: i64) -> TaskResult {

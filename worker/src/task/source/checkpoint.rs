@@ -33,6 +33,7 @@ impl SourceTask {
                 self.state.position_file.confirm_snapshot(snapshot_sequence);
                 self.source.on_checkpoint_complete(*epoch).map_err(|e| self.exit_for_error(e))?;
             }
+            TaskControlMessage::Abort(epoch) if Feature::Joins.is_built() => self.discard_deferred_trigger(*epoch),
             TaskControlMessage::Uploaded { subtask, sequence, files } if *subtask == self.subtask => {
                 self.state.position_file.record_upload(*sequence, files.clone());
             }
