@@ -1,11 +1,12 @@
 //! Masks the credentials in the line of SQL that an error quotes, because errors end up in logs and tickets.
 
-/// The endings of the keys of options that hold a credential.
-const CREDENTIAL_KEY_ENDINGS: [&str; 11] = [
+/// The endings of the keys of options and URL parameters that hold a credential.
+const CREDENTIAL_KEY_ENDINGS: [&str; 12] = [
     "password",
     "token",
     "secret",
     "api-key",
+    "apikey",
     "secret-key",
     "authorization",
     "cookie",
@@ -41,7 +42,7 @@ fn mask_credentials(sql: &str) -> String {
             credential_index = Some(index);
             masked_parts.push(mask_value(part));
         } else {
-            masked_parts.push(part.split_inclusive('\n').map(mask_url_password).collect());
+            masked_parts.push(part.split_inclusive('\n').map(mask_url_credentials).collect());
         }
     }
 
@@ -60,6 +61,29 @@ fn mask_value(value: &str) -> String {
     }
 
     value.chars().map(|character| if matches!(character, '\n' | '\r') { character } else { '*' }).collect()
+}
+
+fn mask_url_credentials(text: &str) -> String {
+    // The parameters come first, because an `@` in one of them would look like the end of a password.
+    mask_url_password(&mask_url_parameters(text))
+}
+
+/// Masks parameters such as `?password=`. Some JDBC URLs separate their parameters with semicolons.
+fn mask_url_parameters(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
+    let Some(start) = rest.find(['?', ';']) else { return text.to_owned() };
+    let (location, parameters) = rest.split_at(start + 1);
+    let separator = if location.ends_with('?') { "&" } else { ";" };
+
+    let masked: Vec<String> = parameters.split(separator).map(mask_url_parameter).collect();
+    format!("{scheme}://{location}{}", masked.join(separator))
+}
+
+fn mask_url_parameter(parameter: &str) -> String {
+    match parameter.split_once('=') {
+        Some((name, value)) if is_credential_key(&name.replace('_', "-")) => format!("{name}={}", mask_value(value)),
+        _ => parameter.to_owned(),
+    }
 }
 
 fn mask_url_password(text: &str) -> String {
@@ -97,6 +121,19 @@ mod tests {
     }
 
     #[test]
+    fn credentials_in_url_parameters_are_masked() {
+        for (url, masked) in [
+            ("jdbc:postgresql://db:5432/plant?password=a-b", "jdbc:postgresql://db:5432/plant?password=***"),
+            ("jdbc:postgresql://db/x?user=me&Password=a@;=?&b=1", "jdbc:postgresql://db/x?user=me&Password=*****&b=1"),
+            ("jdbc:sqlserver://db:1433;password=a&@;user=me", "jdbc:sqlserver://db:1433;password=***;user=me"),
+            ("https://me:ab@host/?api_key=ü&apiKey=cd", "https://me:**@host/?api_key=*&apiKey=**"),
+            ("mqtt://me:a?b;c@host", "mqtt://me:*****@host"),
+        ] {
+            assert_eq!(mask_credentials(&format!("'url' = '{url}', 'a'")), format!("'url' = '{masked}', 'a'"));
+        }
+    }
+
+    #[test]
     fn credential_is_masked_on_the_lines_after_its_key() {
         let sql = "-- it's a key\r\n'password' =\r\n  'ab', 'tls.key.pem' = 'BEGIN\r\ncd\r\nEND', wrong\r\n);";
         let lines: Vec<String> = (1..=7).map(|number| quote_masked_line(sql, number)).collect();
@@ -113,6 +150,7 @@ mod tests {
             "'password' = '${secret:pw}', 'url' = 'redis://me:${secret:pw}@host'",
             "'url' = 'http://host:8080/users/me@example.com'",
             "'url' = 'http://host/a:b@c', 'broker' = 'mqtt://${site:user}@host'",
+            "'url' = 'https://host/?access_token=${secret:t}&tokens=5&password'",
             "SELECT 'password', 'a' FROM t WHERE token = 'x'",
         ] {
             assert_eq!(mask_credentials(line), line);
