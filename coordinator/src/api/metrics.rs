@@ -268,8 +268,7 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
         page.family(name, kind, help);
         for JobMetrics { job, operators, .. } in jobs {
             for operator in operators {
-                let labels =
-                    [("job", &*job.id), ("name", &*job.name), ("id", &*operator.id), ("operator", &*operator.name)];
+                let labels = list_operator_labels(job, operator);
                 value(operator).into_iter().for_each(|value| page.sample(name, &labels, value));
             }
         }
@@ -286,8 +285,6 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
         });
     }
 
-    let help = "Size of the operator's state in the last completed checkpoint.";
-    family("edgeflow_operator_state_bytes", "gauge", help, &|operator| Some(operator.state_bytes.to_string()));
     let help = "The share of time that the busiest subtask was busy between its last two heartbeats.";
     family("edgeflow_operator_busiest_subtask_ratio", "gauge", help, &|operator| {
         Some(seconds(operator.time?.busy_ms.into()).to_string())
@@ -299,6 +296,31 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
         let watermark = operator.watermark_ms.filter(|watermark| !matches!(*watermark, i64::MIN | i64::MAX))?;
         Some(seconds((now_ms as i64).saturating_sub(watermark).max(0) as u64).to_string())
     });
+
+    write_operator_state_sizes(page, jobs);
+}
+
+fn write_operator_state_sizes(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
+    let name = "edgeflow_operator_state_bytes";
+    let help = "Size of the operator's state in the last completed checkpoint. After a coordinator restart, it may be \
+                absent until the next checkpoint.";
+    page.family(name, "gauge", help);
+
+    for JobMetrics { job, operators, .. } in jobs {
+        // A checkpoint holds at least the positions of the sources. If all sizes are 0, a new leader has taken over a
+        // running job, and has not read its manifest.
+        if job.last_checkpoint > 0 && operators.iter().all(|operator| operator.state_bytes == 0) {
+            continue;
+        }
+
+        for operator in operators {
+            page.sample(name, &list_operator_labels(job, operator), operator.state_bytes);
+        }
+    }
+}
+
+fn list_operator_labels<'a>(job: &'a Job, operator: &'a OperatorStatus) -> [(&'static str, &'a str); 4] {
+    [("job", &job.id), ("name", &job.name), ("id", &operator.id), ("operator", &operator.name)]
 }
 
 /// Writes a Prometheus sample for every reason why a job can stall, including zeros, so that an alert resolves when the
@@ -414,7 +436,12 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
     });
 
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
-        let help = format!("{} Counted at the site.", counter.help());
+        let help = match counter {
+            Counter::Duplicates => "Duplicates that the site skipped. The rows that a restored site sends again are \
+                                    counted by its parent, in `edgeflow_job_duplicates_total`."
+                .to_owned(),
+            _ => format!("{} Counted at the site.", counter.help()),
+        };
         family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().to_string());
     }
 

@@ -229,6 +229,24 @@ fn lost_video_is_exported_in_seconds() {
 }
 
 #[test]
+fn state_sizes_are_absent_while_they_are_unknown() {
+    let export_sizes = |last_checkpoint: u64, sizes: [u64; 2]| -> Vec<f64> {
+        let mut values = metric_values();
+        values.jobs[0].job.last_checkpoint = last_checkpoint;
+        for (id, state_bytes) in sizes.into_iter().enumerate() {
+            values.jobs[0].operators.push(OperatorStatus { id: id.to_string(), state_bytes, ..Default::default() });
+        }
+
+        let samples = parse(&render(&values, 10_000)).expect("a valid page");
+        samples.iter().filter(|sample| sample.0 == "edgeflow_operator_state_bytes").map(|sample| sample.2).collect()
+    };
+
+    assert_eq!(export_sizes(4, [12, 0]), [12.0, 0.0]);
+    assert_eq!(export_sizes(0, [0, 0]), [0.0, 0.0], "nothing is stored before the first checkpoint");
+    assert!(export_sizes(4, [0, 0]).is_empty(), "the leader has not read the checkpoint");
+}
+
+#[test]
 fn each_stall_reason_has_its_own_sample() {
     let samples = parse(&render(&metric_values(), 10_000)).expect("a valid page");
     let waiting = |name: &str, label: &str, of: &str| {
@@ -282,7 +300,7 @@ fn render_every_metric() -> String {
     };
 
     let operator = OperatorStatus { time: Some(Default::default()), watermark_ms: Some(1), ..Default::default() };
-    values.jobs[0].operators.push(operator);
+    values.jobs[0].operators.push(OperatorStatus { state_bytes: 1, ..operator });
     values.jobs[0].slowest = Some(SlowestTask::default());
     values.models.uses.push(ModelUse { scores: true, ..ModelUse::default() });
     values.models.tallies.push(Tally { guard: "wrong".into(), rows: 1, ..Tally::default() });
