@@ -249,9 +249,17 @@ pub fn may_refuse(scenario: &Scenario, job: &Job, edit: &Edit) -> bool {
         Edit::ToggleExtraAggregate => job.inserts.len() > 1,
         // It also rejects "changing the order in which queries read a site's table with `OPTIONS` hints".
         Edit::Reverse | Edit::Put(_) => job.any(|step| matches!(step, Step::HintedScan(_))),
+        // And "changing the `WHERE` of both inputs of a join of a site's table with itself".
+        Edit::ChangeExcludedValue => job.inserts.iter().any(|insert| has_self_join(&insert.query, Table::A)),
         _ => *edit == Edit::ToggleUnion,
     };
     scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && changes_stream
+}
+
+fn has_self_join(query: &Query, table: Table) -> bool {
+    let is_self_join =
+        |join: &Query| matches!(join.0, Step::Join(_)) && join.1.iter().all(|input| input.0 == Step::Scan(table));
+    query.list_subqueries().into_iter().any(is_self_join)
 }
 
 /// edge.md rejects "adding the first or removing the last aggregate for which a site sends raw rows".
