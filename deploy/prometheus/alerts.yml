@@ -67,8 +67,8 @@ groups:
         annotations:
           summary: "Job {{ $labels.name }} is waiting for disk space"
           description: >-
-            A disk is full, or a log of buffered rows has reached its size limit. Nothing is lost, but the job produces no
-            results.
+            A disk is full, or a log of buffered rows has reached its size limit. The job produces no results and stops
+            reading, so input is lost if its broker or device does not retain it.
           look: >-
             `efctl why` shows which case applies; `du` on that machine shows what fills the disk.
           mend: >-
