@@ -3,7 +3,7 @@
 //!
 //! Cloud metadata services (which hand out credentials) are always denied, as is any other link-local, multicast or
 //! unspecified address. Loopback and private networks are allowed, because a gateway's neighbours are there, unless the
-//! worker runs with EDGEFLOW_DENY_PRIVATE_ADDRESSES=1.
+//! worker runs with EDGEFLOW_DENY_PRIVATE_ADDRESSES=1. That also denies the public addresses of the worker's own machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -30,7 +30,15 @@ impl AddressGuard {
     pub fn admit(self, host: &str, address: IpAddr) -> Result<(), String> {
         let refusal =
             |why| format!("'{host}' has the address {address}, which this worker is not allowed to connect to ({why})");
-        self.check(address).map_err(refusal)
+        self.check(address).map_err(refusal)?;
+
+        if self.denies_private {
+            // Listed for each connection, because a machine's addresses change while the worker runs.
+            let own_addresses = list_own_addresses()
+                .map_err(|error| format!("cannot list this machine's addresses to check '{host}': {error}"))?;
+            check_not_own(address, &own_addresses).map_err(refusal)?;
+        }
+        Ok(())
     }
 
     /// Err: the kind of address, which is why it is denied.
@@ -74,6 +82,24 @@ impl AddressGuard {
         }
         Ok(())
     }
+}
+
+/// Lists the addresses of this machine's network interfaces.
+fn list_own_addresses() -> std::io::Result<Vec<IpAddr>> {
+    Ok(if_addrs::get_if_addrs()?.iter().map(if_addrs::Interface::ip).collect())
+}
+
+/// Err: `address` is one of `own_addresses`, or embeds one.
+fn check_not_own(address: IpAddr, own_addresses: &[IpAddr]) -> Result<(), &'static str> {
+    let embedded = match address {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(v6) => inner_v4(v6).map(IpAddr::V4),
+    };
+
+    if own_addresses.iter().any(|own| *own == address || Some(*own) == embedded) {
+        return Err("this machine; unset EDGEFLOW_DENY_PRIVATE_ADDRESSES on the worker to allow it");
+    }
+    Ok(())
 }
 
 /// The IPv4 address embedded in an IPv6 address: mapped, compatible, translated (NAT64) or 6to4.
@@ -151,6 +177,29 @@ mod tests {
                 Err("this machine or a private network"),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn public_addresses_of_this_machine_are_recognized() {
+        let parse = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let own_addresses = ["203.0.113.5", "2001:db8::5"].map(parse);
+
+        for text in ["203.0.113.5", "2001:db8::5", "::ffff:203.0.113.5", "64:ff9b::203.0.113.5"] {
+            assert!(check_not_own(parse(text), &own_addresses).is_err(), "{text}");
+        }
+        for text in ["203.0.113.6", "2001:db8::6", "::ffff:203.0.113.6"] {
+            assert_eq!(check_not_own(parse(text), &own_addresses), Ok(()), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_address_of_this_machine_is_denied_with_private_ones() {
+        let own_addresses = list_own_addresses().expect("the interfaces");
+        assert!(own_addresses.contains(&Ipv4Addr::LOCALHOST.into()), "{own_addresses:?}");
+
+        for address in own_addresses {
+            assert!(AddressGuard { denies_private: true }.admit("host", address).is_err(), "{address}");
         }
     }
 
