@@ -226,6 +226,22 @@ fn row_from_the_future_does_not_hide_the_next_rows() {
 }
 
 #[test]
+fn following_the_watermark_column_without_a_key_warns_of_missed_rows() {
+    let postgres = &PostgresDatabase::create("keyless");
+    postgres.ask("CREATE TABLE t (id bigserial, ts timestamp); INSERT INTO t (ts) VALUES ('2026-01-01')");
+    let columns = "id BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '1' MINUTE";
+
+    for (option, is_warned) in [("", true), (", 'scan.column' = 'id'", false)] {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let mut running = start(work.path(), &copying(postgres, "t", columns, &format!("{FOLLOWS}{option}")));
+        until_answer(&mut running, postgres, COPIED, "1");
+
+        let log = running.logged();
+        assert_eq!(log.contains("rows are followed by"), is_warned, "{log}");
+    }
+}
+
+#[test]
 fn every_row_of_an_ordinary_table_is_read_once() {
     let postgres = &PostgresDatabase::create("ordinary");
     postgres.ask(

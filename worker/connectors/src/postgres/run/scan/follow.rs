@@ -101,6 +101,7 @@ impl FollowingScan {
         let TableReader { table, serial, order, .. } = &self.reader;
         let name = &order[0].name;
         let has_delay = self.settings.delay_ms > 0;
+        let is_whole_key = order.len() == 1 && !declared.primary_key.is_empty();
         let hidden: Option<String> = self.catalog(HIDDEN_WRITERS).await?[0].get(0);
 
         let notice = if declared.growing(table, serial)? != order.first() {
@@ -113,9 +114,10 @@ impl FollowingScan {
             format!("`{name}` is neither a number nor a time; new rows that sort before a row already read are missed")
         } else if let Some(why) = hidden.filter(|_| !has_delay) {
             format!("{why}, so rows that are committed out of order are missed; set 'scan.delay'")
-        } else if declared.column.is_none() && order.len() > 1 && !serial.contains(name) && !has_delay {
+        } else if declared.column.is_none() && !is_whole_key && !serial.contains(name) && !has_delay {
             format!(
-                "rows are followed by `{name}`; if they are inserted out of that order, set 'scan.delay' so that none is missed"
+                "rows are followed by `{name}`; if they are inserted out of that order, set 'scan.delay' so that none is \
+                 missed, or set 'scan.column' to a column that a sequence fills"
             )
         } else {
             return Ok(());
