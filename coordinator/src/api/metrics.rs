@@ -222,7 +222,8 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     let help = "Bytes that the last completed checkpoint uploaded.";
     family("last_checkpoint_new_bytes", "gauge", help, &|j| Some(j.last.as_ref()?.new_bytes.to_string()));
 
-    let help = "How far event time lags the wall clock; absent while all sources are idle.";
+    let help = "How far the watermark lags the wall clock; absent before the first row, and while all sources have \
+                exceeded their idle timeout.";
     family("event_time_lag_seconds", "gauge", help, &|j| {
         let lag_ms = (now_ms as i64).saturating_sub(j.job.event_time_ms?);
         Some(seconds(lag_ms.max(0) as u64).to_string())
@@ -385,29 +386,31 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
         page.sample("edgeflow_slots_free", &[("tier", tier)], free);
     }
 
-    let mut family = |name: &str, help: &str, value: &dyn Fn(&Worker) -> String| {
+    let mut family = |name: &str, help: &str, value: &dyn Fn(&Worker) -> Option<String>| {
         let name = format!("edgeflow_worker_{name}");
         page.family(&name, "gauge", help);
         for worker in workers {
-            page.sample(
-                &name,
-                &[("worker", &worker.id), ("tier", &worker.tier), ("site", &worker.site)],
-                value(worker),
-            );
+            let Some(value) = value(worker) else { continue };
+            page.sample(&name, &[("worker", &worker.id), ("tier", &worker.tier), ("site", &worker.site)], value);
         }
     };
+    let is_lost = |worker: &Worker| worker.status() == WorkerStatus::Lost;
 
     family("up", "1 for a worker that is ready, 0 for one that is lost.", &|w| {
-        u64::from(w.status() == WorkerStatus::Ready).to_string()
+        Some(u64::from(w.status() == WorkerStatus::Ready).to_string())
     });
 
-    family("cordoned", "1 for a worker that accepts no new tasks.", &|w| u64::from(w.cordoned).to_string());
-    family("slots", "Slots of the worker.", &|w| w.slots.to_string());
-    family("slots_free", "Unused slots of the worker.", &|w| w.slots_free.to_string());
-    family("tasks", "Subtasks that the worker runs.", &|w| w.tasks.to_string());
-    family("memory_bytes", "Memory that the worker offers to tasks.", &|w| w.memory_bytes.to_string());
-    family("resident_memory_bytes", "Resident memory of the worker.", &|w| w.resident_bytes.to_string());
-    family("cpu_cores", "CPU cores that the worker keeps busy.", &|w| (f64::from(w.cpu_millis) / 1000.0).to_string());
+    family("cordoned", "1 for a worker that accepts no new tasks.", &|w| Some(u64::from(w.cordoned).to_string()));
+    family("slots", "Slots of the worker.", &|w| Some(w.slots.to_string()));
+    family("slots_free", "Unused slots of the worker.", &|w| Some(w.slots_free.to_string()));
+    family("tasks", "Subtasks that the worker runs.", &|w| Some(w.tasks.to_string()));
+    family("memory_bytes", "Memory that the worker offers to tasks.", &|w| Some(w.memory_bytes.to_string()));
+
+    let help = "Resident memory of the worker; absent while it is lost.";
+    family("resident_memory_bytes", help, &|w| (!is_lost(w)).then(|| w.resident_bytes.to_string()));
+
+    let help = "CPU cores that the worker keeps busy; absent while it is lost.";
+    family("cpu_cores", help, &|w| (!is_lost(w)).then(|| (f64::from(w.cpu_millis) / 1000.0).to_string()));
 }
 
 fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {

@@ -188,6 +188,9 @@ fn output_is_valid_prometheus_format_and_labels_round_trip() {
     assert_eq!(of("slots_free", &[("tier", "cloud")]), Some(2.0));
     assert_eq!(of("slots", &[("tier", "gateway")]), None, "nobody has a lost worker's slots");
     assert_eq!(of("worker_cpu_cores", &[("worker", "w1")]), Some(0.25));
+    assert_eq!(of("worker_up", &[("worker", "w3")]), Some(0.0));
+    assert_eq!(of("worker_cpu_cores", &[("worker", "w3")]), None, "a lost worker's last report is outdated");
+    assert_eq!(of("worker_resident_memory_bytes", &[("worker", "w3")]), None);
     assert_eq!(of("job_last_checkpoint_age_seconds", &[("job", "a")]), Some(1.5));
     assert_eq!(of("job_last_checkpoint_duration_seconds", &[("job", "a")]), Some(1.25));
     assert_eq!(of("job_last_checkpoint_size_bytes", &[("job", "a")]), Some(77.0));
