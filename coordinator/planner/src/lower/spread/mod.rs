@@ -260,6 +260,11 @@ impl ParallelPlanBuilder<'_> {
             return Err(self.invalid_override_error(index, requested, reason, "1"));
         }
         if requested != input_parallelism && self.reads_unpartitioned_updates(node) {
+            if input_parallelism == 1 {
+                let reason = "the operator reads updates, which keep their order only in the one subtask of its input";
+                return Err(self.invalid_override_error(index, requested, reason, "1"));
+            }
+
             let reason = format!(
                 "the operator reads updates, which keep their order only in the {input_parallelism} subtasks of its \
                  input"

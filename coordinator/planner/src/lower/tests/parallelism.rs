@@ -128,6 +128,15 @@ fn insert_only_rows_may_be_rebalanced_to_sink_with_own_parallelism() {
 }
 
 #[test]
+fn reader_of_updates_from_one_subtask_accepts_only_one() {
+    let sql = written(GROUPED);
+    let sink = operator(&overridden(&sql, 1, &[]).unwrap(), "Sink(o)").id;
+
+    let error = overridden(&sql, 1, &[(sink, 2)]).unwrap_err().to_string();
+    assert!(error.contains("the one subtask of its input") && !error.contains("1 or 1"), "{error}");
+}
+
+#[test]
 fn an_override_that_cannot_be_kept_is_refused_by_the_operators_name() {
     let total = format!("{SENSOR} SELECT COUNT(*) FROM nab;");
     let (grouped, tumbled) = (written(GROUPED), written(TUMBLED));
