@@ -153,11 +153,15 @@ const OBJECT_STORES: &[SettingEntry] = &[
     ("state.store.endpoint", "the provider's", "Endpoint of a compatible store, such as `http://127.0.0.1:9000`"),
     ("state.store.region", "the provider's", "Region of the bucket"),
     ("state.store.allow-http", "`false`", "Whether connections to remote hosts may be unencrypted"),
-    ("state.store.access-key", "from the environment", "Where to read the S3 access key: `env:NAME` or `file:PATH`"),
+    (
+        "state.store.access-key",
+        "from the environment",
+        "Where the coordinator and each worker read the S3 access key: `env:NAME` or `file:PATH`",
+    ),
     (
         "state.store.secret-key",
         "from the environment",
-        "Where to read the S3 secret key, Azure's account key or Google's service account: `env:NAME` or `file:PATH`",
+        "Where the coordinator and each worker read the S3 secret key, Azure's account key or Google's service account: `env:NAME` or `file:PATH`",
     ),
     ("state.store.account", "from the URL", "The Azure storage account"),
     ("state.store.request-timeout", "`60 s`", "How long to wait for a response, in addition to the transfer time"),
