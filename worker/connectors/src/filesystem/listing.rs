@@ -132,8 +132,14 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePo
     let mut paths = Vec::new();
     if is_glob {
         let options = glob::MatchOptions { require_literal_leading_dot: true, ..Default::default() };
-        let matches = glob::glob_with(path, options).invalid(|| format!("path \"{path}\" is not a valid glob"))?;
-        for found in matches {
+        let expand = |pattern: &str| {
+            glob::glob_with(pattern, options).invalid(|| format!("path \"{path}\" is not a valid glob"))
+        };
+        let matches = expand(path)?;
+        // A final `**` matches only subdirectories, so the files beside them need a pattern of their own.
+        let top_matches = path.strip_suffix("**").map(|parent| expand(&format!("{parent}[!_]*"))).transpose()?;
+
+        for found in matches.chain(top_matches.into_iter().flatten()) {
             match found {
                 Err(error) if gone != MissingFilePolicy::Refused && error.error().kind() == ErrorKind::NotFound => {}
                 found => walk(

@@ -464,6 +464,32 @@ fn paths_without_files_are_reported_at_start() {
 }
 
 #[test]
+fn final_double_star_matches_the_files_at_every_depth_once() {
+    let dir = TempDir::new().unwrap();
+    let write = |name: &str, n: u32| {
+        let file = dir.path().join(name);
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, format!("{{\"n\":{n}}}\n")).unwrap();
+    };
+    let read = |pattern: &str| {
+        let mut found = numbers(run(&mut setup(&dir.path().join(pattern)).open(0, 1, &[]).unwrap(), 9).0);
+        found.sort();
+        found
+    };
+
+    write("top.json", 1);
+    assert_eq!(read("**"), [1]);
+
+    write("a/middle.json", 2);
+    write("a/b/bottom.json", 3);
+    for hidden in ["_SUCCESS", ".unfinished", "a/_SUCCESS", "a/.unfinished"] {
+        write(hidden, 9);
+    }
+    assert_eq!(read("**"), [1, 2, 3]);
+    assert_eq!(read("a/**"), [2, 3]);
+}
+
+#[test]
 fn a_file_that_changed_since_the_checkpoint_is_refused() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("a.json");
