@@ -178,6 +178,18 @@ fn each_row_is_written_and_read_once_in_s3() {
     is_exactly_once(work.path(), (&format!("s3://{BUCKET}/table"), &options), &server.file("table"), secret_key);
 }
 
+#[test]
+fn missing_s3_key_is_reported_as_a_table_option() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let server = TestS3Server::start();
+    let options = format!(", 'store.endpoint' = 'http://{}', 'store.secret-key' = '${{secret:key}}'", server.address());
+    let sql = table("t", "n INT", &format!("s3://{BUCKET}/table"), &options) + "SELECT * FROM t;";
+
+    let running = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_KEY", "key").start().expect("efctl starts");
+    let stderr = running.wait().expect("it ends").stderr;
+    assert!(stderr.contains("option 'store.access-key' is missing"), "{stderr}");
+}
+
 /// Writes the rows 1 and 2 in two runs, puts the state of the first run back, and writes the row 3.
 fn assert_older_state_keeps_published_files(work: &Path, (path, options): (&str, &str), folder: &Path, secret: &str) {
     let history = table("history", "n INT", path, options);

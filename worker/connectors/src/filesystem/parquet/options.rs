@@ -69,7 +69,8 @@ pub const ACCESS_KEY: OptionSpec =
 pub const SECRET_KEY: OptionSpec = OptionSpec::new(
     "store.secret-key",
     OptionSpec::SECRET,
-    "Parquet: the S3 secret key, Azure account key or Google service account; if unset, the worker's environment applies.",
+    "Parquet: the S3 secret key, Azure account key or Google service account. Required with store.access-key or \
+     store.endpoint; otherwise the worker's environment is the default.",
 );
 
 /// The compression of the pages of a Parquet file.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::secret::SecretTemplate;
+use ef_store::location::CloudProvider;
 use ef_store::options::{CredentialSource, ResolvedSecret};
 use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use futures::TryStreamExt;
@@ -104,6 +105,20 @@ impl RemoteFiles {
     }
 }
 
+/// Checks that a table in S3 has both keys or neither. The store's own error would name the settings of the state store.
+fn check_key_pair(location: &StoreLocation, access: &ObjectStoreAccess) -> Result<()> {
+    let is_s3 = matches!(location, StoreLocation::Remote(remote) if remote.cloud == CloudProvider::S3);
+    if !is_s3 || access.access_key.is_some() == access.secret_key.is_some() {
+        return Ok(());
+    }
+
+    let missing = if access.access_key.is_some() { "store.secret-key" } else { "store.access-key" };
+    Err(Error::invalid(format!(
+        "option '{missing}' is missing; S3 needs both the access key and the secret key, or neither to use the \
+         credentials in the worker's environment"
+    )))
+}
+
 fn admit(endpoint: &str) -> Result<()> {
     let uri: tonic::transport::Uri = endpoint.parse().invalid(|| "option 'store.endpoint' is not a URL".into())?;
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -163,6 +178,7 @@ impl FileStore {
             return Ok(FileStore::Local(directory));
         }
 
+        check_key_pair(&location, access)?;
         access.endpoint.as_deref().map(admit).transpose()?;
         let reveal = |template: &SecretTemplate| -> Result<CredentialSource> {
             Ok(CredentialSource::Resolved(ResolvedSecret(place.secrets.reveal(template)?.expose().into())))
