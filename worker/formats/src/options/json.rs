@@ -64,8 +64,20 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &TIMESTAMPS,
 ];
 /// All options of `changelog-json`, without the format's prefix.
-pub const CHANGELOG_OPTIONS: &[&OptionSpec] =
-    &[&IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
+pub const CHANGELOG_OPTIONS: &[&OptionSpec] = &[
+    &mark_unused(IGNORE_ERRORS),
+    &mark_unused(FAIL_ON_MISSING),
+    &mark_unused(CHARSET),
+    &mark_unused(DATE_ORDER),
+    &mark_unused(EPOCH_UNIT),
+    &TIMESTAMPS,
+];
+
+/// Describes an option for reading as `changelog-json` has it.
+const fn mark_unused(option: OptionSpec) -> OptionSpec {
+    let help = "Accepted, but has no effect, because this format cannot be read.";
+    OptionSpec { default: option.default, ..OptionSpec::new(option.name, option.accepts, help) }
+}
 
 /// Parses the JSON options. `format` is the format's name, which prefixes its options.
 pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptions, OptionError> {

@@ -258,7 +258,8 @@ impl Sink for PostgresSink {
 fn too_much(table: &str) -> Error {
     Error::invalid(format!(
         "table `{table}`: more than {} MiB of rows wait for PostgreSQL and for their checkpoint ('sink.delivery-guarantee' = \
-         'exactly-once'); expected a shorter 'execution.checkpointing.interval', or 'at-least-once'",
+         'exactly-once'); use a shorter 'execution.checkpointing.interval', or 'at-least-once' if the rows are emitted \
+         at once, as by a large window",
         BYTES_MAX >> 20
     ))
 }
