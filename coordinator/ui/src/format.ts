@@ -57,3 +57,6 @@ export const pairs = (map: Record<string, string>): string =>
 
 /** `late_rows` and `IN_PROGRESS` as words. */
 export const words = (name: string): string => name.toLowerCase().replaceAll("_", " ");
+
+/** A CSS length. Preact adds no unit to a number in a style, and the browser then ignores it. */
+export const px = (pixels: number): string => `${pixels}px`;

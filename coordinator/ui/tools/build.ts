@@ -29,7 +29,8 @@ const { metafile, outputFiles } = buildSync({
   inject: ["src/plain-intl.ts"],
   define: { "Intl.NumberFormat": "PlainNumbers", "Intl.DateTimeFormat": "PlainTimes" },
   format: "esm",
-  target: ["chrome100", "firefox100", "safari15.4"],
+  // Browsers with the ES2024 library, which tsconfig.json allows.
+  target: ["chrome119", "firefox128", "safari17.4"],
   // The editor is loaded when it is opened.
   external: ["./editor.js"],
   legalComments: "none",

@@ -2,6 +2,7 @@
 
 import type { ComponentChildren, JSX } from "preact";
 import { useMemo } from "preact/hooks";
+import { px } from "../format";
 import { useTurn } from "../turn";
 import { banded, type Drawing, framed, type Shape } from "./layout";
 import { caption } from "./names";
@@ -68,7 +69,7 @@ function Drawn(props: Props): JSX.Element {
       </svg>
       {heading &&
         [...frames].map(([tier, { x, y }]) => (
-          <div key={tier} class="tier" style={{ left: x + 8, top: y + 7 }}>
+          <div key={tier} class="tier" style={{ left: px(x + 8), top: px(y + 7) }}>
             {heading(tier)}
           </div>
         ))}
@@ -82,7 +83,7 @@ function Drawn(props: Props): JSX.Element {
               class={isBlamed ? "node blamed" : "node"}
               aria-pressed={id === selected}
               title={description}
-              style={{ left: box.x, top: box.y, width: box.width, height: box.height }}
+              style={{ left: px(box.x), top: px(box.y), width: px(box.width), height: px(box.height) }}
               onClick={() => select(id)}
             >
               <b>{title}</b>

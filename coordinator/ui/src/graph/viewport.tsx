@@ -2,6 +2,7 @@
 
 import type { ComponentChildren, JSX } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { px } from "../format";
 
 const STEP = 1.4;
 const SCALE_MAX = 2;
@@ -21,7 +22,7 @@ export function Viewport({ label, width, height, children }: Props): JSX.Element
   const [available, setAvailable] = useState(0);
   const [chosen, choose] = useState<number | null>(null);
   /** The point of the drawing that must stay at a position in the viewport while the scale changes. */
-  const anchor = useRef<{ x: number; y: number; left: number; top: number }>();
+  const anchor = useRef<{ x: number; y: number; left: number; top: number }>(null);
   const fitted = Math.min(1, available / width, HEIGHT_MAX / height);
   const scale = Math.max(chosen ?? 0, fitted);
   useLayoutEffect(() => {
@@ -74,8 +75,8 @@ export function Viewport({ label, width, height, children }: Props): JSX.Element
         onWheel={wheel}
         onPointerMove={drag}
       >
-        <div style={{ width: width * scale, height: height * scale }}>
-          <div style={{ width, height, transform: `scale(${scale})` }}>{children}</div>
+        <div style={{ width: px(width * scale), height: px(height * scale) }}>
+          <div style={{ width: px(width), height: px(height), transform: `scale(${scale})` }}>{children}</div>
         </div>
       </section>
     </div>

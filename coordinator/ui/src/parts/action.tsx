@@ -1,6 +1,6 @@
 // A button with a confirmation dialog, which explains the action and shows the coordinator's error if it fails.
 
-import type { ComponentChildren, JSX } from "preact";
+import type { ComponentChildren, JSX, TargetedSubmitEvent } from "preact";
 import { useId, useRef, useState } from "preact/hooks";
 import { refusalOf } from "../api/client";
 import { Note, Sentence } from "./bits";
@@ -28,7 +28,7 @@ export function Action({ label, question, isDangerous, children, check, run }: P
       (error) => setState({ error: refusalOf(error).message }),
     );
   };
-  const submit = async (event: JSX.TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
+  const submit = async (event: TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
     event.preventDefault();
     if (state.isRunning) return;
     setState({ isRunning: true });

@@ -6,7 +6,7 @@ import uPlot from "uplot";
 import { path } from "../api/client";
 import { now, useTopic } from "../api/stream";
 import type { Charts, JobEvent, JobEvents } from "../api/types";
-import { type Known, moment, words } from "../format";
+import { type Known, moment, px, words } from "../format";
 import { useSignal } from "../signal";
 import { isDark } from "../theme";
 import { useTurn } from "../turn";
@@ -94,7 +94,7 @@ export function Chart(props: Props): JSX.Element {
   const newest = useRef(events);
   newest.current = events;
   const element = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(null);
   const [pointed, setPointed] = useState<number | null>(null);
   const dark = useSignal(isDark);
   const hasPoints = lines.some(({ x }) => x.length > 0);
@@ -113,7 +113,9 @@ export function Chart(props: Props): JSX.Element {
     };
     const made = new uPlot({ ...options(props, box), hooks }, [[], ...lines.map(() => [])], box);
     const observer = new ResizeObserver(() => {
-      if (box.clientWidth !== made.width) made.setSize({ width: box.clientWidth, height: made.height });
+      // The cleanup runs only after the next paint, so the removal of the chart is observed too.
+      if (box.isConnected && box.clientWidth !== made.width)
+        made.setSize({ width: box.clientWidth, height: made.height });
     });
     observer.observe(box);
     plot.current = made;
@@ -140,12 +142,12 @@ export function Chart(props: Props): JSX.Element {
       </figcaption>
       {hasPoints ? (
         <div aria-hidden="true">
-          <div ref={element} style={{ height: props.height ?? HEIGHT }} />
+          <div ref={element} style={{ height: px(props.height ?? HEIGHT) }} />
           {marks.map(({ event: { sequence, at_ms, kind, message }, left }) => (
             <span
               key={sequence}
               class={`mark ${["FAILURE", "LOSS"].includes(kind) ? "critical" : "notice"}`}
-              style={{ left }}
+              style={{ left: px(left) }}
               title={`${moment(at_ms)} ${words(kind)}: ${message}`}
             />
           ))}

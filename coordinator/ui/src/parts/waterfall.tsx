@@ -7,9 +7,7 @@ import { Note, Sentence } from "./bits";
 
 export function Waterfall({ trace }: { trace: Trace }): JSX.Element {
   const total = Math.max(1, ...trace.spans.map((span) => span.end_ms - trace.start_ms));
-  const lanes = new Map<string, Span[]>();
-  for (const span of trace.spans)
-    lanes.set(span.operator || span.name, [...(lanes.get(span.operator || span.name) ?? []), span]);
+  const lanes = Map.groupBy(trace.spans, (span) => span.operator || span.name);
   // Task spans are children of the first step.
   const [first, ...rest] = [...lanes.values()];
   const ordered = [

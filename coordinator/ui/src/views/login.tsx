@@ -1,13 +1,13 @@
 // The login form.
 
-import type { JSX } from "preact";
+import type { JSX, TargetedSubmitEvent } from "preact";
 import { useState } from "preact/hooks";
 import { logIn, refusalOf } from "../api/client";
 import { Note, Sentence, Title } from "../parts/bits";
 
 export function Login(): JSX.Element {
   const [error, setError] = useState("");
-  const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
+  const submit = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
     logIn(String(form.get("token")).trim(), form.has("remember")).catch((error) => setError(refusalOf(error).message));

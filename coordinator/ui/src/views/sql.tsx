@@ -59,7 +59,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
   const [preview, setPreview] = useState("");
   const [isBusy, setBusy] = useState(false);
   const [changes, setChanges] = useState<{ draft: Draft; planned: SubmitResponse } | null>(null);
-  const [box, editor, newest] = [useRef<HTMLDivElement>(null), useRef<Editor>(), useRef(draft)];
+  const [box, editor, newest] = [useRef<HTMLDivElement>(null), useRef<Editor>(null), useRef(draft)];
   const edit = (change: Partial<Draft>): void => {
     newest.current = { ...newest.current, ...change };
     store("sessionStorage", key, JSON.stringify(newest.current));
