@@ -4,15 +4,17 @@
 
 jars="${KAFKA_HOME:+$KAFKA_HOME/libs}"
 if [ -z "$jars" ]; then
-	jars="${CARGO_TARGET_DIR:-${here:?}/../../../target}/example-kafka"
+	kafka_pom="${here:?}/../predictive-maintenance/pom.xml"
+	# A changed POM gets a folder of its own, so that two versions never share a class path.
+	jars="${CARGO_TARGET_DIR:-$here/../../../target}/example-kafka-$(cksum <"$kafka_pom" | cut -d ' ' -f 1)"
 	if [ ! -e "$jars/complete" ]; then
 		echo "fetching Apache Kafka"
-		mvn -q -B -Dstyle.color=never -f "$here/../predictive-maintenance/pom.xml" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime >&2
+		mvn -q -B -Dstyle.color=never -f "$kafka_pom" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime >&2
 		touch "$jars/complete"
 	fi
 fi
 
-kafka_java="java -Xmx384m -XX:+UseSerialGC -Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
+kafka_java="java -Xmx384m -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow -Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
 kafka() { $kafka_java -cp "$jars/*" "$@"; }
 
 # start_kafka ADDRESS CONTROLLER_PORT

@@ -22,9 +22,9 @@ use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, maven};
 use crate::prerequisite::{Prerequisite, fail_as_missing};
 use crate::process::{TestProcess, dies_with_us};
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use jars::KafkaInstallation;
-use rand::Rng;
+use rand::RngExt;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -35,6 +35,8 @@ use std::time::Duration;
 const CLUSTER: &str = "RWRnZUZsb3dUZXN0cy4wMQ";
 /// Possible class names of Kafka's storage formatting tool, whose Java package depends on the Kafka version.
 const STORAGE_TOOLS: [&str; 2] = ["kafka.tools.StorageTool", "org.apache.kafka.tools.StorageTool"];
+/// The same for the tool that sets quotas.
+const CONFIG_TOOLS: [&str; 2] = ["org.apache.kafka.tools.ConfigCommand", "kafka.admin.ConfigCommand"];
 
 static SHARED: OnceLock<Result<KafkaServer, String>> = OnceLock::new();
 
@@ -82,8 +84,8 @@ impl KafkaServer {
         let server =
             ExternalServer::start(Broker { installation, options, certificates }).map_err(|e| format!("{e:#}"));
         let server = match server {
-            Err(e) if e.contains("UnsupportedClassVersionError") => {
-                return Err(format!("Java is too old, Kafka 4 needs 17: {e}"));
+            Err(e) if e.contains("Unrecognized option: --sun-misc-unsafe-memory-access") => {
+                return Err(format!("Java is too old, the tests need 25: {e}"));
             }
             server => server.unwrap_or_else(|e| panic!("{e}")),
         };
@@ -132,17 +134,10 @@ impl KafkaServer {
     /// Sets the produce quota in bytes per second, shared by all producers with the same client id.
     pub fn limit_writes(&self, bytes_a_second: u64) -> Result<()> {
         let server = self.own();
-        let mut command = server.program().java(server.home());
-        command.args(["kafka.admin.ConfigCommand", "--bootstrap-server", self.bootstrap(), "--alter"]);
-        command.args(["--add-config", &format!("producer_byte_rate={bytes_a_second}")]);
-        command.args(["--entity-type", "clients", "--entity-default"]).stdin(Stdio::null());
-        dies_with_us(&mut command);
-        let done = command.output()?;
-        if !done.status.success() {
-            let said = [done.stdout, done.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-            bail!("writes cannot be limited: {said}");
-        }
-        Ok(())
+        let quota = format!("producer_byte_rate={bytes_a_second}");
+        let mut args = vec!["--bootstrap-server", self.bootstrap(), "--alter", "--add-config", quota.as_str()];
+        args.extend(["--entity-type", "clients", "--entity-default"]);
+        server.program().run_tool(server.home(), &CONFIG_TOOLS, &args).context("writes cannot be limited")
     }
 
     pub fn log_tail(&self, lines: usize) -> String {
@@ -188,22 +183,13 @@ impl Broker {
         command.arg("-cp").arg(&self.installation.classpath).current_dir(home);
         command
     }
-}
 
-impl ServerBinary for Broker {
-    const NAME: &'static str = "kafka";
-    const PORTS: usize = 2;
-
-    fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()> {
-        let text = properties::server_properties(&self.options, self.certificates.as_ref(), home, [ports[0], ports[1]]);
-        std::fs::write(home.join("server.properties"), text)?;
+    /// Runs the first of `classes` that this version of Kafka has. The error is the tool's output.
+    fn run_tool(&self, home: &Path, classes: &[&str], args: &[&str]) -> Result<()> {
         let mut said = String::new();
-        for tool in STORAGE_TOOLS {
+        for class in classes {
             let mut command = self.java(home);
-            command.args([tool, "format", "-t", CLUSTER, "-c", "server.properties"]).stdin(Stdio::null());
-            for (user, password) in self.options.logins() {
-                command.args(["--add-scram", &format!("SCRAM-SHA-256=[name={user},password={password}]")]);
-            }
+            command.arg(class).args(args).stdin(Stdio::null());
             dies_with_us(&mut command);
             let done = command.output()?;
             if done.status.success() {
@@ -214,7 +200,23 @@ impl ServerBinary for Broker {
                 break;
             }
         }
-        bail!("its storage could not be formatted: {said}")
+        bail!("{said}")
+    }
+}
+
+impl ServerBinary for Broker {
+    const NAME: &'static str = "kafka";
+    const PORTS: usize = 2;
+
+    fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()> {
+        let text = properties::server_properties(&self.options, self.certificates.as_ref(), home, [ports[0], ports[1]]);
+        std::fs::write(home.join("server.properties"), text)?;
+        let logins = self.options.logins();
+        let logins: Vec<String> =
+            logins.map(|(user, password)| format!("SCRAM-SHA-256=[name={user},password={password}]")).collect();
+        let mut args = vec!["format", "-t", CLUSTER, "-c", "server.properties"];
+        args.extend(logins.iter().flat_map(|login| ["--add-scram", login.as_str()]));
+        self.run_tool(home, &STORAGE_TOOLS, &args).context("its storage could not be formatted")
     }
 
     fn command(&self, home: &Path, _: &[u16]) -> Command {

@@ -19,6 +19,8 @@ pub fn small(java: &Path, heap_mb: u32) -> Command {
     command.args(["-Xms64m", &format!("-Xmx{heap_mb}m"), "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
     // Skip class verification, which slows down a server's start.
     command.args(["-XX:-UsePerfData", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
+    // The servers load native libraries and use `sun.misc.Unsafe`; Java warns of both on standard error.
+    command.args(["--enable-native-access=ALL-UNNAMED", "--sun-misc-unsafe-memory-access=allow"]);
     command
 }
 

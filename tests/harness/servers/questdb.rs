@@ -69,6 +69,7 @@ impl ServerBinary for Database {
 
     fn command(&self, home: &Path, _: &[u16]) -> Command {
         let mut command = maven::small(&self.java, 256);
+        command.arg("--enable-native-access=io.questdb");
         command.arg("-p").arg(&self.jars).args(["-m", "io.questdb/io.questdb.ServerMain", "-n", "-d"]);
         command.arg(home).current_dir(home);
         command
