@@ -3,7 +3,7 @@
 # Usage: run.sh FILE [NAME=VALUE]…: ${NAME} in the file becomes VALUE. The last statement is the job; its input is there, and it
 # ends where the input ended when it began. With BOOTSTRAP and IN_TOPIC the rows are those of the topic, else ROWS says how many.
 # With - as FILE, each line of standard input names a file, and all of them run in one JVM.
-# Needs Java 17 and, for the first run, Maven. JAVA_OPTS wins over the options here, and FLINK_CONF_DIR names another
+# Needs Java 25 and, for the first run, Maven. JAVA_OPTS wins over the options here, and FLINK_CONF_DIR names another
 # folder for config.yaml.
 set -eu
 
@@ -26,6 +26,7 @@ trap 'rm -rf "$scratch"' EXIT
 exec 3<&0
 # shellcheck disable=SC2086 # several options
 "$java" -Xms2g -Xmx2g -XX:+UseParallelGC -Djava.io.tmpdir="$scratch" -Dorg.slf4j.simpleLogger.defaultLogLevel=error \
+	--enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow \
 	${JAVA_OPTS:-} -cp "$built/bench.jar:$built/lib/*" edgeflow.bench.Main "${FLINK_CONF_DIR:-$here}" "$@" <&3 &
 pid=$!
 trap 'kill "$pid"; wait "$pid" || exit 1' INT TERM

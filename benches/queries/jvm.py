@@ -72,7 +72,7 @@ class Flink:
                 raise JobFailed(f"Flink failed: {line.removeprefix('error=')}")
             if line.startswith("rows="):
                 return dict(field.split("=") for field in line.split())
-        raise SystemExit("Flink has exited; it needs Java 17 and Maven")
+        raise SystemExit("Flink has exited; it needs Java 25 and Maven")
 
     def close(self) -> None:
         self.process.communicate()

@@ -4,7 +4,7 @@
     python3 benches/queries/page.py --efctl target/release/efctl
 
 Writes reference/benchmarks.md, pictures/benchmarks.svg and the raw results, reference/benchmarks.json, under --output.
-Needs Linux, Python 3.11, Java 17, Maven and 10 GB of disk. The sizes aim at 20 CPU-minutes on a 2 GHz Xeon.
+Needs Linux, Python 3.14, Java 25, Maven and 10 GB of disk. The sizes aim at 20 CPU-minutes on a 2 GHz Xeon.
 If a job fails or its results differ, the others still run, the page names the job, and the exit code is 1.
 """
 
@@ -56,7 +56,7 @@ def measure_and_save(args: argparse.Namespace) -> None:
     if not importlib.util.find_spec("duckdb"):
         sys.exit("DuckDB is missing: pip install duckdb==2.0.1")
     if not shutil.which(environment.JAVA):
-        sys.exit("Java is missing: Flink needs Java 17 and Maven")
+        sys.exit("Java is missing: Flink needs Java 25 and Maven")
 
     file = args.output / RESULTS
     file.parent.mkdir(parents=True, exist_ok=True)

@@ -4,14 +4,14 @@
     python3 benches/queries/run.py [--efctl FILE] [--flink | --growth | --scaling | --baseline FILE] [JOB ...]
 
 JOB is a name from `jobs/*.toml`, a glob, a group (formats, functions, operators, growth), `append-only` or `updating`.
-Needs Linux and Python 3.11. Inputs are generated on first use and cached in --dir. The exit code is 1 if a job fails.
+Needs Linux and Python 3.14. Inputs are generated on first use and cached in --dir. The exit code is 1 if a job fails.
 
 By default, each job runs in `efctl run -p 1` and in DuckDB with one thread, at the same time on the same core. Both read the same
 files and discard the result. EdgeFlow's CPU time and peak memory are those of the whole process; DuckDB's CPU time is that of the
 query. The results must have the same number of rows. For an updating job, DuckDB computes only the final result, while EdgeFlow
 emits a changelog; its final row count is checked in a separate run on a small input.
 
---flink also runs the jobs in Flink 2.3, which needs Java 17 and Maven: in a warm JVM, best of two runs, without startup and
+--flink also runs the jobs in Flink 2.3, which needs Java 25 and Maven: in a warm JVM, best of two runs, without startup and
 planning. `jvm.py` has the full method. The default jobs are those with `flink_rows`.
 
 --growth runs EdgeFlow alone on n and 10 n rows, and subtracts the CPU time of a run on almost no rows. By default, n is a tenth

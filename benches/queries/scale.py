@@ -14,7 +14,7 @@
     nexmark-results  their checksums at 1 M events: in memory, spilled and in Flink
     recovery         10 GB of state: checkpoints, kill -9 and a rescale
 
-JOB may be a glob. The files in sizes/ describe each method. Needs Linux, Python 3.11, Mosquitto and what run.py needs;
+JOB may be a glob. The files in sizes/ describe each method. Needs Linux, Python 3.14, Mosquitto and what run.py needs;
 idle-rules, one-topic, latency and recovery need `efctl serve`, and so the full build. The SQL of each job stays in --dir,
 with its command in the first line. The exit code is 1 if a job fails or results differ; a missed goal does not change it.
 """
