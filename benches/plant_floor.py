@@ -50,7 +50,7 @@ def files(name: str, columns: str, path: str, format_name: str) -> str:
 
 
 @contextmanager
-def running(command: Command, output: str = os.devnull, directory: str = ".") -> Iterator["subprocess.Popen[bytes]"]:
+def running(command: Command, output: str = os.devnull, directory: str = ".") -> Iterator[subprocess.Popen[bytes]]:
     with open(output, "wb") as out, subprocess.Popen(command, stdout=out, stderr=subprocess.DEVNULL, cwd=directory) as process:
         try:
             yield process

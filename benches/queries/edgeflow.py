@@ -45,14 +45,14 @@ class Efctl:
         command = [str(self.binary), "run", str(file), "-q", "-p", str(parallelism), "--summary-json", str(self.summary)]
         return command + (["--memory", job.memory] if job.memory else [])
 
-    def start(self, command: list[str], core: int | None = None) -> "subprocess.Popen[bytes]":
+    def start(self, command: list[str], core: int | None = None) -> subprocess.Popen[bytes]:
         pinned = command if core is None else ["taskset", "-c", str(core), *command]
         with self.log.open("wb") as log:
             process = subprocess.Popen(pinned, stdout=log, stderr=log)
         resource.prlimit(process.pid, resource.RLIMIT_CPU, (self.cpu_limit, self.cpu_limit))
         return process
 
-    def finish(self, process: "subprocess.Popen[bytes]") -> Usage:
+    def finish(self, process: subprocess.Popen[bytes]) -> Usage:
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
         cpu_seconds = usage.ru_utime + usage.ru_stime

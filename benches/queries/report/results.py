@@ -89,7 +89,7 @@ class Results:
         file.write_text(json.dumps(asdict(self), indent=1) + "\n", encoding="utf-8")
 
     @staticmethod
-    def load(file: Path) -> "Results":
+    def load(file: Path) -> Results:
         saved = json.loads(file.read_bytes())
         saved["method"] = Method(**saved["method"])
         saved["queries"] = [Query(**query | {"pairs": [Pair(**pair) for pair in query["pairs"]]}) for query in saved["queries"]]
