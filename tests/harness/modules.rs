@@ -28,7 +28,16 @@ pub fn of_c(into: &Path) -> PathBuf {
 pub fn compile_probes(into: &Path) {
     executables::find("clang", "clang").and_then(|_| executables::find("wasm-ld", "lld")).required();
     let mut clang = Command::new("clang");
-    clang.args(["--target=wasm32", "-O2", "-mbulk-memory", "-nostdlib", "-Wl,--no-entry", "-o", "probes.wasm"]);
+    clang.args([
+        "--target=wasm32",
+        "-std=c2x",
+        "-O2",
+        "-mbulk-memory",
+        "-nostdlib",
+        "-Wl,--no-entry",
+        "-o",
+        "probes.wasm",
+    ]);
     run_tool(clang.arg(crate::data("process/probes.c")).current_dir(into));
 }
 
@@ -40,7 +49,7 @@ pub fn compile_cases(into: &Path) {
     }
 
     let mut rustc = Command::new("rustc");
-    rustc.args(["--edition=2021", "--crate-type=cdylib", "--target=wasm32-unknown-unknown"]);
+    rustc.args(["--edition=2024", "--crate-type=cdylib", "--target=wasm32-unknown-unknown"]);
     rustc.args(["-Copt-level=s", "-Cstrip=symbols", "-o"]).arg(into.join("cases.wasm"));
     run_tool(rustc.arg(sources.join("lib.rs")));
 }

@@ -10,5 +10,5 @@ test: $(MODULE)
 	$(EFCTL) test gateway.test.yaml
 
 $(MODULE): shaking.c $(wildcard ../../functions/c/*.h)
-	$(CLANG) --target=wasm32 -O2 -mbulk-memory -Wall -nostdlib -Wl,--no-entry -Wl,--strip-debug \
+	$(CLANG) --target=wasm32 -std=c2x -O2 -mbulk-memory -Wall -nostdlib -Wl,--no-entry -Wl,--strip-debug \
 		$(STACK) -o $@ shaking.c

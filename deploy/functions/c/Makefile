@@ -10,5 +10,5 @@ test: functions.wasm
 	$(EFCTL) run test.sql | LC_ALL=C sort | diff - test.expected && echo "the functions give what test.expected lists"
 
 functions.wasm: functions.c edgeflow.h edgeflow_process.h
-	$(CLANG) --target=wasm32 -O2 -mbulk-memory -Wall -Wno-unused-parameter -nostdlib -Wl,--no-entry -Wl,--strip-debug \
+	$(CLANG) --target=wasm32 -std=c2x -O2 -mbulk-memory -Wall -Wno-unused-parameter -nostdlib -Wl,--no-entry -Wl,--strip-debug \
 		$(STACK) -o $@ functions.c

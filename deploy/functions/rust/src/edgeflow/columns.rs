@@ -31,7 +31,8 @@ impl List {
     /// # Safety
     /// `at` must be an address that EdgeFlow has passed to a function call.
     pub unsafe fn at<'a>(at: u32) -> &'a List {
-        &*(at as usize as *const List)
+        // SAFETY: the caller guarantees that EdgeFlow has written a list there.
+        unsafe { &*(at as usize as *const List) }
     }
 
     pub fn column(&self, index: usize) -> Column {

@@ -32,7 +32,7 @@ macro_rules! declare {
         const PARTS: &[&str] = &[$($part),+, "\n"];
         #[cfg(target_arch = "wasm32")]
         #[used]
-        #[link_section = "edgeflow"]
+        #[unsafe(link_section = "edgeflow")]
         static DECLARED: [u8; $crate::edgeflow::length(PARTS)] = $crate::edgeflow::joined(PARTS);
     };
 }
@@ -47,7 +47,7 @@ macro_rules! scalar {
             declare!("scalar ", stringify!($name), "(", $(<$type as Argument>::SQL, ",",)* ") RETURNS ", <$out as Outcome>::SQL);
 
             #[cfg(target_arch = "wasm32")]
-            #[export_name = stringify!($name)]
+            #[unsafe(export_name = stringify!($name))]
             extern "C" fn called(list: u32, _: u32) -> u32 {
                 values::<($($type,)*), $out>($name, list)
             }
@@ -68,7 +68,7 @@ macro_rules! table {
             );
 
             #[cfg(target_arch = "wasm32")]
-            #[export_name = stringify!($name)]
+            #[unsafe(export_name = stringify!($name))]
             extern "C" fn called(list: u32, _: u32) -> u32 {
                 rows::<($($type,)*), ($($out,)+)>($name, list)
             }
@@ -108,7 +108,7 @@ macro_rules! aggregate {
             );
 
             #[cfg(target_arch = "wasm32")]
-            #[export_name = concat!(stringify!($name), "_add")]
+            #[unsafe(export_name = concat!(stringify!($name), "_add"))]
             extern "C" fn add(groups: u32, list: u32) -> u32 {
                 changed::<$state, ($($type,)*)>(<$state>::add, groups, list)
             }
@@ -116,13 +116,13 @@ macro_rules! aggregate {
             aggregate!(@remove $name($($type),*), $state $(, $remove)?);
 
             #[cfg(target_arch = "wasm32")]
-            #[export_name = concat!(stringify!($name), "_merge")]
+            #[unsafe(export_name = concat!(stringify!($name), "_merge"))]
             extern "C" fn merge(list: u32, _: u32) -> u32 {
                 merged::<$state>(<$state>::merge, list)
             }
 
             #[cfg(target_arch = "wasm32")]
-            #[export_name = concat!(stringify!($name), "_result")]
+            #[unsafe(export_name = concat!(stringify!($name), "_result"))]
             extern "C" fn result(list: u32, _: u32) -> u32 {
                 finished::<$state, $out>(<$state>::result, list)
             }
@@ -131,7 +131,7 @@ macro_rules! aggregate {
     (@remove $name:ident($($type:ty),*), $state:ty) => {};
     (@remove $name:ident($($type:ty),*), $state:ty, $remove:ident) => {
         #[cfg(target_arch = "wasm32")]
-        #[export_name = concat!(stringify!($name), "_remove")]
+        #[unsafe(export_name = concat!(stringify!($name), "_remove"))]
         extern "C" fn remove(groups: u32, list: u32) -> u32 {
             changed::<$state, ($($type,)*)>(<$state>::$remove, groups, list)
         }
@@ -157,7 +157,7 @@ macro_rules! process {
 
             thread_local!(static DISPATCHER: ::std::cell::RefCell<EventDispatcher<$type>> = Default::default());
 
-            #[export_name = stringify!($name)]
+            #[unsafe(export_name = stringify!($name))]
             extern "C" fn handle_event(event: u32, _address: u32, length: usize, number: i64) {
                 DISPATCHER.with_borrow_mut(|dispatcher| {
                     $crate::edgeflow::handle_process_event(dispatcher, event, length, number)

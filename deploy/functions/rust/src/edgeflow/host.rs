@@ -4,7 +4,7 @@ use super::callbacks::{EventDispatcher, Process, ProcessEvent};
 use std::cell::RefCell;
 
 #[link(wasm_import_module = "edgeflow")]
-extern "C" {
+unsafe extern "C" {
     fn fail(message: *const u8, length: usize);
     fn act(action: u32, bytes: *const u8, length: usize, number: i64);
 }
@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// Allocates the buffer for the input of the next calls and returns its address.
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn edgeflow_reserve(bytes: u32) -> u32 {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
