@@ -13,8 +13,6 @@ if [ "$processor" != "$(uname -m)" ]; then
 	if [ "$processor" != aarch64 ]; then echo "the processor is $processor; efctl is cross-compiled only for aarch64" >&2; exit 2; fi
 	sh deploy/setup.sh aarch64-package
 	target=aarch64-unknown-linux-gnu tools=aarch64-linux-gnu name=efctl-aarch64
-	# Debian's own compiler has the standard library for other processors.
-	if [ ! -d "$(rustc --print target-libdir --target "$target")" ]; then export RUSTC=/usr/bin/rustc; fi
 	# librdkafka's configure script reads only the variables without a target in their names.
 	export CC="$tools-gcc" CXX="$tools-g++" AR="$tools-ar" HOST_CC=cc HOST_CXX=c++ HOST_AR=ar
 	export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER="$tools-gcc"

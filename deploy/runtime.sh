@@ -30,10 +30,8 @@ for sources in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do
 done
 if [ "$processor" != "$own" ]; then
 	flags="$flags -C linker=$tools-gcc"
-	if [ ! -d "$(rustc --print target-libdir --target "$target")" ]; then
-		# Debian's own compiler has the standard library for other processors.
+	if [ ! -d "$(rustc --print target-libdir --target "$target")" ] || ! command -v "$tools-gcc" >/dev/null; then
 		sh deploy/setup.sh "$processor"
-		export RUSTC=/usr/bin/rustc
 	fi
 fi
 # EdgeFlow compresses with levels 1 to 3 of zstd, which use none of these strategies.

@@ -13,7 +13,7 @@
 #                               micromamba is there, Kubernetes and Helm from conda-forge
 #   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test-full`
 #                               includes it and, if micromamba is there, the RTSP server MediaMTX
-#   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
+#   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Rust's library for that processor,
 #                               a C compiler for it, and QEMU to try the programs
 #   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
 #
@@ -41,7 +41,7 @@ esac
 if [ -n "$architecture" ]; then
 	need "$tools-gcc" "gcc-$tools libc6-dev-$architecture-cross"
 	need qemu-aarch64 qemu-user
-	if [ ! -d "/usr/lib/rustlib/$target" ]; then missing="$missing rustc-web libstd-rust-web-dev:$architecture"; fi
+	if [ ! -d "$(rustc --print target-libdir --target "$target")" ]; then rustup --quiet target add "$target"; fi
 	if [ "$stage" = aarch64-package ]; then
 		need "$tools-g++" "g++-$tools"
 		if [ ! -e "/usr/lib/$tools/libssl.so" ]; then missing="$missing libssl-dev:$architecture"; fi
@@ -114,8 +114,9 @@ fi
 # What no package of Debian has.
 runtimes() {
 	wheels=$(mktemp -d)
-	pip3 install --quiet --root-user-action=ignore --no-deps --only-binary :all: --target "$wheels" \
-		onnxruntime==1.32.0 ai-edge-litert==2.4.1 &&
+	# Only the shared libraries are used, so any Python can fetch them. There are no packages for 3.15 yet.
+	pip3 install --quiet --root-user-action=ignore --no-deps --only-binary :all: --python-version 3.14 --target "$wheels" \
+		onnxruntime==1.32.0 ai-edge-litert==2.5.1 &&
 		$sudo install -D -m 644 "$wheels"/onnxruntime/capi/libonnxruntime.so.* "$libraries/libonnxruntime.so" &&
 		$sudo install -m 644 "$wheels/ai_edge_litert/libLiteRt.so" "$libraries/libLiteRt.so" &&
 		rm -r "$wheels"
@@ -123,12 +124,16 @@ runtimes() {
 # Their lists of versions are written last, so that an interrupted or outdated installation is repeated.
 plc_servers() {
 	plc="$HOME/.cache/edgeflow/plc"
-	python_packages="pymodbus==3.16.3 pyserial==3.5 asyncua==2.2.0"
-	node_package="node-opcua@2.182.2"
-	if ! grep -qsxF "$python_packages" "$plc/python/versions"; then
+	python_packages="pymodbus==3.17.0 pyserial==3.5 asyncua==3.0.1"
+	node_package="node-opcua@2.193.0"
+	interpreter=$(python3 -c 'import sys; print(sys.executable)')
+	if ! grep -qsxF "$interpreter $python_packages" "$plc/python/versions"; then
+		rm -rf "$plc/python"
 		# shellcheck disable=SC2086 # a list of package names
-		pip3 install --quiet --root-user-action=ignore --upgrade --target "$plc/python" $python_packages || return
-		echo "$python_packages" >"$plc/python/versions"
+		pip3 install --quiet --root-user-action=ignore --target "$plc/python" $python_packages || return
+		# Their compiled parts fit only this interpreter, and .python-version does not apply outside the checkout.
+		mkdir -p "$plc/python/bin" && ln -s "$interpreter" "$plc/python/bin/python3"
+		echo "$interpreter $python_packages" >"$plc/python/versions"
 	fi
 	if ! grep -qsxF "$node_package" "$plc/node/versions"; then
 		mkdir -p "$plc/node"

@@ -2,7 +2,7 @@
 //! out of order by less than 2 s, there are 1000 devices, and 90 % of the temperatures are in `[0, 100]`.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::meta::fleet::{FleetChange, FleetState};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn waves_are_cumulative_and_never_empty() {

@@ -1,7 +1,7 @@
 //! Seeded test data: sensor readings, and a small auction with persons, auctions and bids.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt::Write;
 
 /// The event time at which generated test data starts: 2026-03-14 00:00:00 UTC.

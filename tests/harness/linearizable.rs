@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use rand::rngs::SmallRng;
     use rand::seq::SliceRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Tries every order that respects real time.
     fn has_order(left: &[RegisterOperation], value: u64) -> bool {

@@ -11,13 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+/// Finds `target/<profile>` above the running test or benchmark, by Cargo's lock file.
+pub fn find_profile_directory() -> Option<PathBuf> {
+    let executable = std::env::current_exe().ok()?;
+    executable.ancestors().find(|directory| directory.join(".cargo-lock").exists()).map(Path::to_path_buf)
+}
+
 /// The path of the binary `name` that `make build` built for the tests.
 #[track_caller]
 pub fn binary(name: &str) -> PathBuf {
-    let tests = std::env::current_exe().expect("a running test has a path");
-    // Tests are in `deps`; benchmarks are beside the binaries.
-    let release = tests.ancestors().skip(1).find(|directory| !directory.ends_with("deps")).expect("target/<profile>");
-    let path = release.join(name);
+    let path = find_profile_directory().expect("tests run in target/<profile>").join(name);
     assert!(path.exists(), "{} is missing: run the tests with `make`, which builds it first", path.display());
     path
 }

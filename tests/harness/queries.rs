@@ -2,7 +2,7 @@
 //! with no ordering that depends on ties.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt::Write;
 
 /// Number of string columns in every query's result; unused columns are NULL.

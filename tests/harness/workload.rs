@@ -14,7 +14,7 @@ pub use kafka::{PARTITIONS, WorkloadTopics};
 use crate::events::{BASE_MS, timestamp};
 use crate::servers::kafka::IdempotentTopicWriter;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 

@@ -184,7 +184,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn lone_account_borrows_the_whole_pool_and_returns_it() {

@@ -58,7 +58,11 @@ impl OtlpExporter {
             }
         }
 
-        let client = reqwest::Client::builder().default_headers(headers).timeout(EXPORT_TIMEOUT).build();
+        ef_store::tls::install_crypto_provider();
+        let roots =
+            ef_store::tls::load_system_roots().into_iter().flat_map(|root| reqwest::Certificate::from_der(&root));
+        let client =
+            reqwest::Client::builder().default_headers(headers).timeout(EXPORT_TIMEOUT).tls_certs_only(roots).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
         Ok(Some(OtlpExporter {

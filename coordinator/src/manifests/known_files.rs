@@ -92,7 +92,7 @@ mod tests {
     use crate::manifests::gc;
     use crate::manifests::tests::{file, manifest};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Compares each collection of a random history with a listing. Returns how many needed one.
     fn count_listings(seed: u64, failure_rate: f64) -> usize {

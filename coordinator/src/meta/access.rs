@@ -351,7 +351,7 @@ impl AccessState {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::{BTreeSet, VecDeque};
 
     const DAY: u64 = 24 * 3_600_000;

@@ -19,7 +19,7 @@ use raft::prelude::{ConfChangeV2, Entry, EntryType, Message, MessageType, RawNod
 use raft::{SnapshotStatus, StateRole};
 use raft_prost::Message as _;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -20,7 +20,7 @@ use ef_proto::wire::generated::control::{SiteHello, SiteOrder, SiteReport, SiteS
 use ef_tls::member::{CoordinatorList, MemberHandle, RenewalClocks};
 use ef_tls::{ClientTransport, ROOT_KEY, ReceivedBytes, speaks_tls};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,7 @@ needs=python3
 # shellcheck source=deploy/examples/common/servers.sh
 . "$here/../common/servers.sh"
 PYTHONPATH="$HOME/.cache/edgeflow/plc/python"
+PATH="$PYTHONPATH/bin:$PATH"
 python3 -c 'import asyncua, pymodbus' 2>/dev/null || {
 	echo "asyncua or pymodbus is missing; sh deploy/setup.sh test-full installs them" >&2
 	exit 1

@@ -115,7 +115,7 @@ fn add_to_rollout(tally: &mut Tally, rollout: u32, rows: i64, bad: i64) {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Simulates 500 rollouts with these bad-row rates, and returns the share that are rolled back within 60 checks.
     /// Each check follows 100 rows of the candidate version and 900 of the champion.

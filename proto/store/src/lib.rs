@@ -20,6 +20,7 @@ mod space;
 mod sync;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 mod transfer;
 mod unfinished;
 

@@ -133,7 +133,7 @@ impl ActiveTlsConfig {
 
 /// The process's only crypto provider. AES-128 is preferred: it is as safe for data in transit as AES-256, and 25 % faster.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = ef_store::tls::create_crypto_provider();
     provider.cipher_suites.sort_by_key(|cipher| cipher.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }

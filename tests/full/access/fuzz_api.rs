@@ -12,7 +12,7 @@ use ef_tests::wait::PATIENCE;
 use ef_tests::web::{TestHttpResponse, ask};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -213,7 +213,7 @@ fn odd_request_bodies_are_answered() {
         let (path, valid, fields) = routes.choose(&mut rng).expect("not empty");
         let fields: Vec<&str> = fields.split(' ').chain(["unknown"]).collect();
         let count = rng.random_range(1..=2);
-        let odd: Vec<&str> = fields.choose_multiple(&mut rng, count).copied().collect();
+        let odd: Vec<&str> = fields.sample(&mut rng, count).copied().collect();
         let kept = valid.as_object().expect("an object").iter().filter(|(name, _)| !odd.contains(&name.as_str()));
         let mut members: Vec<String> = odd.iter().map(|name| format!("\"{name}\": {}", odd_value(&mut rng))).collect();
         members.extend(kept.map(|(name, value)| format!("\"{name}\": {value}")));

@@ -3,7 +3,7 @@
 use super::*;
 use ef_tests::seed::seed;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MS: &str = "CAST(EXTRACT(HOUR FROM ts) * 3600000 + EXTRACT(MINUTE FROM ts) * 60000 AS BIGINT) + EXTRACT(MILLISECOND FROM ts) + 1000 * EXTRACT(SECOND FROM ts)";
 

@@ -12,7 +12,7 @@ use ef_tests::wait::{self, PATIENCE};
 use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

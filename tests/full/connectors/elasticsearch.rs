@@ -9,7 +9,7 @@ use ef_tests::servers::opensearch::OpenSearch;
 use ef_tests::table::objects;
 use ef_tests::web::ask;
 use ef_tests::{rows, shared};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

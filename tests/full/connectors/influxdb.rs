@@ -12,7 +12,7 @@ use ef_tests::table::json;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::path::Path;
 

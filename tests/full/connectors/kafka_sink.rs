@@ -9,7 +9,7 @@ use ef_tests::servers::kafka::{
 };
 use ef_tests::{EfctlRun, FinishedRun, wait};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

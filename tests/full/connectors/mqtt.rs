@@ -17,7 +17,7 @@ use ef_tests::wait::{self, PATIENCE};
 use ef_tests::{EfctlRun, RunningEfctl};
 use publisher::SequencePublisher;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

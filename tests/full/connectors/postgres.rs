@@ -16,7 +16,7 @@ use ef_tests::servers::postgres::{GUARDED, PostgresDatabase, PostgresServer};
 use ef_tests::table::objects;
 use ef_tests::{EfctlRun, FinishedRun, RunningEfctl, efctl, wait};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

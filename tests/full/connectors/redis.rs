@@ -7,7 +7,7 @@ use ef_tests::seed::seed;
 use ef_tests::servers::redis::{RespReply, TestRedisOptions, TestRedisServer};
 use ef_tests::wait;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Starts a server that accepts every request, and returns its URL.
 fn server(address: Ipv4Addr, certificate: &Path, key: &Path) -> String {
     let chain = vec![CertificateDer::from_pem_file(certificate).expect("a certificate")];
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = ServerConfig::builder_with_provider(Arc::new(ef_store::tls::create_crypto_provider()));
     let config = config.with_safe_default_protocol_versions().expect("ring has them").with_no_client_auth();
     let config = config.with_single_cert(chain, PrivateKeyDer::from_pem_file(key).expect("a key"));
     let config = Arc::new(config.expect("the key is the certificate's"));

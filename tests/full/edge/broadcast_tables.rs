@@ -12,7 +12,7 @@ use ef_tests::servers::postgres::PostgresDatabase;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;

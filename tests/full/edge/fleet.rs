@@ -14,7 +14,7 @@ use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;

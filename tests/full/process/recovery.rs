@@ -5,7 +5,7 @@ use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 
 const QUIET_MS: i64 = 400;

@@ -7,7 +7,7 @@ use ef_tests::s3::{BUCKET, SECRET_KEY, TestS3Server};
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ use ef_tests::program::{build, run, try_build};
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, FinishedRun, wait};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fs;
 use std::path::Path;
 use std::process::Command;

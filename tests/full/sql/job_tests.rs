@@ -3,7 +3,7 @@
 use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin};
 use ef_tests::{EfctlRun, efctl, modules, repository};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;

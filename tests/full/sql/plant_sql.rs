@@ -7,7 +7,7 @@ use ef_tests::servers::duckdb::DuckDb;
 use ef_tests::table::objects;
 use ef_tests::{EfctlRun, FinishedRun, shared};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::f64::consts::TAU;
 

@@ -3,7 +3,7 @@
 use crate::proxy::ProxyDirection;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin
 use crate::table::{JsonRow, objects};
 use crate::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -11,7 +11,7 @@ use crate::wait::{self, PATIENCE};
 use crate::workload::WorkloadRow;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::PathBuf;

@@ -26,11 +26,8 @@ pub fn small(java: &Path, heap_mb: u32) -> Command {
 
 /// The folder with the jars that `pom` lists. The error names the missing prerequisite and how to get it.
 pub fn jars(name: &str, pom: &str) -> Result<PathBuf, String> {
-    let program = std::env::current_exe().expect("a running program has a path");
-    // The executable is target/<profile>/deps/<test>, or target/<profile>/<bench>.
-    let is_profile = |folder: &&Path| folder.join("deps").is_dir();
-    let profile = program.ancestors().skip(1).find(is_profile);
-    let target = profile.and_then(Path::parent).ok_or("it is not in a target directory of Cargo's")?;
+    let profile = crate::process::find_profile_directory();
+    let target = profile.as_deref().and_then(Path::parent).ok_or("it is not in a target directory of Cargo's")?;
     let jars = target.join(format!("test-servers/{name}-{:08x}", crc32fast::hash(pom.as_bytes())));
     if jars.is_dir() {
         return Ok(jars);

@@ -15,7 +15,7 @@ use std::process::Command;
 pub struct OpcUaServer(ExternalServer<PlcScript>);
 
 struct PlcScript {
-    interpreter: &'static str,
+    interpreter: String,
     file: &'static str,
     environment: Vec<(String, String)>,
 }
@@ -29,7 +29,7 @@ impl ServerBinary for PlcScript {
     }
 
     fn command(&self, home: &Path, ports: &[u16]) -> Command {
-        let mut command = Command::new(self.interpreter);
+        let mut command = Command::new(&self.interpreter);
         command.arg(crate::repository().join("tests/harness/servers/opcua").join(self.file));
         command.arg(home).args(ports.iter().map(u16::to_string));
         command.envs(self.environment.clone()).env("XDG_CONFIG_HOME", home);
@@ -53,13 +53,16 @@ impl OpcUaServer {
     /// Starts node-opcua.
     pub fn start() -> OpcUaServer {
         let environment = vec![("NODE_PATH".into(), find_packages("node/node_modules", "node-opcua"))];
-        let script = PlcScript { interpreter: "node", file: "plc.cjs", environment };
+        let script = PlcScript { interpreter: "node".into(), file: "plc.cjs", environment };
         OpcUaServer(ExternalServer::start(script).expect("node-opcua starts"))
     }
 
     pub fn start_asyncua(mut environment: Vec<(String, String)>) -> OpcUaServer {
-        environment.push(("PYTHONPATH".into(), find_packages("python", "asyncua")));
-        let script = PlcScript { interpreter: "python3", file: "plc.py", environment };
+        let packages = find_packages("python", "asyncua");
+        let interpreter = format!("{packages}/bin/python3");
+        environment.push(("PYTHONPATH".into(), packages));
+
+        let script = PlcScript { interpreter, file: "plc.py", environment };
         OpcUaServer(ExternalServer::start(script).expect("asyncua starts"))
     }
 

@@ -2,7 +2,7 @@
 //! to a stopped server would occasionally get the server's port, connect to itself, and prevent the server from
 //! restarting.
 
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::Range;

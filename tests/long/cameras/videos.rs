@@ -7,7 +7,7 @@ use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::wait;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 

@@ -8,7 +8,7 @@ use ef_tests::seed::seed;
 use ef_tests::shared;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

@@ -11,7 +11,7 @@ use ef_tests::netns::NamespaceNetwork;
 use ef_tests::seed::seed;
 use ef_tests::{shared, wait};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;

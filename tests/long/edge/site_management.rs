@@ -7,7 +7,7 @@ use ef_tests::numbered::{self, NumberFeeder};
 use ef_tests::prerequisite::Prerequisite;
 use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer};
 use ef_tests::wait::{self, PATIENCE};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLo
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;

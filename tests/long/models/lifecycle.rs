@@ -11,7 +11,7 @@ use ef_tests::wait::{self, PATIENCE};
 use ef_tests::{onnx, web};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

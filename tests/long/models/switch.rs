@@ -10,7 +10,7 @@ use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use ef_tests::proxy::{LinkConditions, LinkProxy, ProxyDirection};
 use ef_tests::s3::TestS3Server;
 use ef_tests::seed::seed;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[test]
 fn state_slower_than_request_timeout_is_uploaded_and_restored() {

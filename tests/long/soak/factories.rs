@@ -11,7 +11,7 @@ use ef_tests::shared::say;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

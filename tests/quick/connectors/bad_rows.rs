@@ -8,7 +8,7 @@ use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use flate2::write::GzEncoder;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;

@@ -8,7 +8,7 @@ use ef_tests::table::{json, objects};
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{Read, Write};

@@ -6,7 +6,7 @@ use ef_tests::rows::{StringRow, assert_same, directory};
 use ef_tests::seed::seed;
 use ef_tests::table::{JsonRow, add_up, changes, objects};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;

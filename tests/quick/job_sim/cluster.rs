@@ -13,7 +13,7 @@ use ef_proto::wire::generated::control::ModelVersion;
 use ef_worker::connector::sync::lock;
 use ef_worker::task::TaskControlMessage;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const START_MS: i64 = 1_780_000_000_000;

@@ -51,7 +51,7 @@ use crate::allowances;
 use crate::query::{JoinType, Query, Step, Table, Training};
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TimeType};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 

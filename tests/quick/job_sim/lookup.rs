@@ -8,7 +8,7 @@ use ef_proto::plan;
 use ef_worker::connector::sync::lock;
 use ef_worker::error::Result;
 use ef_worker::lookup::{LookupResponse, LookupTable};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -17,7 +17,7 @@ use ef_worker::connector::{EventTimeExtractor, PartitionTimes, PollResult, Sourc
 use ef_worker::error::{Error, Result};
 use ef_worker::format::{self, RowDecoder};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
 

@@ -6,7 +6,7 @@ use ef_tests::rows::read_sorted_lines;
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, RunningEfctl};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 use super::net::COORDINATOR;
 use super::world::{SimCluster, SimEvent, TIMEOUT_MS};
 use crate::note;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// The latencies and error rates of one simulation run.

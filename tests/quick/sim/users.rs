@@ -14,7 +14,7 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 

@@ -13,7 +13,7 @@ use super::users::SimUsers;
 use super::worker::{SimWorker, SimWorkerEvent};
 use ef_coordinator::meta::ClusterMetadata;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};

@@ -6,7 +6,7 @@ use ef_tests::rows::{StringRow, assert_same, csv, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::{EfctlRun, shared};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use ef_tests::rows::{StringRow, assert_same, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;

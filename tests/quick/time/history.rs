@@ -9,7 +9,7 @@ use ef_tests::table::{json, objects};
 use flate2::write::GzEncoder;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;

@@ -193,7 +193,7 @@ impl DiskBudget {
         let Some(shared) = &self.0 else { return };
         let before = std::mem::replace(before, now);
         let taken = |taken: u64| Some((taken + now).saturating_sub(before));
-        let _ = shared.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken);
+        let _ = shared.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, taken);
     }
 
     /// Adds to the count of bytes written to logs for the parent site.

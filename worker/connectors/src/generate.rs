@@ -263,7 +263,7 @@ pub(super) mod tests {
     use super::*;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     pub fn place(index: u32, parallelism: u32) -> SubtaskContext {
         SubtaskContext { index, parallelism, now_ms: 5, ..SubtaskContext::for_table("j", "t") }

@@ -15,7 +15,7 @@ use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_tls::member::{CoordinatorList, MemberHandle};
 use ef_tls::{ActiveTlsConfig, ClientTransport, ROOT_KEY};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

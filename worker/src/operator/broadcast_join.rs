@@ -63,7 +63,7 @@ struct BroadcastTable {
 /// A value of the equi-join key, and the indexes of the table rows that have it.
 struct KeyRows {
     key: InlineBytes,
-    rows: SmallVec<[u32; 2]>,
+    rows: SmallVec<u32, 2>,
 }
 
 /// A change to the table row with this primary key.

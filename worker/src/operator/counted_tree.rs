@@ -240,7 +240,7 @@ impl<'a, T> Iterator for CountedValues<'a, T> {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::cell::Cell;
     use std::collections::BTreeMap;
 

@@ -78,7 +78,7 @@ fn key_bytes<'a>(bytes: &'a [u8], entry: &StoreKeyEntry) -> &'a [u8] {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn keys_are_sorted_as_bytes() {

@@ -10,7 +10,7 @@ use arrow_array::types::*;
 use arrow_array::*;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F, EdgeOutput};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -89,7 +89,7 @@ pub fn merge_by_time_from_index<T>(
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn rows_end_up_as_a_stable_sort_orders_them() {

@@ -95,7 +95,7 @@ impl TimerQueue {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn queue_matches_a_sorted_set() {

@@ -254,7 +254,7 @@ mod tests {
     use ef_proto::plan::{EdgeOutput, WindowKind};
     use ef_proto::schema::Field;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[derive(Default)]
     struct Rows(Vec<(i64, i64, i64, i64)>);

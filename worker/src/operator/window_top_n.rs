@@ -225,7 +225,7 @@ mod tests {
     use ef_proto::plan::SortColumn;
     use ef_proto::schema::{DataType, Field, TimestampUnit};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// A test row: its key, the end of its window and its value.
     type Row = (i64, i64, i64);

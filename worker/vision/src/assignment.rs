@@ -75,7 +75,7 @@ fn cheapest(rows: usize, columns: usize, cost: impl Fn(usize, usize) -> f64) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng, rngs::SmallRng};
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
     fn brute_force(gains: &[f32], columns: usize, taken: u32) -> f32 {
         let Some((row, rest)) = gains.split_at_checked(columns) else { return 0.0 };

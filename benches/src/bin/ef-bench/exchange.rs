@@ -16,7 +16,7 @@ use ef_worker::exchange::{
 };
 use ef_worker::frame::{BATCH_ROWS, StreamElement};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};

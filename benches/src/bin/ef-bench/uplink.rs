@@ -11,7 +11,7 @@ use ef_client::remote::Client;
 use ef_proto::wire::generated::control::ListJobsRequest;
 use ef_tests::proxy::{LinkProxy, ProxyDirection};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::fmt::Write;
 use std::path::Path;

@@ -215,9 +215,7 @@ impl PlannerTable {
         // column declares.
         let plain = table.schema().to_arrow();
         let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.length_constraint {
-            LengthConstraint::Digits(0) => {
-                Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS.into(), String::new())].into()))
-            }
+            LengthConstraint::Digits(0) => Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS, "")])),
             _ => field.clone(),
         });
         let schema = Arc::new(ArrowSchema::new(marked.collect::<Fields>()));

@@ -3,7 +3,7 @@
 use super::*;
 use ef_proto::wire::generated::control::Part;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn request(job: &str, revision: u32) -> SubmitRequest {
     let part =

@@ -4,14 +4,15 @@
 //! The kernel detects a dead link sooner: sent data must be acknowledged within half a minute.
 
 use crate::last_error::LastStoreError;
+use crate::tls;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
     ReqwestConnector,
 };
+use object_store::{Certificate, ClientOptions};
 use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -31,7 +32,13 @@ pub struct IdleTimeoutConnector {
 
 impl HttpConnector for IdleTimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = ReqwestConnector::default().connect(options)?;
+        tls::install_crypto_provider();
+        let mut options = options.clone().with_no_system_certificates(true);
+        for root in tls::load_system_roots() {
+            options = options.with_root_certificate(Certificate::from_der(&root)?);
+        }
+
+        let client = ReqwestConnector::default().connect(&options)?;
         Ok(HttpClient::new(IdleTimeoutService { client, silence: self.silence, last_error: self.last_error.clone() }))
     }
 }

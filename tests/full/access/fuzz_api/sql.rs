@@ -1,7 +1,7 @@
 //! Generates SQL that strains the planner: deep, wide and exponentially expanding statements, and damaged valid ones.
 //! A template's `@` stands for the previous level, and its `#` for a running number.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
@@ -172,7 +172,7 @@ pub fn grown(rng: &mut SmallRng) -> String {
     let shape = rng.random_range(0..3);
     let pool = [SUFFIXES, WRAPPERS, DOUBLING][shape];
     let count = rng.random_range(1..4);
-    let few: Vec<&str> = pool.choose_multiple(rng, count).copied().collect();
+    let few: Vec<&str> = pool.sample(rng, count).copied().collect();
     let levels = levels.min(BYTES_MAX / 70);
     let chosen: Vec<&str> = (0..levels).map(|_| *few.choose(rng).expect("not empty")).collect();
     match shape {

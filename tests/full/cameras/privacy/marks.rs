@@ -1,7 +1,7 @@
 //! Images with a mark in the place of a face, and a search for the marks in any of their usual encodings.
 
 use ef_tests::onnx::OnnxGraphBuilder;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::HashSet;
 use std::io::Read;

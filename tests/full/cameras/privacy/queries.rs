@@ -2,7 +2,7 @@
 
 use super::marks::MARK_POSITION;
 use crate::full::cameras::json_sink;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 

@@ -5,7 +5,7 @@ use super::node::{Completion, SimRaftMachine, SimRaftProcess};
 use ef_coordinator::raft::{LogMembers, RaftEvent, RaftPacket};
 use ef_tests::linearizable::{self, NEVER, RegisterOperation};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

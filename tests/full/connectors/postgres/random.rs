@@ -12,7 +12,7 @@ use ef_tests::servers::postgres::PostgresDatabase;
 use ef_tests::table::objects;
 use ef_tests::{EfctlRun, wait};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use schema::{REFUSED, RandomSchema};
 use std::collections::BTreeSet;
 use std::path::Path;

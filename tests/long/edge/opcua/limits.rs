@@ -7,7 +7,7 @@ use ef_tests::RunningEfctl;
 use ef_tests::servers::opcua::OpcUaServer;
 use rand::distr::Alphanumeric;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

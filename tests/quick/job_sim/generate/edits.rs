@@ -3,7 +3,7 @@
 use super::Generator;
 use crate::query::{Aggregate, JoinType, Query, Step, Table, Window};
 use crate::scenario::{Edit, Feature, Insert, Job};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 
 impl Generator {

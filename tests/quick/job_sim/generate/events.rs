@@ -4,7 +4,7 @@ use super::Generator;
 use crate::models::VERSION_COUNT;
 use crate::query::{Step, Table};
 use crate::scenario::{Edit, Event, Feature, Rollout, WATERMARK_DELAY_MS, Write};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 
 /// With more such rows, a source would take its own clock for the wrong one. A reopened partition needs fewer.

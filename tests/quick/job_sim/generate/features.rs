@@ -1,7 +1,7 @@
 //! Draws the features of a scenario.
 
 use crate::scenario::Feature::{self, *};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeSet;
 

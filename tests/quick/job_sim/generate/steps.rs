@@ -8,7 +8,7 @@ use crate::query::{
 use crate::scenario::Feature;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 impl Generator {
     pub(super) fn pick_scan(&mut self) -> Step {

@@ -13,7 +13,7 @@ use ef_worker::connector::bridge_rules::below;
 use ef_worker::connector::bridge_rules::tables::PublishedTable;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;

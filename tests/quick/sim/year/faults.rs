@@ -4,7 +4,7 @@
 use super::revisions::{REGIONS, region_of};
 use super::world::SITES;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MINUTE_MS: u64 = 60_000;
 pub const DAY_MS: u64 = 24 * 60 * MINUTE_MS;

@@ -6,7 +6,7 @@
 use super::world::{SITES, SimFleet, YearCheckResult};
 use bytes::Bytes;
 use ef_worker::connector::bridge_rules::tables::{PublishedTable, SiteTableCopy};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, HashSet};
 
 const KEYS: u8 = 120;

@@ -4,7 +4,7 @@ use super::machine::{SimSiteInput, SimSiteMachine};
 use super::revisions::WINDOW_MS;
 use super::world::{SITES, START_MS, SimFleet, SimSiteRecord, YearCheckResult, YearInjectedBug};
 use ef_worker::connector::bridge_rules::below::{self, SiteEventTime};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 
 const MB: u64 = 1 << 20;

@@ -20,7 +20,7 @@ use ef_proto::wire::generated::control::SubmitRequest;
 use ef_worker::connector::bridge_rules::above;
 use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
 pub const SITES: usize = 200;

@@ -7,7 +7,7 @@ use arrow_array::{BooleanArray, Float32Array, Float64Array, Int32Array, Int64Arr
 use arrow_schema::DataType as Arrow;
 use ef_proto::keys::{combine, float_bits};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
 
 fn columns(kind: usize, rng: &mut SmallRng, rows: usize) -> (Vec<DataType>, Vec<ArrayRef>) {

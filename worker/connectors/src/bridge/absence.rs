@@ -86,7 +86,7 @@ impl OfflineSites {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const HOUR: i64 = 3_600_000;
 

@@ -117,7 +117,7 @@ impl FairRateLimiter {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::VecDeque;
 
     const LIMIT: u64 = 1 << 20;

@@ -19,7 +19,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use site::{ROWLESS_FLAG, SimulatedBridgeLink, SimulatedBridgeSite};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 

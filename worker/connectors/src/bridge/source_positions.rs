@@ -141,7 +141,7 @@ impl ArrivedPositions {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Sends the offsets of a span that pass a filter, and returns those that the parent accepts.
     fn send(recorder: &mut SourceRunRecorder, arrived: &mut ArrivedPositions, span: SourceSpan) -> Vec<u64> {

@@ -158,7 +158,7 @@ impl CameraFeeds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng, rngs::SmallRng};
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
     fn feeds(count: usize) -> CameraFeeds {
         CameraFeeds::new((0..count).map(|camera| (format!("c{camera}"), 0)), 10_000, 0)

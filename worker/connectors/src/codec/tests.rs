@@ -7,7 +7,7 @@ use arrow_array::*;
 use arrow_schema::{Field as ArrowField, Schema as ArrowSchema};
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use random::random_batch;
 fn any_compression() -> impl Strategy<Value = BatchCompression> {
     prop_oneof![Just(BatchCompression::None), Just(BatchCompression::Lz4), Just(BatchCompression::Zstd)]

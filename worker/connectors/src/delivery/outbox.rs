@@ -8,7 +8,7 @@ use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use crate::sync::{lock, unpoisoned};
 use ef_columns::debloat::BufferDebloater;
 use ef_proto::rpc::SubtaskStallKind;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};

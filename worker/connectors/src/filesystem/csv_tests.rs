@@ -7,7 +7,7 @@ use arrow_array::types::Int64Type;
 use ef_proto::connector::{CsvOptions, OnError, TableFormat};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use tempfile::TempDir;
 

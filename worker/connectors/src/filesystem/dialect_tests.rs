@@ -6,7 +6,7 @@ use super::source_tests::{numbers, run, setup};
 use ef_proto::connector::{CsvOptions, CsvReadOptions, TableFormat};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt::Write as _;
 use std::io::Write;
 use tempfile::TempDir;

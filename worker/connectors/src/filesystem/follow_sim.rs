@@ -6,7 +6,7 @@ use super::FilesystemSource;
 use super::source_tests::{FileSourceFixture, numbers, run, setup};
 use crate::Source;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use ef_proto::connector::{self, FileCompression, JsonOptions, OnError, SourceCon
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;

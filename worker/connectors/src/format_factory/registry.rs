@@ -13,7 +13,7 @@ use crate::net::http;
 use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use ef_proto::connector::{AvroConfluentOptions, SchemaRegistryAuth};
 use ef_proto::secret::SecretString;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};

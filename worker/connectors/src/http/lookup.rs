@@ -20,7 +20,7 @@ use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::{StreamExt, TryStreamExt};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use reqwest::{Client, StatusCode, Url};

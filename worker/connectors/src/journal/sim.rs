@@ -4,7 +4,7 @@ use super::chunk::{ChunkHeader, is_whole};
 use super::disk::JournalStorage;
 use super::segment::{SegmentHead, name_of, numbers};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

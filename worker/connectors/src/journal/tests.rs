@@ -7,7 +7,7 @@ use super::sim::SimDisk;
 use super::*;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 const LIMIT: u64 = 512 << 10;

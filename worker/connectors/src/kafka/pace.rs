@@ -89,7 +89,7 @@ pub fn choose<'a>(assigned: impl Iterator<Item = PartitionCandidate<'a>>, now_ms
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Calls `choose` with the (ready, watermark) pair of each partition.
     fn choice(paces: &mut [PartitionPace], assigned: &[(usize, i64)], now_ms: i64) -> PartitionChoice {

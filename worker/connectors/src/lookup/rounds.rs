@@ -10,7 +10,7 @@ use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
 use ef_proto::rpc::SubtaskStallKind;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

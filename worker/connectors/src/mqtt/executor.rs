@@ -80,7 +80,7 @@ impl Drop for ConnectionExecutor {
 
 fn reserve_own_thread() -> bool {
     OWN_THREADS
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < OWN_THREADS_MAX).then_some(count + 1))
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < OWN_THREADS_MAX).then_some(count + 1))
         .is_ok()
 }
 

@@ -32,7 +32,7 @@ use ef_proto::connector::{MqttSourceOptions, MqttVersion};
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use read_pause::ReadPauseTimer;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;

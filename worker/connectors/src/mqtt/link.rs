@@ -225,7 +225,7 @@ impl MqttDialler {
             }
         }
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(ef_store::tls::create_crypto_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.map_err(|error| Error::new(ErrorCode::Internal, format!("TLS: {error}")))?;
         let config = config.with_root_certificates(roots);

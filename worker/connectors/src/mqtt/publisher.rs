@@ -17,7 +17,7 @@ use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttSinkOptions, TopicPiece};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

@@ -4,8 +4,9 @@
 use super::guard::AddressGuard;
 use super::trust;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use ef_store::tls;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Client, Response, StatusCode, Url, redirect};
+use reqwest::{Certificate, Client, Response, StatusCode, Url, redirect};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ pub fn client(
     ca: Option<&str>,
     table: &str,
 ) -> Result<Client> {
+    tls::install_crypto_provider();
     let mut client = Client::builder()
         .redirect(redirect::Policy::none())
         .no_proxy()
@@ -33,7 +35,9 @@ pub fn client(
 
     if let Some(pem) = ca {
         let wrong = |what| Error::invalid(format!("table `{table}`: option 'tls.ca.pem': {what}, expected PEM text"));
-        client = client.use_preconfigured_tls(trust::client_config(pem).map_err(wrong)?);
+        client = client.tls_backend_preconfigured(trust::client_config(pem).map_err(wrong)?);
+    } else {
+        client = client.tls_certs_only(tls::load_system_roots().iter().flat_map(|root| Certificate::from_der(root)));
     }
     client.build().unavailable(|| format!("table `{table}`: cannot create an HTTP client"))
 }

@@ -191,7 +191,7 @@ impl std::fmt::Display for RedisServerError {
 
 /// Installs the process-wide TLS crypto provider, unless one is already installed.
 fn provide_crypto() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    ef_store::tls::install_crypto_provider();
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub fn client_config(pem: &str) -> Result<ClientConfig, String> {
     let given = given.ok().filter(|given| !given.is_empty()).ok_or("found no certificate")?;
     let mut roots = RootCertStore::empty();
     given.iter().try_for_each(|certificate| roots.add(certificate.clone())).map_err(|error| error.to_string())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(ef_store::tls::create_crypto_provider());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let verifier = GivenCertificates { given, chains: chains.map_err(|error| error.to_string())? };
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

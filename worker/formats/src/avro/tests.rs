@@ -20,7 +20,7 @@ use ef_proto::connector::{
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 

@@ -8,7 +8,7 @@ use ef_proto::connector::{CsvOptions, JsonOptions, OnError};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const ODD: [&str; 34] = [

@@ -12,7 +12,7 @@ use ef_proto::connector::{CsvReadOptions, TableFormat, TextCharset};
 use ef_proto::schema::TimestampUnit;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const STRICT: CsvReadOptions = CsvReadOptions {
     charset: TextCharset::Auto,

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
     use base64::prelude::{BASE64_STANDARD, Engine as _};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn decimals_have_the_digits_of_their_bytes() {

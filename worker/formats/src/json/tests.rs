@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use super::tests::*;
 use ef_proto::connector::{OnError, TelemetryFormat};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashSet;
 
 const MESSAGES_PER_ROUND: u64 = 10_000;

@@ -377,7 +377,7 @@ mod tests {
     use super::*;
     use crate::operator::accumulate::value_types::float_to_ordered_bits;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn running_sums_equal_those_of_the_present_values() {

@@ -212,7 +212,7 @@ mod tests {
     use ef_proto::plan::AggregateCall;
     use ef_proto::schema::DataType;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeSet;
 
     type Set = BTreeSet<u32>;

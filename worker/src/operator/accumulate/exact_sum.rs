@@ -18,7 +18,7 @@ const MARKER: u64 = 0x7ff4_4546_5355_4d31;
 /// A floating-point expansion (Shewchuk, 1997): nonzero doubles whose bits do not overlap, in ascending magnitude.
 #[derive(Clone, Default)]
 struct Expansion {
-    parts: SmallVec<[f64; 3]>,
+    parts: SmallVec<f64, 3>,
 }
 
 impl Expansion {

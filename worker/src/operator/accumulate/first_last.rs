@@ -255,7 +255,7 @@ impl<V: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<V> {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn retractions_in_any_order_equal_removal_from_a_list() {

@@ -7,7 +7,7 @@ use arrow_array::{Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 fn side() -> Schema {

@@ -8,7 +8,7 @@ use arrow_array::TimestampMillisecondArray;
 use ef_proto::plan::SortColumn;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 /// A test row: its key, its event time and a unique row number.

@@ -6,7 +6,7 @@ use super::*;
 use crate::operator::testing::*;
 use crate::state::StateStoreKind;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 fn history(seed: u64, keys: &[usize], kind: StateStoreKind, retracting: bool, distinct: bool) {

@@ -18,7 +18,7 @@ use ef_registry::{ModelRegistry, guard, periods};
 use futures::FutureExt;
 use prost::Message;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const DAY_MS: i64 = 86_400_000;

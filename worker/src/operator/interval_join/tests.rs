@@ -12,7 +12,7 @@ use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::rpc::LateRow;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const KINDS: [JoinKind; 6] =

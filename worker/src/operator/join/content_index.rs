@@ -131,7 +131,7 @@ fn read_content(lists: &[Vec<StoredJoinRow>], (slot, index): JoinRowPosition) ->
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn retraction_finds_the_oldest_equal_row_after_any_removals() {

@@ -8,7 +8,7 @@ use arrow_array::{ArrayRef, Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
 use ef_proto::schema::{DataType, RowKind};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 mod spilled;

@@ -170,7 +170,7 @@ fn has_expired(since_ms: i64, ttl_ms: Option<u64>, now_ms: i64) -> bool {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn rows(sizes: &[usize]) -> LookupResultRows {
         sizes.iter().map(|size| vec![*size as u8; *size].into_boxed_slice()).collect()

@@ -14,7 +14,7 @@ use ef_proto::expr::{BinaryOp, LiteralValue};
 use ef_proto::plan::LookupKey;
 use ef_proto::schema::{DataType, Field, RowKind};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 

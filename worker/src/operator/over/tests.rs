@@ -9,7 +9,7 @@ use arrow_array::{Float64Array, Int64Array, TimestampMillisecondArray};
 use ef_proto::plan::{AggregateCall, AggregateFunction, FrameUnit, FramedAggregate, LagCall, OverCall, OverFrame};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 fn input() -> Schema {

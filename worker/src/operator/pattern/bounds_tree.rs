@@ -21,7 +21,7 @@ pub enum Coordinate {
     Encoded(InlineBytes),
 }
 
-pub type Point = SmallVec<[Coordinate; 1]>;
+pub type Point = SmallVec<Coordinate, 1>;
 
 /// Inverts all bits but the sign of a negative number. It is its own inverse.
 fn flip_negative_bits(bits: i64) -> i64 {

@@ -126,7 +126,7 @@ pub struct MatchPath {
     /// The sequence number of the match's first row.
     pub start: u64,
     /// Each pattern variable with the number of rows assigned to it, which is at least one.
-    pub variable_counts: SmallVec<[(u8, u32); 3]>,
+    pub variable_counts: SmallVec<(u8, u32), 3>,
 }
 
 impl MatchPath {

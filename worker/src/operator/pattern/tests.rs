@@ -17,7 +17,7 @@ use ef_proto::plan::{
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use plain::{NaiveCondition, NaivePattern, NaiveRunValue};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 use std::sync::Arc;
 

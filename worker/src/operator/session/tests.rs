@@ -5,7 +5,7 @@ use crate::operator::testing::*;
 use crate::state::StateStoreKind;
 use ef_proto::schema::{DataType, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const BOUNDS: [(&str, DataType); 3] = [

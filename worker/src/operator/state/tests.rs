@@ -5,7 +5,7 @@ use crate::operator::testing::MapStore;
 use crate::state::StateStoreKind;
 use arrow_array::Int64Array;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

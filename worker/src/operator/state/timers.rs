@@ -193,7 +193,7 @@ mod tests {
     use crate::operator::testing::MapStore;
     use crate::state::StateStoreKind;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeSet;
 
     #[test]

@@ -11,7 +11,7 @@ use ef_proto::plan::AggregationPhase;
 use ef_proto::plan::{AggregateCall, GroupAggregate, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const KEYS: [usize; 2] = [0, 1];

@@ -5,7 +5,7 @@ use crate::operator::testing::{CollectedOutput, MapStore};
 use crate::operator::{OperatorContext, StreamOperator};
 use crate::state::{KeyedStateStore, StagedSnapshot, StateStoreKind, StoreVisitor};
 use arrow_array::RecordBatch;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// A store that counts the bytes of the values that are looked up and written.

@@ -5,7 +5,7 @@ use super::*;
 use crate::keys::RowSelection;
 use crate::state::StateStoreKind;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A time, and a number that identifies the row.
 type Row = (i64, u32);

@@ -206,7 +206,7 @@ fn read_array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn rows_of_mixed_sizes_equal_a_sorted_set_and_their_space_is_reused() {

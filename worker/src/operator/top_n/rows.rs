@@ -201,7 +201,7 @@ impl RankedRows {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeSet;
 
     const BY_SORT_KEY: RowOrder = RowOrder::BySortKey;

@@ -6,7 +6,7 @@ use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array};
 use ef_proto::schema::{DataType, Field, RowKind};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

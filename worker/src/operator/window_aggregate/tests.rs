@@ -15,7 +15,7 @@ use arrow_array::TimestampMillisecondArray;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::{Field, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 fn plan(

@@ -9,7 +9,7 @@ use ef_proto::plan::{EdgeOutput, JoinKind};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const KINDS: [JoinKind; 6] =

@@ -6,7 +6,7 @@ use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 fn create_root() -> StoreRoot {

@@ -7,7 +7,7 @@ use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use object_store::local::LocalFileSystem;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::Bound;
 use tokio::runtime::Runtime;
 

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
     use ef_proto::plan::{TimeDomain, WindowKind};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn ends(windows: &[WindowKind]) -> DownstreamWindowEnds {
         let windows: Vec<_> = windows.iter().map(|window| (window.clone(), TimeDomain::Event { column: 0 })).collect();

@@ -134,7 +134,7 @@ impl RecentRowsWatermark {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const BATCH: u64 = 8192;
 

@@ -27,7 +27,7 @@ use ef_proto::plan::{self, Calc, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::fmt::Write;
 use std::path::Path;

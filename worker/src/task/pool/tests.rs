@@ -4,7 +4,7 @@ use super::*;
 use crate::exchange::{GateInput, InputGate, create_input_gate};
 use crate::task::{ProcessingTimeClock, SteppedTask, TaskControlMessage, TaskExit, TaskInput, TaskResult, run_turn};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Barrier;
 use std::sync::mpsc::{SyncSender, sync_channel};
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::header::find_short_tag;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tiff::encoder::colortype::{ColorType, Gray8, Gray16, Gray32Float};
 use tiff::encoder::{TiffEncoder, TiffValue};
 

@@ -4,7 +4,7 @@ use super::{PATIENCE, now};
 use anyhow::{Result, ensure};
 use ef_tests::wait;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};

@@ -63,8 +63,9 @@ impl KubernetesApi {
             if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
         let roots = Certificate::from_pem_bundle(account_file("ca.crt")?.as_bytes())
             .map_err(|error| unavailable(causes(&error)))?;
-        let builder = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).tls_built_in_root_certs(false);
-        let http = roots.into_iter().fold(builder, |builder, root| builder.add_root_certificate(root)).build();
+
+        ef_store::tls::install_crypto_provider();
+        let http = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).tls_certs_only(roots).build();
         Ok(KubernetesApi {
             namespace: account_file("namespace")?,
             server,
@@ -92,8 +93,10 @@ impl KubernetesApi {
 
     /// Lists the current resources of a kind. A kind that is not installed is an error, never an empty list.
     pub async fn list(&self, api_version: &str, kind: &str, selector: &str) -> Result<Vec<Resource>, Error> {
-        let body =
-            Self::send(self.request(Method::GET, api_version, kind)?.query(&[("labelSelector", selector)])).await?;
+        let mut request = self.request(Method::GET, api_version, kind)?.build().map_err(unavailable)?;
+        request.url_mut().query_pairs_mut().append_pair("labelSelector", selector);
+
+        let body = Self::send(RequestBuilder::from_parts(self.http.clone(), request)).await?;
         serde_json::from_slice(&body).map(|list: ResourceList| list.items).map_err(unavailable)
     }
 

@@ -5,7 +5,7 @@ use crate::{PlannedJob, list_state_inheritances, plan_part};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const TABLES: &str = "
 CREATE TABLE oslo (press STRING, line INT, parts INT, temperature DOUBLE, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)

@@ -12,7 +12,7 @@ use ef_proto::error::ErrorKind;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_proto::rpc::AgentCommand;
-use rand::Rng;
+use rand::RngExt;
 
 /// The restart time of a region that does not restart.
 const NEVER_MS: u64 = u64::MAX;

@@ -20,7 +20,7 @@ use super::outbox::Outbox;
 use super::views::ClusterView;
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::MetaCommand;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Handles one request. It can read the leader's state and emit effects, but cannot change that state.

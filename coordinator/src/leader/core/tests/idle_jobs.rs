@@ -7,7 +7,7 @@ use ef_proto::counters::Counter;
 use ef_proto::rpc::{SubtaskLoad, WorkerLoad, WorkerMessage};
 use ef_proto::wire::generated::control::{CancelJobRequest, TriggerCheckpointRequest};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const JOB_COUNT: usize = 20;
 

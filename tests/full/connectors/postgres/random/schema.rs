@@ -2,7 +2,7 @@
 
 use crate::full::connectors::postgres::{ONCE, table};
 use ef_tests::servers::postgres::PostgresDatabase;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 

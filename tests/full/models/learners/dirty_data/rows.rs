@@ -1,7 +1,7 @@
 //! Seeded rows of machines at several sites, clean or dirty.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub const COLUMNS: &str = "plant STRING, heat DOUBLE, rpm DOUBLE, flow DOUBLE, rated DOUBLE, kind STRING, \
                            failed INT, grade INT, power DOUBLE, speed INT, broken INT";

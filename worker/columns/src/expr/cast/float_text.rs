@@ -49,7 +49,7 @@ fn eight_digits(number: u64) -> u64 {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn plain_doubles_have_the_digits_of_the_standard_library() {

@@ -160,7 +160,7 @@ fn half(word: u64) -> f64 {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn fields_are_those_that_are_read_bit_by_bit() {

@@ -234,7 +234,7 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn rounding_by_arithmetic_equals_rounding_the_decimal() {

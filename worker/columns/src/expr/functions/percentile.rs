@@ -157,7 +157,7 @@ fn unpacked(bytes: &[u8]) -> Option<(f64, i64)> {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// The expected value is computed naively, by interpolating between two neighbours in the sorted list of all repeated values.
     #[test]

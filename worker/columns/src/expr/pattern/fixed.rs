@@ -118,7 +118,7 @@ impl FixedLayout {
 mod tests {
     use crate::expr::pattern::{DateTimePattern, PatternDialect};
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn fixed_layouts_give_the_results_of_the_general_code() {

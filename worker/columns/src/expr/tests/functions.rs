@@ -41,7 +41,7 @@ fn each_function_accepts_its_declared_arguments() {
     use ef_proto::function::kinds;
     use rand::rngs::SmallRng;
     use rand::seq::IteratorRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     let array = |items: Vec<Expr>| call(MakeArray, items);
     let map = |key: Expr, value: Expr| call(MapFromArrays, vec![array(vec![key]), array(vec![value])]);

@@ -154,7 +154,7 @@ fn like_matches_as_a_naive_recursion_does() {
             Some((c, rest)) => t.first() == Some(c) && naive(rest, &t[1..]),
         }
     }
-    use rand::{Rng, SeedableRng, rngs::SmallRng};
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
     let mut rng = SmallRng::seed_from_u64(3);
     let mut word = |letters: &[char], max: usize| -> String {
         (0..rng.random_range(0..=max)).map(|_| letters[rng.random_range(0..letters.len())]).collect()

@@ -74,7 +74,7 @@ mod against_the_library {
     use arrow_cast::display::{ArrayFormatter, FormatOptions};
     use rand::rngs::SmallRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const ASCII: &[&str] =
         &["a", "a", "b", "A", "Z", " ", " ", "\t", "\n", "1", "_", "%", "\\", "\0", "abababababababababab"];

@@ -3,7 +3,7 @@
 use super::*;
 use chrono::{Datelike, NaiveDate};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MILLI: TimestampUnit = TimestampUnit::Milli;
 

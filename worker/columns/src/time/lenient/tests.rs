@@ -3,7 +3,7 @@
 use super::*;
 use chrono::{DateTime, Datelike, NaiveDate, Timelike};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const DAY: Option<DateOrder> = Some(DateOrder::DayFirst);
 const MONTH: Option<DateOrder> = Some(DateOrder::MonthFirst);

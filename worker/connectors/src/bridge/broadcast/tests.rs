@@ -3,7 +3,7 @@
 use super::{PublishedTable, SiteTableCopy};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const SITES: [&str; 5] = ["north", "north/moss", "north/oslo", "north-east", "south"];

@@ -4,7 +4,7 @@ use super::*;
 use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{Date32Array, Float64Array, Int8Array, Int64Array, ListArray, NullArray, StringArray};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A batch with every type, and with NULLs in half of the columns.
 fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {

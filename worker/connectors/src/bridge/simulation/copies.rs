@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
 struct AlternatingCopies {

@@ -6,7 +6,7 @@ mod histories;
 use super::*;
 use crate::time::WatermarkChange;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const HOUR: i64 = 3_600_000;
 

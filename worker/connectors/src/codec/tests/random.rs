@@ -7,7 +7,7 @@ use arrow_array::*;
 use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType, TimeUnit};
 use ef_proto::schema::{self, Field, TimestampUnit};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 

@@ -17,7 +17,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

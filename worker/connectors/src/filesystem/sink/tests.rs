@@ -7,7 +7,7 @@ use ef_proto::connector::JsonOptions;
 use ef_proto::ids::OperatorId;
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::Read;
 use std::sync::Arc;
 

@@ -92,7 +92,7 @@ fn build_acceptor(chain: &str, key: &str) -> Result<TlsAcceptor> {
     let chain = chain.invalid(|| "option 'listen.tls.cert.pem' is not PEM text".into())?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|_| Error::invalid("option 'listen.tls.key.pem' has no private key"))?;
-    rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    rustls::ServerConfig::builder_with_provider(Arc::new(ef_store::tls::create_crypto_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
         .map(|config| TlsAcceptor::from(Arc::new(config)))

@@ -15,7 +15,7 @@ use crate::secrets::SecretResolver;
 use ef_proto::keys::hash_bytes;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::secret::SecretString;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use reqwest::header::{HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use reqwest::{Client, StatusCode, Url};

@@ -113,7 +113,7 @@ impl UnacknowledgedRecords {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn rejected_record_is_reported_once_and_not_resent() {

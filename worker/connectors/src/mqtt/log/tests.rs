@@ -15,7 +15,7 @@ use crate::journal::CHUNK_HEAD;
 use crate::journal::sim::SimDisk;
 use crate::metrics::StallReporter;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeSet, VecDeque};
 
 /// One message at the broker.

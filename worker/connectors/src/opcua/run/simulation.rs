@@ -10,7 +10,7 @@ use super::stored::StoredSubscription;
 use super::subscription::{Action, Event, OUTAGE_MS, RereadValues, SubscriptionMachine};
 use opcua_types::StatusCode;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use server::{ModelServer, NODES, encode_counter};
 use std::collections::VecDeque;
 

@@ -14,7 +14,7 @@ use opcua_types::{
     ReferenceDescription, ResponseHeader, StatusCode, UAString, Variant,
 };
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use zstd::bulk::{Compressor, Decompressor};
 
 const RESPONSE_MS: i64 = 1_767_225_600_000;

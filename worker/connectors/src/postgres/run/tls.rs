@@ -14,7 +14,7 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature_with_raw_key,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
 };
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -30,7 +30,7 @@ pub fn client_config(mode: PostgresSslMode, ca: Option<&str>) -> Result<Option<A
         PostgresSslMode::Prefer => None,
         _ => Some(Trusted::load(ca)?),
     };
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(ef_store::tls::create_crypto_provider());
     let verifier = Verifier { mode, trusted, algorithms: provider.signature_verification_algorithms };
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.internal(|| "TLS".into())?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));

@@ -7,7 +7,7 @@ use arrow_select::concat::concat_batches;
 use ef_proto::connector::{JsonOptions, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 #[test]

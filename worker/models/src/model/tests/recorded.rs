@@ -13,7 +13,7 @@ use ef_proto::plan::ModelSpec;
 use ef_proto::schema::DataType;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const RECORDING: &str = "EDGEFLOW_MODEL_RECORDING";

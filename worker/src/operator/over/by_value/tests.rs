@@ -8,7 +8,7 @@ use arrow_array::Int64Array;
 use ef_proto::plan::{AggregateCall, AggregateFunction, FramedAggregate, OverCall, OverFrame, SortColumn};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 /// A test row: its key, its value and a unique row number.

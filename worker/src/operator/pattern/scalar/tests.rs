@@ -8,7 +8,7 @@ use ef_proto::plan::NavigationColumn;
 use ef_proto::schema::TimestampUnit;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const ROWS: usize = 60;

@@ -3,7 +3,7 @@
 use super::*;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The shape of a U, with a hole in its base.
 const YARD: &str = r#"{"type":"Polygon","coordinates":[[[0,0],[6,0],[6,6],[4,6],[4,3],[2,3],[2,6],[0,6],[0,0]],[[1,1],[2,1],[2,2],[1,2],[1,1]]]}"#;

@@ -132,7 +132,7 @@ mod tests {
     use super::super::regex;
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn extracted_values_equal_those_of_the_regex_engine() {

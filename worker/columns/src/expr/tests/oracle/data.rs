@@ -6,7 +6,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array}
 use arrow_buffer::NullBuffer;
 use ef_proto::expr::LiteralValue;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{BooleanArray, new_empty_array};
 use arrow_buffer::BooleanBuffer;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;

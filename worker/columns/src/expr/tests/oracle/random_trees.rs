@@ -5,7 +5,7 @@ use crate::expr::cast;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// A generator of random, well-typed expression trees over a schema, for tests.

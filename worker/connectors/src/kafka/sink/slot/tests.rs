@@ -4,7 +4,7 @@
 
 use super::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A model of Kafka's state for one transactional id.
 #[derive(Default)]

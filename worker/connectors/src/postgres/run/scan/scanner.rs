@@ -15,7 +15,7 @@ use crate::postgres::run::catalog::DatabaseTable;
 use crate::postgres::run::dial::PostgresDialler;
 use crate::postgres::run::session::{CallResult, PostgresSession};
 use ef_proto::rpc::SubtaskStallKind;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::model::trial;
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedMutRandom, IndexedRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MEMORY_BYTES_MAX: isize = 500_000_000;
 
