@@ -227,9 +227,12 @@ impl AggregateUDFImpl for FlinkAggregate {
 
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let types: Vec<Arrow> = args.iter().map(|field| field.data_type().clone()).collect();
-        let is_nullable = self.function != AggregateFunction::Count;
-        let field = Field::new(self.name(), self.return_type(&types)?, is_nullable);
+        let field = Field::new(self.name(), self.return_type(&types)?, self.is_nullable());
         Ok(Arc::new(static_results::aggregate_result_field(self.function, field, args)))
+    }
+
+    fn is_nullable(&self) -> bool {
+        self.function != AggregateFunction::Count
     }
 
     /// The aggregate's result for empty input, which a scalar subquery may have.

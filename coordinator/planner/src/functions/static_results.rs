@@ -3,7 +3,7 @@
 
 use super::builtin::BuiltinUdf;
 use crate::text::types::from_arrow_type;
-use arrow_schema::{DataType as Arrow, Field, FieldRef, Metadata};
+use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion_expr::{Expr, ExprSchemable, ReturnFieldArgs, ScalarUDF, lit};
@@ -20,7 +20,7 @@ const JSON_TEXT: &str = "json text";
 const FLINK_TYPE: &str = "flink type";
 
 fn with_metadata_entries(field: Field, entries: &[(&str, &str)]) -> Field {
-    field.with_metadata(entries.iter().copied().collect::<Metadata>())
+    field.with_metadata(entries.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
 /// Marks a function's result field as JSON text, VARIANT or BITMAP in its metadata. `has_flag` tests the function's

@@ -215,7 +215,9 @@ impl PlannerTable {
         // column declares.
         let plain = table.schema().to_arrow();
         let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.length_constraint {
-            LengthConstraint::Digits(0) => Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS, "")])),
+            LengthConstraint::Digits(0) => {
+                Arc::new(field.as_ref().clone().with_metadata([(WHOLE_SECONDS.into(), String::new())].into()))
+            }
             _ => field.clone(),
         });
         let schema = Arc::new(ArrowSchema::new(marked.collect::<Fields>()));

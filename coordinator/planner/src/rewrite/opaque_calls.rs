@@ -5,7 +5,7 @@ use crate::text::build::negate_if;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::token::to_sql_span;
 use crate::text::types;
-use datafusion_sql::sqlparser::ast::{CastKind, Expr, Spanned, Value, ValueWithSpan};
+use datafusion_sql::sqlparser::ast::{CastKind, Expr, Spanned, Value};
 
 /// Replaces an explicit cast or a LIKE by an opaque call, a dummy function that DataFusion cannot evaluate by its own
 /// rules. Casts that only give a literal its type stay visible.
@@ -25,7 +25,7 @@ pub(super) fn make_cast_or_like_opaque(expr: &mut Expr) -> Result<(), PlannerErr
         }
         Expr::Like { any: false, expr: input, pattern, escape_char, .. }
         | Expr::ILike { any: false, expr: input, pattern, escape_char, .. } => {
-            let escape = parse_escape_character(escape_char.as_deref(), span)?;
+            let escape = parse_escape_character(escape_char.as_ref().map(|escape| &escape.value), span)?;
             let args = vec![input.as_ref().clone(), pattern.as_ref().clone()];
             let case_insensitive = matches!(expr, Expr::ILike { .. });
             (OpaqueOperation::Like { escape, case_insensitive }, args, span)
@@ -41,14 +41,10 @@ pub(super) fn make_cast_or_like_opaque(expr: &mut Expr) -> Result<(), PlannerErr
     Ok(())
 }
 
-fn parse_escape_character(escape: Option<&Expr>, span: SqlSpan) -> Result<Option<char>, PlannerError> {
+fn parse_escape_character(escape: Option<&Value>, span: SqlSpan) -> Result<Option<char>, PlannerError> {
     match escape {
         None => Ok(None),
-        Some(Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }))
-            if text.chars().count() == 1 =>
-        {
-            Ok(text.chars().next())
-        }
+        Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => Ok(text.chars().next()),
         Some(other) => Err(PlannerError::new(format!("ESCAPE {other} is not a valid escape character"), span)
             .hint("accepted: ESCAPE '!', one character")),
     }

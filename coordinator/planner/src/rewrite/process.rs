@@ -161,7 +161,7 @@ fn parse_sort_column(order: &OrderByExpr) -> Result<ParsedTieBreak, PlannerError
         return Err(PlannerError::new(message, to_sql_span(order.expr.span())));
     };
 
-    let descending = super::call::is_descending(order);
+    let descending = order.options.asc == Some(false);
     Ok(ParsedTieBreak { column, descending, nulls_first: order.options.nulls_first.unwrap_or(!descending) })
 }
 

@@ -3,7 +3,7 @@
 //! Each value that DEFINE or MEASURES reads from the matched rows is extracted as an item, and replaced by a
 //! placeholder column. For example, `LAST(a.v, 1) + 1` becomes `item_0 + 1`, which DataFusion can plan.
 
-use super::call::{is_descending, sort_nulls_lowest_by_default};
+use super::call::sort_nulls_lowest_by_default;
 use super::pattern::{MatchRecognizeClause, ParsedPatternVariable, ParsedTieBreak};
 use super::pattern_items::PatternItemCollector;
 use super::rewriter::{QueryRewriter, try_visit};
@@ -108,7 +108,8 @@ pub fn parse_match_recognize(
 
 /// Splits ORDER BY into the time column and the keys that order rows of equal time.
 fn parse_order_by(order_by: &[OrderByExpr], span: TokenSpan) -> Result<(Ident, Vec<ParsedTieBreak>), PlannerError> {
-    let Some((time_key, ties)) = order_by.split_first().filter(|(time_key, _)| !is_descending(time_key)) else {
+    let Some((time_key, ties)) = order_by.split_first().filter(|(time_key, _)| time_key.options.asc != Some(false))
+    else {
         let error =
             PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", to_sql_span(span));
         return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
@@ -136,7 +137,7 @@ fn parse_tie_break(sort_key: &OrderByExpr) -> Result<ParsedTieBreak, PlannerErro
     sort_nulls_lowest_by_default(&mut sort_key);
     Ok(ParsedTieBreak {
         column: expect_column_name(&sort_key.expr)?,
-        descending: is_descending(&sort_key),
+        descending: sort_key.options.asc == Some(false),
         nulls_first: sort_key.options.nulls_first != Some(false),
     })
 }

@@ -11,7 +11,7 @@ use ef_proto::function::Builtin;
 pub fn rewrite_similar_to(
     input: &Expr,
     pattern: &Expr,
-    escape: Option<&Expr>,
+    escape: Option<&ValueWithSpan>,
     negated: bool,
     span: TokenSpan,
 ) -> Result<Expr, PlannerError> {
@@ -20,13 +20,12 @@ pub fn rewrite_similar_to(
         return reject("SIMILAR TO without a literal pattern");
     };
 
-    let escape = match escape {
+    let escape = match escape.map(|value| value.value.clone().into_string().unwrap_or_default()) {
         None => None,
-        Some(Expr::Value(literal)) => match literal.value.clone().into_string() {
-            Some(text) if text.chars().count() == 1 => text.chars().next(),
+        Some(text) => match (text.chars().next(), text.chars().count()) {
+            (Some(c), 1) => Some(c),
             _ => return reject("an ESCAPE that is not exactly one character"),
         },
-        Some(_) => return reject("an ESCAPE that is not a literal"),
     };
 
     let Some(regex) = pattern_to_regex(pattern, escape) else { return reject("this pattern of SIMILAR TO") };

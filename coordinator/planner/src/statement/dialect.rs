@@ -166,7 +166,7 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     // plans. Asking for the edition marks the plan as dependent on it, so ask only if there are digits.
     let digits = if digits.is_some() && is_edition_at_least(PlannerEdition::Second) { digits } else { None };
     let data_type = types::explicit_cast_type(&ty, digits, span);
-    let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, format: None };
+    let cast = Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None };
     Ok(apply_length_constraint(cast, constraint))
 }
 

@@ -61,7 +61,7 @@ pub fn parse_json_function(parser: &mut Parser) -> Result<Expr> {
 
 fn build_explicit_cast(expr: Expr, ty: &DataType, kind: CastKind, token: &TokenWithSpan) -> Expr {
     let data_type = types::explicit_cast_type(ty, None, to_sql_span(token.span));
-    Expr::Cast { kind, expr: Box::new(expr), data_type, format: None }
+    Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None }
 }
 
 /// Consumes and returns whichever of these phrases, of one or two words, is next.

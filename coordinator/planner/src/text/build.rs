@@ -10,7 +10,13 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
 pub fn cast_to(expr: Expr, ty: &DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(expr), data_type: types::to_sql_type(ty), format: None }
+    Expr::Cast {
+        kind: CastKind::Cast,
+        expr: Box::new(expr),
+        data_type: types::to_sql_type(ty),
+        array: false,
+        format: None,
+    }
 }
 
 pub fn binary_op(left: &Expr, op: BinaryOperator, right: &Expr) -> Expr {

@@ -28,7 +28,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, TimestampUnit};
 pub use expand::{ADD_MILLIS, ADD_TIME};
 use function::rewrite_function_call;
-pub use over::{is_descending, sort_nulls_lowest_by_default};
+pub use over::sort_nulls_lowest_by_default;
 
 /// The magnitude of the smallest INT, which as a positive literal does not fit into INT.
 const INT_MIN_MAGNITUDE: i64 = 2_147_483_648;
@@ -97,7 +97,7 @@ pub fn translate_flink_expr(expr: &mut Expr, user_functions: &UserFunctionMap) -
             parenthesize(all_equal)
         }
         Expr::SimilarTo { negated, expr: input, pattern, escape_char } => {
-            similar::rewrite_similar_to(input, pattern, escape_char.as_deref(), *negated, span)?
+            similar::rewrite_similar_to(input, pattern, escape_char.as_ref(), *negated, span)?
         }
         Expr::Position { expr: needle, r#in } => {
             call_by_name("strpos", vec![r#in.as_ref().clone(), needle.as_ref().clone()], span)

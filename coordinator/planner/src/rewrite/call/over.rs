@@ -6,19 +6,13 @@ use crate::text::interval;
 use crate::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
     BinaryOperator, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, Ident, OrderByExpr, OrderBySort, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec,
-    WindowType,
+    FunctionArguments, Ident, OrderByExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec, WindowType,
 };
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
 
 /// Sorts NULL as the smallest value, as in Flink, unless the SQL has NULLS FIRST or NULLS LAST.
 pub fn sort_nulls_lowest_by_default(sort_key: &mut OrderByExpr) {
-    let is_ascending = !is_descending(sort_key);
-    sort_key.options.nulls_first.get_or_insert(is_ascending);
-}
-
-pub fn is_descending(sort_key: &OrderByExpr) -> bool {
-    sort_key.options.sort == Some(OrderBySort::Desc)
+    sort_key.options.nulls_first.get_or_insert(sort_key.options.asc != Some(false));
 }
 
 /// Rewrites the bounds of an OVER frame to plain numbers, which DataFusion's planner accepts. A RANGE frame is encoded
