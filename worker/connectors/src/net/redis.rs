@@ -114,7 +114,9 @@ impl RedisDialler {
     pub fn sort(&self, error: &RedisError) -> AttemptError {
         match error.kind() {
             ErrorKind::AuthenticationFailed => {
-                self.never(ErrorCode::Invalid, format!("{error}; expected the server's 'username' and 'password'"))
+                let reason =
+                    format!("authentication failed ({error}); expected the server's 'username' and 'password'");
+                self.never(ErrorCode::Invalid, reason)
             }
             ErrorKind::InvalidClientConfig => self.never(ErrorCode::Invalid, error),
             ErrorKind::Server(_) | ErrorKind::Extension => {
