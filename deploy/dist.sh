@@ -24,6 +24,10 @@ fi
 link=$(getconf GNU_LIBC_VERSION 2>/dev/null | awk -F '[ .]' '$2 * 100 + $3 >= 236 { print "-Clink-arg=-Wl,-z,pack-relative-relocs" }')
 # Debian 12's linker packs relocations only for x86.
 if [ -n "$target" ]; then link=""; fi
+# RocksDB's C++ library is linked statically, because the compiler may be newer than the gateways' libstdc++.
+mkdir -p "$out/$target/static"
+archive=$("${CXX:-c++}" -print-file-name=libstdc++.a 2>/dev/null || true)
+if [ -f "$archive" ]; then ln -sf "$archive" "$out/$target/static/"; fi
 "${CARGO:-cargo}" rustc --locked --profile dist ${target:+--target "$target"} --package ef-client --bin efctl \
-	--no-default-features --features "$features" -- ${link:+"$link"}
+	--no-default-features --features "$features" -- -L "native=$out/$target/static" ${link:+"$link"}
 install -m 755 "$out/$target/dist/efctl" "$out/release/$name"

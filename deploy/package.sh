@@ -81,7 +81,10 @@ for script in postinst prerm postrm; do install -m 755 "deploy/debian/$script" "
 # The oldest versions of the shared libraries that have all that the programs call.
 mkdir "$work/debian"
 echo "Source: edgeflow" >"$work/debian/control"
-depends=$(cd "$work" && DEB_HOST_ARCH="$architecture" dpkg-shlibdeps -O "$package/usr/bin/efctl" | sed -n 's/^shlibs:Depends=//p')
+# Debian's folder comes first, because a compiler that is not Debian's has its own libgcc.
+debian_libraries="/lib/$(dpkg-architecture --host-arch "$architecture" --query DEB_HOST_MULTIARCH 2>/dev/null)"
+depends=$(cd "$work" && DEB_HOST_ARCH="$architecture" dpkg-shlibdeps "-l$debian_libraries" -O "$package/usr/bin/efctl" |
+	sed -n 's/^shlibs:Depends=//p')
 cat >"$package/DEBIAN/control" <<END
 Package: edgeflow
 Version: $version

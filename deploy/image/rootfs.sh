@@ -17,10 +17,19 @@ mkdir -m 1777 "$root/tmp"
 if [ "$(basename "$binary")" = efctl ]; then
 	install -m 755 "$binary" "$root/usr/bin/efctl"
 	for name in ef-coordinator ef-worker; do ln -s efctl "$root/usr/bin/$name"; done
+	# ONNX Runtime and LiteRT need it, if a derived image adds them.
+	libraries="$libraries $(realpath -s "$(cc -print-file-name=libstdc++.so.6)")"
 else
 	install -m 755 "$binary" "$root/usr/bin/job"
 fi
-echo "$libraries" | grep -o '/[^ ]*' | while read -r library; do install -D -m 755 "$library" "$root$library"; done
+echo "$libraries" | grep -o '/[^ ]*' | while read -r library; do
+	# The image has no ld.so.conf, so its loader searches only the standard folders.
+	case "$library" in
+		/lib/* | /lib64/* | /usr/lib64/* | /usr/lib/*-linux-*/lib*) installed=$library ;;
+		*) installed=/usr/lib/${library##*/} ;;
+	esac
+	install -D -m 755 "$library" "$root$installed"
+done
 install -D -m 644 "$roots" "$root$roots"
 # OpenSSL, which the Kafka client uses, looks for the roots here.
 ln -s "$roots" "$root/usr/lib/ssl/cert.pem"

@@ -6,7 +6,7 @@ jars="${KAFKA_HOME:+$KAFKA_HOME/libs}"
 if [ -z "$jars" ]; then
 	kafka_pom="${here:?}/../predictive-maintenance/pom.xml"
 	# A changed POM gets a folder of its own, so that two versions never share a class path.
-	jars="${CARGO_TARGET_DIR:-$here/../../../target}/example-kafka-$(cksum <"$kafka_pom" | cut -d ' ' -f 1)"
+	jars="${CARGO_TARGET_DIR:-${here:?}/../../../target}/example-kafka-$(cksum <"$kafka_pom" | cut -d ' ' -f 1)"
 	if [ ! -e "$jars/complete" ]; then
 		echo "fetching Apache Kafka"
 		mvn -q -B -Dstyle.color=never -f "$kafka_pom" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime >&2
