@@ -84,13 +84,17 @@ job "ts TIMESTAMP_LTZ(3), t AS ts" "$files '\${from}'" "'connector' = 'print'"
 start -D from=readings
 wait $!
 
-# Addresses have one width, so they are compared as texts. Hashes in names change with each build, and are left out.
+# Addresses have one width, so they are compared as texts. Hashes and back references in names change with each build, and become wildcards.
 nm -n "$runtime" | awk '
 	NR == FNR {
 		if ($2 !~ /^[tT]$/) next
 		address = "x" substr($1, length($1) - 7)
 		if (address != start[count]) start[++count] = address
-		sub(/17h[0-9a-f]+E.*/, "17h", $3)
+		if ($3 ~ /^_R/) {
+			sub(/[.].*/, "", $3)
+			gsub(/Cs[0-9A-Za-z]+_/, "Cs*_", $3)
+			gsub(/B[0-9A-Za-z][0-9A-Za-z]?_/, "B*_", $3)
+		}
 		names[count] = names[count] " " $3
 		next
 	}

@@ -44,7 +44,7 @@ out=$(cd "$out" && pwd)
 {
 	# Functions that ordinary jobs call lie side by side: see benches/hot-functions.sh.
 	echo "SECTIONS { .hot : {"
-	sed 's/17h$/17h*/; s/^_R[^.]*/&*/; s/[*][.].*/*/; s/.*/*(.text.& .text.unlikely.&)/' deploy/hot-functions.txt
+	sed 's/^_R.*/&*/; s/.*/*(.text.& .text.unlikely.&)/' deploy/hot-functions.txt
 	echo "} } INSERT BEFORE .text;"
 	# The standard library brings tables for unwinding all the same. C++ needs them for its exceptions.
 	case ",$features," in
