@@ -4,8 +4,8 @@
 #   sh deploy/setup.sh          for `make demo` and `make test`: a C compiler and make
 #   sh deploy/setup.sh build    also for `make build`: a C++ compiler and libclang (RocksDB), protoc (the raft crate's
 #                               messages), OpenSSL (the Kafka client)
-#   sh deploy/setup.sh lint     also for `make lint`: Node.js and the packages of the web UI, ShellCheck, pip
-#   sh deploy/setup.sh test-full  also for `make test-full`: ip and nft (broken networks), openssl, Java and Maven (for servers),
+#   sh deploy/setup.sh lint     also for `make lint`: the packages of the web UI, ShellCheck, pip
+#   sh deploy/setup.sh test-full  also for `make test-full`: ip and nft (broken networks), openssl, Maven (for servers),
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Clang and
 #                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze,
 #                               and for PLC sources mbpoll, pymodbus, asyncua and node-opcua
@@ -17,7 +17,7 @@
 #                               a C compiler for it, and QEMU to try the programs
 #   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
 #
-# The recipes that need more than the first stage call it themselves.
+# The recipes that need more than the first stage call it themselves. Node.js 26 and Java 25 are checked, but not installed.
 set -eu
 
 stage="${1:-demo}"
@@ -27,6 +27,11 @@ servers=""
 lacks() { ! command -v "$1" >/dev/null 2>&1; }
 includes() { [ "$stage" = "$1" ] || [ "$stage" = test ]; }
 need() { if lacks "$1"; then missing="$missing $2"; fi; }
+# check_version EXECUTABLE NAME MAJOR: for tools of which Debian 12 has only an older version.
+check_version() {
+	major=$("$1" --version 2>/dev/null | grep -oE '[0-9]+' | head -n 1)
+	if [ "${major:-0}" -lt "$3" ]; then echo "Lints and tests need $2 $3 or newer, found ${major:-none}: please install it" >&2; fi
+}
 
 need cc gcc
 need make make
@@ -71,8 +76,7 @@ sudo=""
 if [ "$(id -u)" != 0 ]; then sudo="sudo"; fi
 
 if includes lint; then
-	need node nodejs
-	need npm npm
+	check_version node Node.js 26
 	need shellcheck shellcheck
 	need pip3 python3-pip
 fi
@@ -89,7 +93,7 @@ if includes test-full; then
 	need openssl openssl
 	need curl curl
 	need python3 python3
-	need javac default-jdk-headless
+	check_version javac Java 25
 	need mvn maven
 	need clang clang
 	need wasm-ld lld
@@ -98,8 +102,7 @@ if includes test-full; then
 	need valgrind valgrind
 	need avro python3-avro
 	need mbpoll mbpoll
-	need node nodejs
-	need npm npm
+	if [ "$stage" = test-full ]; then check_version node Node.js 26; fi
 	need pip3 python3-pip
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks mosquitto; then servers="$servers mosquitto"; fi

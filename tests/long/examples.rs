@@ -123,7 +123,7 @@ fn fleet_ends_with_equal_results_and_leaves_nothing() {
 #[test]
 fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
     let programs = [
-        ("java", "default-jre-headless"),
+        ("java", "Java 25"),
         // The example script requires Maven even if KAFKA_HOME is set.
         ("mvn", "maven"),
         ("mosquitto", "mosquitto"),
@@ -186,7 +186,7 @@ fn quality_inspection_rejects_the_drawn_defects_and_stores_their_rate() {
 
 #[test]
 fn recommender_proposes_items_of_the_clicked_department() {
-    let needed = [("java", "default-jre-headless"), ("mvn", "maven"), ("redis-server", "redis-server")];
+    let needed = [("java", "Java 25"), ("mvn", "maven"), ("redis-server", "redis-server")];
     for (executable, package) in needed {
         executables::find(executable, package).required();
     }

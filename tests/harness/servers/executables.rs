@@ -8,7 +8,7 @@ pub fn find(name: &str, package: &str) -> Result<PathBuf, String> {
     let path = search_path();
     let found = path.split(':').filter(|folder| !folder.is_empty()).map(|folder| PathBuf::from(folder).join(name));
     found.into_iter().find(|program| program.is_file()).ok_or_else(|| {
-        format!("`{name}` is not installed: `sh deploy/setup.sh test` installs it on Debian (package {package})")
+        format!("`{name}` is not installed (package {package}): on Debian, run `sh deploy/setup.sh test`")
     })
 }
 

@@ -21,7 +21,7 @@ impl FlinkClients {
     pub fn find() -> FlinkClients {
         FlinkClients {
             java: maven::java().required(),
-            jar: executables::find("jar", "default-jdk-headless").required(),
+            jar: executables::find("jar", "Java 25").required(),
             jars: maven::jars("flink", POM).required(),
         }
     }

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 pub fn java() -> Result<PathBuf, String> {
     match std::env::var_os("JAVA_HOME") {
         Some(home) => Ok(PathBuf::from(home).join("bin/java")),
-        None => executables::find("java", "default-jre-headless"),
+        None => executables::find("java", "Java 25"),
     }
 }
 

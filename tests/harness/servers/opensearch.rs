@@ -24,7 +24,7 @@ impl OpenSearch {
     #[track_caller]
     pub fn start() -> OpenSearch {
         // A JDK is needed, because `java` compiles the source file that starts the node.
-        let compiler = executables::find("javac", "default-jdk-headless");
+        let compiler = executables::find("javac", "Java 25");
         let found = compiler.and_then(|_| maven::java());
         let found = found.and_then(|java| Ok(Engine { java, jars: maven::jars("opensearch", POM)? }));
         let engine = found.required();

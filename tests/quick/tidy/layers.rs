@@ -100,7 +100,8 @@ const STORE: &[(&str, &[&str])] = &[
     ("unfinished", &[]),
     ("transfer", &["flight", "publish", "source"]),
     ("copy", &["source", "transfer"]),
-    ("remote", &["describe", "location", "options", "last_error"]),
+    ("tls", &[]),
+    ("remote", &["describe", "location", "options", "last_error", "tls"]),
 ];
 
 const COORDINATOR: &[(&str, &[&str])] = &[
