@@ -84,7 +84,7 @@ job "ts TIMESTAMP_LTZ(3), t AS ts" "$files '\${from}'" "'connector' = 'print'"
 start -D from=readings
 wait $!
 
-# Addresses have one width, so they are compared as texts. Hashes and back references in names change with each build, and become wildcards.
+# Addresses have one width, so they are compared as texts. Hashes in names change with each build, and become wildcards.
 nm -n "$runtime" | awk '
 	NR == FNR {
 		if ($2 !~ /^[tT]$/) next
@@ -92,8 +92,9 @@ nm -n "$runtime" | awk '
 		if (address != start[count]) start[++count] = address
 		if ($3 ~ /^_R/) {
 			sub(/[.].*/, "", $3)
-			gsub(/Cs[0-9A-Za-z]+_/, "Cs*_", $3)
-			gsub(/B[0-9A-Za-z][0-9A-Za-z]?_/, "B*_", $3)
+			while (match($3, /Cs[0-9A-Za-z]+_[0-9]/)) {
+				$3 = substr($3, 1, RSTART + 1) substr("???????????", 1, RLENGTH - 4) substr($3, RSTART + RLENGTH - 2)
+			}
 		}
 		names[count] = names[count] " " $3
 		next
