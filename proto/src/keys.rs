@@ -45,14 +45,13 @@ const fn fold(a: u64, b: u64) -> u64 {
 #[inline]
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut h = (bytes.len() as u64) ^ M1;
-    let mut chunks = bytes.chunks_exact(16);
-    for c in &mut chunks {
+    let (chunks, rest) = bytes.as_chunks::<16>();
+    for c in chunks {
         let a = u64::from_le_bytes(c[..8].try_into().expect("8 of 16 bytes"));
         let b = u64::from_le_bytes(c[8..].try_into().expect("8 of 16 bytes"));
         h = fold(a ^ M2 ^ h, b ^ M3);
     }
 
-    let rest = chunks.remainder();
     let (a, b) = match rest.len() {
         0 => (0, 0),
         1..=3 => {

@@ -71,7 +71,7 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
             "" => group.is_here = true,
             site => group.sites.push(site),
         }
-        group.away.extend(Some(one.site.as_str()).filter(|_| one.away));
+        group.away.extend(one.away.then_some(one.site.as_str()));
     }
 
     let mut left = StateLoss::default();

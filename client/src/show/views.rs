@@ -54,7 +54,7 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
                 moving("CHECKPOINTED", since(now_ms, job.last_checkpoint_at_ms)),
                 moving("SINCE", since(now_ms, job.since_ms)),
             ]);
-            cells.extend(Some(reason).filter(|_| !shows_reason));
+            cells.extend((!shows_reason).then_some(reason));
             cells.push(fixed("REVISION", job.revision));
         }
         cells

@@ -38,7 +38,7 @@ pub async fn record(
     let mut ticks = interval(Duration::from_millis(STEP_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut lines = String::new();
-    for step in 1_u64.. {
+    for step in 1_u64..=u64::MAX {
         ticks.tick().await;
         // Ask the leader for the current chart metrics. This fails until this process has become the leader.
         let Ok(points) = handle.get_chart_values().await else { continue };

@@ -62,7 +62,7 @@ pub fn unseal_files(key: &ClusterKey, sealed: &str) -> Result<ParentFiles, Error
 pub async fn run(member: Arc<GroupMember>, SiteUplink { flags, config, up, outage }: SiteUplink) {
     let mut replica = member.parts.replica.clone();
     // A single coordinator connects at once, even if a full disk keeps it from becoming the leader.
-    let mut first = Some(config).filter(|_| member.parts.identity.file.stage == MemberStage::Alone);
+    let mut first = (member.parts.identity.file.stage == MemberStage::Alone).then_some(config);
     loop {
         let mut led = None;
         let mut config = match first.take() {

@@ -130,9 +130,8 @@ impl SimSource {
 
 /// Decodes a source's state blob into (split, number of rows read) pairs.
 pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
-    let numbers: Vec<u32> =
-        blob.chunks_exact(4).map(|bytes| u32::from_le_bytes(bytes.try_into().expect("4 bytes"))).collect();
-    numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
+    let numbers: Vec<u32> = blob.as_chunks::<4>().0.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect();
+    numbers.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect()
 }
 
 impl SimOperator {

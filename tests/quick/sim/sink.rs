@@ -148,8 +148,7 @@ fn encode(pending: &[(Epoch, SimBatchId)]) -> Vec<u8> {
 }
 
 fn decode(blob: &[u8]) -> Vec<(Epoch, SimBatchId)> {
-    let numbers: Vec<u64> =
-        blob.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("8 bytes"))).collect();
-    let batch = |n: &[u64]| (Epoch(n[0]), (n[1], OperatorId(n[2]), n[3], n[4] as u32, n[5]));
-    numbers.chunks_exact(6).map(batch).collect()
+    let numbers: Vec<u64> = blob.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
+    let batch = |n: &[u64; 6]| (Epoch(n[0]), (n[1], OperatorId(n[2]), n[3], n[4] as u32, n[5]));
+    numbers.as_chunks::<6>().0.iter().map(batch).collect()
 }

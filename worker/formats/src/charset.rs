@@ -93,7 +93,7 @@ fn utf16(bytes: &[u8]) -> Option<TextEncoding> {
     [false, true]
         .into_iter()
         .find(|big_endian| {
-            let units = || sample.chunks_exact(2).map(|pair| unit(pair, *big_endian));
+            let units = || sample.as_chunks::<2>().0.iter().map(|pair| unit(pair, *big_endian));
             let ascii = units().filter(|unit| matches!(unit, 9 | 10 | 13 | 0x20..=0x7e)).count();
             let text = !units().any(|unit| matches!(unit, 0..=8 | 11 | 12 | 14..=0x1f | 0xfffe | 0xffff));
             text && ascii * 4 > sample.len()
@@ -225,7 +225,7 @@ fn single_bytes(bytes: &[u8], out: &mut Vec<u8>, character: impl Fn(usize) -> Op
 
 fn utf16_text(bytes: &[u8], big_endian: bool, out: &mut Vec<u8>) {
     out.reserve(bytes.len() / 2);
-    let mut pairs = bytes.chunks_exact(2).map(|pair| unit(pair, big_endian)).peekable();
+    let mut pairs = bytes.as_chunks::<2>().0.iter().map(|pair| unit(pair, big_endian)).peekable();
     while let Some(first) = pairs.next() {
         match first {
             0..=0x7f => out.push(first as u8),

@@ -65,7 +65,7 @@ impl SampleLayout {
         if self.largest == Some(255) && !self.is_planar {
             return match self.channels {
                 3 => samples,
-                4 => samples.chunks_exact(4).flat_map(|pixel| [pixel[0], pixel[1], pixel[2]]).collect(),
+                4 => samples.as_chunks::<4>().0.iter().flat_map(|pixel| [pixel[0], pixel[1], pixel[2]]).collect(),
                 channels => samples.chunks_exact(channels).flat_map(|pixel| [pixel[0]; 3]).collect(),
             };
         }

@@ -152,7 +152,7 @@ fn booleans(bytes: &[u8]) -> BooleanBuffer {
 /// Reads `rows + 1` offsets, which must ascend from 0 to at most `most`.
 fn places(memory: &[u8], at: u32, rows: usize, most: usize) -> Result<OffsetBuffer<i32>, String> {
     let bytes = part(memory, at, 4 * (rows + 1))?;
-    let places: Vec<i32> = bytes.chunks_exact(4).map(|b| i32::from_le_bytes([b[0], b[1], b[2], b[3]])).collect();
+    let places: Vec<i32> = bytes.as_chunks::<4>().0.iter().map(|b| i32::from_le_bytes(*b)).collect();
     if places[0] != 0 || places.windows(2).any(|pair| pair[0] > pair[1]) || places[rows] as usize > most {
         return Err("the function returned offsets (`ends`) that do not ascend from 0 within its memory".into());
     }
@@ -167,6 +167,6 @@ fn part(memory: &[u8], at: u32, length: usize) -> Result<&[u8], String> {
 
 fn numbers<const N: usize>(memory: &[u8], at: usize) -> Result<[u32; N], String> {
     let bytes = part(memory, u32::try_from(at).unwrap_or(0), 4 * N)?;
-    let mut numbers = bytes.chunks_exact(4).map(|b| u32::from_le_bytes([b[0], b[1], b[2], b[3]]));
+    let mut numbers = bytes.as_chunks::<4>().0.iter().map(|b| u32::from_le_bytes(*b));
     Ok(std::array::from_fn(|_| numbers.next().unwrap_or_default()))
 }

@@ -566,7 +566,7 @@ fn choose_gap_policy(drops_oldest: bool) -> BridgeGapPolicy {
 
 /// The rows of a chunk.
 fn decode_rows(chunk: &ReceivedChunk) -> impl Iterator<Item = u64> {
-    chunk.bytes.chunks_exact(8).map(|row| u64::from_le_bytes(row.try_into().expect("eight bytes")))
+    chunk.bytes.as_chunks::<8>().0.iter().map(|row| u64::from_le_bytes(*row))
 }
 
 fn run_simulation(seed: u64, bug: Bug) -> Result<World, String> {

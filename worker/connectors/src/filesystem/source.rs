@@ -269,7 +269,7 @@ impl PartitionTimes for FilesystemSource {
             self.inputs[file].expect(found);
         }
         let done = prescanner.is_done();
-        self.prescanner = Some(prescanner).filter(|_| !done);
+        self.prescanner = (!done).then_some(prescanner);
         Ok(done)
     }
 

@@ -31,7 +31,7 @@ pub struct DetectedCsvLayout {
 }
 
 /// The delimiters that can be detected.
-pub(crate) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(crate) const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// Number of lines at the start of a CSV file that are searched for a header.
 pub(crate) const TITLES: usize = 50;

@@ -170,7 +170,7 @@ impl CborConverter<'_> {
                 };
                 self.json.extend(quote);
                 self.item(header, depth + 1)?;
-                self.json.extend(quote.into_iter().chain([b':']));
+                self.json.extend(quote.into_iter().chain(*b":"));
                 header = self.header()?;
             }
             self.item(header, depth + 1)?;

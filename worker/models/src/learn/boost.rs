@@ -152,7 +152,7 @@ pub(super) mod library {
         }
 
         let weights: Vec<f64> = targets.iter().map(|target| crate::learn::weight(learner, *target)).collect();
-        let weights = Some(&weights[..]).filter(|_| learner.positive_weight != 1.0);
+        let weights = (learner.positive_weight != 1.0).then_some(&weights[..]);
         let matrix = Matrix::new(columns, targets.len(), columns.len() / targets.len());
         booster.fit(&matrix, targets, weights, None).invalid(|| "fitting trees".into())?;
         Ok(booster)

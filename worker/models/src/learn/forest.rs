@@ -70,9 +70,12 @@ fn grow_range_tree(rows: &[f32], inputs: usize, feature: usize) -> Vec<TreeNode>
 
 /// The mean path length in a tree that isolates each of these rows.
 fn path_length(rows: usize) -> f64 {
-    const EULER: f64 = 0.577_215_664_901_532_9;
     let count = rows as f64;
-    if rows <= 2 { count - 1.0 } else { 2.0 * ((count - 1.0).ln() + EULER) - 2.0 * (count - 1.0) / count }
+    if rows <= 2 {
+        count - 1.0
+    } else {
+        2.0 * ((count - 1.0).ln() + std::f64::consts::EULER_GAMMA) - 2.0 * (count - 1.0) / count
+    }
 }
 
 struct TreeGrower {

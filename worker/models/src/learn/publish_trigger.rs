@@ -120,7 +120,8 @@ impl PublishTrigger {
 
     fn measure_drift(&mut self, row: &[f64]) {
         self.binned.resize(row.len() * BINS_MAX, 0.0);
-        for ((bins, feature), value) in self.binned.chunks_exact_mut(BINS_MAX).zip(&self.profile).zip(row) {
+        for ((bins, feature), value) in self.binned.as_chunks_mut::<BINS_MAX>().0.iter_mut().zip(&self.profile).zip(row)
+        {
             // A profile leaves out missing values.
             bins[profile::bin(feature, *value)] += f64::from(!value.is_nan());
         }
@@ -130,8 +131,8 @@ impl PublishTrigger {
             return;
         }
 
-        let mut inputs = self.binned.chunks_exact(BINS_MAX).zip(&self.profile);
-        if let Some((_, feature)) = inputs.find(|(bins, feature)| psi(bins, &feature.shares) > Some(DRIFT_PSI)) {
+        let mut inputs = self.binned.as_chunks::<BINS_MAX>().0.iter().zip(&self.profile);
+        if let Some((_, feature)) = inputs.find(|(bins, feature)| psi(*bins, &feature.shares) > Some(DRIFT_PSI)) {
             self.note(format!("`{}` has drifted", feature.name));
         }
 

@@ -109,7 +109,7 @@ fn first_row_of_each_key_is_emitted_once() {
                 .map(|_| {
                     count += 1;
                     let at = watermark + rng.random_range(-4..20);
-                    (rng.random_range(0..12), Some(at).filter(|_| rng.random_bool(0.95)), count)
+                    (rng.random_range(0..12), rng.random_bool(0.95).then_some(at), count)
                 })
                 .collect();
             for part in rows.chunks(rng.random_range(1..12)) {

@@ -107,8 +107,8 @@ fn rows_match_within_the_interval() {
         let (mut rows, mut watermark, mut known, mut seen) = ([Vec::new(), Vec::new()], 0, i64::MIN, 0);
         for _ in 0..40 {
             let row = |rng: &mut SmallRng| Row {
-                key: Some(rng.random_range(0..3)).filter(|_| rng.random_bool(0.95)),
-                time: Some(watermark + rng.random_range(1..25)).filter(|_| rng.random_bool(0.97)),
+                key: rng.random_bool(0.95).then_some(rng.random_range(0..3)),
+                time: rng.random_bool(0.97).then_some(watermark + rng.random_range(1..25)),
                 value: rng.random_range(0..9),
             };
             let (input, some) =

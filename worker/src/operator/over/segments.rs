@@ -101,9 +101,8 @@ impl OverWindowValues {
     pub(super) fn load_rows_to_emit(&mut self, slot: u32, until_ms: i64, store: &mut SegmentStore<'_>) -> Result<i64> {
         let mut segments = self.take_segments(slot);
         let mut until_ms = self.load_waiting_rows(slot, until_ms, &mut segments.waiting, store)?;
-        for reader in 0..self.frames.len() {
-            until_ms =
-                self.load_rows_exiting_by_time(slot, reader, until_ms, &mut segments.histories[reader], store)?;
+        for (reader, history) in segments.histories[..self.frames.len()].iter_mut().enumerate() {
+            until_ms = self.load_rows_exiting_by_time(slot, reader, until_ms, history, store)?;
         }
 
         // The other readers consume at most one row for each emitted row.

@@ -103,16 +103,12 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
         let mut calls = Vec::new();
         for _ in 0..rng.random_range(1..5) {
             let unit = if rng.random_bool(0.5) { FrameUnit::Rows } else { FrameUnit::Range };
-            let frame = OverFrame { unit, preceding: Some(rng.random_range(0..6)).filter(|_| rng.random_bool(0.7)) };
+            let frame = OverFrame { unit, preceding: rng.random_bool(0.7).then_some(rng.random_range(0..6)) };
             let function =
                 [AggregateFunction::Count, AggregateFunction::Sum, AggregateFunction::Max][rng.random_range(0..3)];
             let (arg, arg_ty, ty) = (Some(2), DataType::Int64, DataType::Int64);
             let aggregate = AggregateCall { function, own: None, arg, arg_ty, filter: None, distinct: false, ty };
-            let lag = LagCall {
-                column: 2,
-                offset: rng.random_range(0..4),
-                default: Some(0).filter(|_| rng.random_bool(0.5)),
-            };
+            let lag = LagCall { column: 2, offset: rng.random_range(0..4), default: rng.random_bool(0.5).then_some(0) };
             let is_lag = rng.random_bool(0.3);
             calls.push(if is_lag {
                 OverCall::Lag(lag)

@@ -128,7 +128,7 @@ fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
     let needed = rng.random_range(0..count);
     for number in 0..count {
         let least = rng.random_range(u32::from(number == needed)..3);
-        let most = Some(rng.random_range(least.max(1)..5)).filter(|_| rng.random_bool(0.6));
+        let most = rng.random_bool(0.6).then_some(rng.random_range(least.max(1)..5));
         let greedy = number + 1 < count && rng.random_bool(0.5);
         let mut condition = None;
         if rng.random_bool(0.85) {
@@ -142,17 +142,17 @@ fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
                 NaiveRunValue::Count,
             ];
             let run = (
-                Some(rng.random_range(0..count)).filter(|_| rng.random_bool(0.6)),
+                rng.random_bool(0.6).then_some(rng.random_range(0..count)),
                 reads[rng.random_range(0..reads.len())],
                 rng.random_bool(0.5),
             );
-            let run = Some(run).filter(|_| looks_at_runs && rng.random_bool(0.6));
+            let run = (looks_at_runs && rng.random_bool(0.6)).then_some(run);
             condition = Some(NaiveCondition { least: low, most: rng.random_range(low + 1..8), run });
         }
         // Randomly choose between the two ways in which a condition can read the current row: through its pattern
         // variable, or as the last row of the match.
         let value = items.len();
-        items.push(last(Some(number).filter(|_| rng.random_bool(0.5)), 2));
+        items.push(last(rng.random_bool(0.5).then_some(number), 2));
         let written = condition.as_ref().map(|NaiveCondition { least, most, run }| {
             let and = |a, b| Expr::binary(BinaryOp::And, a, b, DataType::Boolean);
             let within = and(at_least(value, *least), at_most(value, *most));
@@ -170,7 +170,7 @@ fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
         variables.push(PatternVariable { least, most, greedy, condition: written });
         conditions.push(condition);
     }
-    let within_ms = Some(rng.random_range(2..9)).filter(|_| rng.random_bool(0.5));
+    let within_ms = rng.random_bool(0.5).then_some(rng.random_range(2..9));
     // The target of AFTER MATCH SKIP TO must be a pattern variable that always has rows and never includes the match's first row.
     let is_later =
         |variable: &usize| variables[*variable].least > 0 && variables[..*variable].iter().any(|of| of.least > 0);

@@ -440,7 +440,9 @@ pub fn parse_stored_sessions(value: &[u8]) -> Result<StoredSessions<'_>> {
     let (encoded_times, accumulators) = body.split_at_checked(times_bytes).ok_or_else(truncated_state_error)?;
 
     let times = encoded_times
-        .chunks_exact(SESSION_TIMES_BYTES)
+        .as_chunks::<SESSION_TIMES_BYTES>()
+        .0
+        .iter()
         .map(|pair| SessionTimes { first_row_ms: decode_time(&pair[..8]), last_row_ms: decode_time(&pair[8..]) })
         .collect();
     Ok(StoredSessions { times, accumulators })

@@ -78,7 +78,7 @@ fn each_row_gets_the_version_of_its_time() {
             keys: vec![(0, 0)],
             left_time: 1,
             right_time: 1,
-            filter: Some(filter).filter(|_| rng.random_bool(0.4)),
+            filter: rng.random_bool(0.4).then_some(filter),
             ttl_ms: None,
             shared: None,
             copied: false,
@@ -89,7 +89,7 @@ fn each_row_gets_the_version_of_its_time() {
         for _ in 0..30 {
             let input = rng.random_range(0..2);
             let row = |rng: &mut SmallRng| Row {
-                key: Some(rng.random_range(0..4)).filter(|_| input == 1 || rng.random_bool(0.95)),
+                key: (input == 1 || rng.random_bool(0.95)).then_some(rng.random_range(0..4)),
                 time: watermark + rng.random_range(1..15),
                 value: rng.random_range(0..9),
                 deletes: input == 1 && rng.random_bool(0.2),

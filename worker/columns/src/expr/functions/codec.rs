@@ -89,7 +89,7 @@ fn hex(bytes: Option<&[u8]>, out: &mut Vec<u8>) -> bool {
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     let (odd, pairs) = digits.split_at(digits.len() % 2);
-    let pairs = pairs.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]);
+    let pairs = pairs.as_chunks::<2>().0.iter().map(|pair| pair[0] << 4 | pair[1]);
     Some(odd.iter().map(|_| 0).chain(pairs).collect())
 }
 
@@ -120,10 +120,10 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
 
     let end = message.len() - 8;
     message[end..].copy_from_slice(&(bytes.len() as u64 * 8).to_be_bytes());
-    for block in message.chunks_exact(64) {
+    for block in message.as_chunks::<64>().0 {
         let mut words = [0u32; 80];
-        for (word, bytes) in words.iter_mut().zip(block.chunks_exact(4)) {
-            *word = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+        for (word, bytes) in words.iter_mut().zip(block.as_chunks::<4>().0) {
+            *word = u32::from_be_bytes(*bytes);
         }
 
         for i in 16..80 {
@@ -148,7 +148,7 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
     }
 
     let mut digest = [0; 20];
-    for (bytes, word) in digest.chunks_exact_mut(4).zip(state) {
+    for (bytes, word) in digest.as_chunks_mut::<4>().0.iter_mut().zip(state) {
         bytes.copy_from_slice(&word.to_be_bytes());
     }
     digest

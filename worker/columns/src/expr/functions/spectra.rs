@@ -50,7 +50,7 @@ impl Transform {
         self.buffer.clear();
         self.bins.clear();
         if is_even {
-            self.buffer.extend(samples.chunks_exact(2).map(|pair| Complex64::new(pair[0], pair[1])))
+            self.buffer.extend(samples.as_chunks::<2>().0.iter().map(|pair| Complex64::new(pair[0], pair[1])))
         } else {
             self.buffer.extend(samples.iter().map(Complex64::from))
         }

@@ -223,7 +223,7 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &LiteralArgume
     let known = |millis: &i64| MILLIS_KNOWN.contains(millis);
 
     // Filter out NaN, which must give NULL, because the cast to i64 would turn it into 0.
-    let float = move |v: f64| Some((v * factor as f64) as i64).filter(|_| !v.is_nan()).filter(known);
+    let float = move |v: f64| (!v.is_nan()).then_some((v * factor as f64) as i64).filter(known);
     Ok(Box::new(move |args, rows| match &types[0] {
         DataType::Float64 => {
             let values = args[0].cells::<Float64Array>();

@@ -64,7 +64,7 @@ fn every_written_timestamp_parses_back() {
         let ticks: i64 = rng.random_range(-62_135_596_800_000..253_402_300_799_999);
         for (unit, ticks) in [(MILLI, ticks), (TimestampUnit::Micro, ticks * 3), (TimestampUnit::Nano, ticks * 1_009)] {
             for fraction in [FractionDigits::Full, FractionDigits::Short] {
-                for separator in [b' ', b'T'] {
+                for separator in *b" T" {
                     let mut text = Vec::new();
                     write_timestamp(&mut text, ticks, unit, separator, fraction);
                     let shown = String::from_utf8_lossy(&text).into_owned();

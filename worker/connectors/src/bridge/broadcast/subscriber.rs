@@ -128,7 +128,7 @@ impl TableSubscriber {
         let mut pause = PAUSE_MIN;
         let mut logged_reason = String::new();
         let mut wants_whole = false;
-        for attempt in 0.. {
+        for attempt in 0..=usize::MAX {
             let urls = self.parent.urls.urls();
             let Err(status) = self.receive_updates(&urls[attempt % urls.len()], received, &mut wants_whole).await;
             let reason = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), causes);

@@ -48,7 +48,7 @@ impl<D: JournalStorage> IngestLog<D> {
                 // The file header stores only the packet ids, not the fingerprints of their messages.
                 RecoveredItem::Head(ids) => {
                     outstanding =
-                        ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).compact_collect();
+                        ids.as_chunks::<2>().0.iter().map(|id| (u16::from_le_bytes(*id), 0)).compact_collect();
                 }
                 RecoveredItem::Chunk(chunk) => {
                     let mut at = CHUNK_HEAD;

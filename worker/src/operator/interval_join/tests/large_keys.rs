@@ -20,7 +20,7 @@ fn segments_do_not_change_which_rows_are_emitted_or_when() {
             // Some rows are late.
             let rows: Vec<Row> = (0..rng.random_range(1..16))
                 .map(|_| Row {
-                    key: Some(rng.random_range(0..2)).filter(|_| rng.random_bool(0.95)),
+                    key: rng.random_bool(0.95).then_some(rng.random_range(0..2)),
                     time: Some(watermark + rng.random_range(-10..60)),
                     value: rng.random_range(0..99),
                 })

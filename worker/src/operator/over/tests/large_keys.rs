@@ -17,7 +17,7 @@ fn create_random_plan(rng: &mut SmallRng) -> (plan::Over, Schema) {
         }
 
         let unit = if rng.random_bool(0.4) { FrameUnit::Rows } else { FrameUnit::Range };
-        let frame = OverFrame { unit, preceding: Some(rng.random_range(0..50)).filter(|_| rng.random_bool(0.9)) };
+        let frame = OverFrame { unit, preceding: rng.random_bool(0.9).then_some(rng.random_range(0..50)) };
         for _ in 0..3 {
             let aggregate = aggregates[rng.random_range(0..aggregates.len())].clone();
             output.fields.push(Field::new("call", aggregate.ty.clone(), true));

@@ -162,7 +162,7 @@ impl DocumentScan<'_> {
     /// An object or an array.
     fn members(&mut self, at: usize, level: u32) -> Option<usize> {
         let close = if self.bytes[at] == b'{' { b'}' } else { b']' };
-        let mut at = Some(self.space(at + 1)).filter(|_| level <= LEVELS_MAX)?;
+        let mut at = (level <= LEVELS_MAX).then_some(self.space(at + 1))?;
         if let Some(end) = self.byte(at, close) {
             return Some(end);
         }
