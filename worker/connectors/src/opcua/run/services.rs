@@ -70,7 +70,16 @@ pub fn format_value(value: &[u8]) -> String {
 }
 
 pub fn parse_address(node: &MonitoredNode) -> NodeId {
-    node.address.parse().unwrap_or_default()
+    parse_node_id(&node.address).unwrap_or_default()
+}
+
+/// Parses what [`NodeId`] prints. Its own parser rejects a string identifier that contains a line break.
+fn parse_node_id(text: &str) -> Option<NodeId> {
+    let (namespace, identifier) = match text.strip_prefix("ns=") {
+        Some(rest) => rest.split_once(';')?,
+        None => ("0", text),
+    };
+    Some(NodeId { namespace: namespace.parse().ok()?, identifier: identifier.parse().ok()? })
 }
 
 pub async fn read_attributes(
@@ -277,4 +286,19 @@ pub async fn delete_subscription(channel: &mut OpcUaChannel, id: u32) -> Result<
     let request =
         DeleteSubscriptionsRequest { request_header: channel.create_header(), subscription_ids: Some(vec![id]) };
     channel.exchange(request.into()).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_node_ids_are_parsed_back() {
+        for namespace in [0, 7] {
+            let names = ["Speed", "Line\n2", "ns=1;s=é"].map(|name| NodeId::new(namespace, name));
+            for id in names.into_iter().chain([NodeId::new(namespace, 2258_u32)]) {
+                assert_eq!(parse_node_id(&id.to_string()), Some(id));
+            }
+        }
+    }
 }
