@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import os
 import ssl
 import sys
 from datetime import UTC, datetime
@@ -9,9 +10,20 @@ from pathlib import Path
 
 import asyncua
 from asyncua.crypto import cert_gen
+from asyncua.server.subscription_service import SubscriptionService
 
 URI = "urn:localhost:asyncua"
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
+
+
+def silence_transferred_subscriptions() -> None:
+    """Accepts transfers, but then publishes nothing, as asyncua 2 does."""
+    transfer = SubscriptionService.transfer_subscriptions
+
+    async def transfer_silently(*arguments, **options):
+        return await transfer(*arguments, **options | {"request_callback": lambda _: None})
+
+    SubscriptionService.transfer_subscriptions = transfer_silently
 
 
 async def serve(directory: Path, port: int) -> None:
@@ -32,7 +44,8 @@ async def serve(directory: Path, port: int) -> None:
     folder = await server.nodes.objects.add_folder(namespace, "Counters")
     counter = await folder.add_variable(namespace, "N0", 0.0)
     old = await server.nodes.objects.add_variable(namespace, "Old", 0.0)
-    old_value = asyncua.ua.DataValue(asyncua.ua.Variant(1.0), SourceTimestamp=LONG_AGO, ServerTimestamp=LONG_AGO)
+    one = asyncua.ua.Variant(1.0, asyncua.ua.VariantType.Double)
+    old_value = asyncua.ua.DataValue(one, SourceTimestamp=LONG_AGO, ServerTimestamp=LONG_AGO)
     await server.write_attribute_value(old.nodeid, old_value)
 
     async with server:
@@ -43,4 +56,6 @@ async def serve(directory: Path, port: int) -> None:
 
 
 if __name__ == "__main__":
+    if "SILENT_AFTER_TRANSFER" in os.environ:
+        silence_transferred_subscriptions()
     asyncio.run(serve(Path(sys.argv[1]), int(sys.argv[2])))

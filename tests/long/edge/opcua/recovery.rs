@@ -100,7 +100,7 @@ fn overflow_and_restart_of_the_server_are_reported_as_gaps() {
 
 #[test]
 fn rows_resume_when_asyncua_is_silent_after_a_transfer() {
-    let server = OpcUaServer::start_asyncua(Vec::new());
+    let server = OpcUaServer::start_asyncua(vec![("SILENT_AFTER_TRANSFER".into(), "1".into())]);
     let mut job = CopyJob::start(&format!("{}, 'browse' = 'Counters/*'", server.format_options(server.address())));
     job.await_rows(3);
 
