@@ -23,7 +23,8 @@ fn folder() -> PathBuf {
 
 /// Bundles all UI test scripts (scenes) into one script, and returns the path of `node`.
 fn bundle() -> Result<PathBuf, String> {
-    let (node, npm) = (executables::find("node", "Node.js 26")?, executables::find("npm", "Node.js 26")?);
+    let node = executables::find("node", "Node.js 26")?;
+    let npm = executables::find("npm", "Node.js 26")?;
     if !folder().join("node_modules").is_dir() {
         return Err("the packages of coordinator/ui are not installed: `sh deploy/setup.sh test` installs them".into());
     }
