@@ -39,20 +39,6 @@ pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
             return Err(format!("{} is not supported; {instead}{other_runtime}", node.shown()));
         }
 
-        if op == "Softmax" {
-            let quantised = |neighbour: &onnx::OnnxNode| match neighbour.op_type.as_str() {
-                "DequantizeLinear" => neighbour.output.iter().any(|name| node.input.contains(name)),
-                "QuantizeLinear" => neighbour.input.iter().any(|name| node.output.contains(name)),
-                _ => false,
-            };
-            if graph.node.iter().any(quantised) {
-                return Err(format!(
-                    "{} is not supported in quantised form; export with Softmax in floats{OTHER_RUNTIME}",
-                    node.shown()
-                ));
-            }
-        }
-
         for attribute in &node.attribute {
             attribute.g.iter().chain(&attribute.graphs).try_for_each(refuse)?;
         }

@@ -4,6 +4,8 @@ mod columns;
 mod limits;
 #[cfg(feature = "onnx")]
 mod nan;
+#[cfg(feature = "onnx")]
+mod quantized;
 mod recorded;
 mod sequences;
 

@@ -1,6 +1,6 @@
 //! Runs ONNX graphs with the tract inference library: large networks, and graphs with operators that the interpreter lacks.
 //!
-//! EdgeFlow's own row-wise operators replace tract's (`row_wise`), and `nan` corrects the operators that lose a NaN. tract's
+//! EdgeFlow's own operators replace some of tract's (`row_wise`, `quantize`), and `nan` corrects those that lose a NaN. tract's
 //! error messages describe its internals, so they are only logged; users get the node and a remedy.
 
 mod convert;
@@ -8,6 +8,7 @@ mod memory;
 mod nan;
 mod nan_origin;
 mod outline;
+mod quantize;
 mod row_wise;
 
 use super::graph_input;
@@ -63,6 +64,7 @@ impl TractEngine {
     /// Creates the engine. `graph` is the decoded form of `bytes`.
     pub fn new(bytes: &[u8], graph: &onnx::OnnxGraph) -> std::result::Result<TractEngine, String> {
         let mut onnx = tract_onnx::onnx().with_ignore_value_info(true).with_ignore_output_shapes(true);
+        onnx.op_register.insert(quantize::OPERATOR, quantize::build);
         register(graph, &mut onnx)?;
         let mut proto = ModelProto::decode(bytes).map_err(|_| "is not an ONNX model: it is damaged")?;
         nan::keep(&mut proto, &mut onnx)?;
