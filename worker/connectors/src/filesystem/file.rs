@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use ef_proto::connector::FileCompression;
-use ef_proto::error::ErrorCode;
+use ef_proto::error::{ErrorCode, ErrorKind};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{IsADirectory, NotADirectory, PermissionDenied, ReadOnlyFilesystem};
     let ours = matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | NotADirectory | IsADirectory);
     let code = if ours { ErrorCode::Invalid } else { ErrorCode::Unavailable };
-    Error::new(code, format!("cannot {what} `{}`: {error}", path.display()))
+    Error { kind: ErrorKind::of(error), ..Error::new(code, format!("cannot {what} `{}`: {error}", path.display())) }
 }
 
 /// Writes one output file of the file sink, optionally compressed, and tracks its length and crc.
@@ -94,5 +94,19 @@ impl PartFileWriter {
         let ended = ended.map_err(|e| cannot("write", &self.path, &e))?;
         ended.file.sync_all().map_err(|e| cannot("sync", &self.path, &e))?;
         Ok((ended.bytes, ended.crc.finalize()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_reported_with_its_kind() {
+        let convert = |errno| cannot("write", Path::new("part-0"), &io::Error::from_raw_os_error(errno));
+
+        assert_eq!(convert(libc::ENOSPC).kind, Some(ErrorKind::DiskFull));
+        assert_eq!(convert(libc::ENOSPC).code, ErrorCode::Unavailable);
+        assert_eq!(convert(libc::EACCES).kind, None);
     }
 }
