@@ -7,6 +7,7 @@
 //! because of a limit, it is published again as a new message, and nothing else is sent until then. If the broker
 //! disconnects because of a message without naming it, the unaccepted messages are resent one at a time to find it.
 
+use super::packet::{clear_retain_flag, find_retained_topic};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -139,10 +140,7 @@ impl PublishQueue {
                 self.send()
             }
             Event::Declined { pkid } => {
-                let order = self.by_id.remove(&pkid);
-                if let Some((order, sent)) = order.and_then(|order| Some((order, self.sent.remove(&order)?))) {
-                    self.declined.insert(order, sent.message);
-                }
+                self.record_declined(pkid);
                 vec![]
             }
             Event::Blamed => {
@@ -162,6 +160,22 @@ impl PublishQueue {
                 vec![Action::Release { pkid }]
             }
         }
+    }
+
+    /// Sets a message aside until it may be sent again. It then arrives after those that are in flight now, so it must
+    /// not replace one of them as the retained message of its topic. Brokers answer messages in order.
+    fn record_declined(&mut self, pkid: u16) {
+        let Some(order) = self.by_id.remove(&pkid) else { return };
+        let Some(Sent { mut message, .. }) = self.sent.remove(&order) else { return };
+
+        let is_superseded = find_retained_topic(&message).is_some_and(|topic| {
+            self.sent.range(order..).any(|(_, later)| find_retained_topic(&later.message) == Some(topic))
+        });
+        if is_superseded {
+            clear_retain_flag(Arc::make_mut(&mut message).as_mut_slice());
+        }
+
+        self.declined.insert(order, message);
     }
 
     /// Moves the messages that the broker has temporarily refused to the front of the queue.
@@ -228,6 +242,8 @@ impl PublishQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mqtt::packet::{MqttPublish, write_publish};
+    use ef_proto::connector::MqttVersion;
 
     fn message(n: u8) -> PublishPacket {
         Arc::new(vec![n; 10])
@@ -267,6 +283,56 @@ mod tests {
         assert_eq!(ids(&outbox.step(Event::Again)), [(2, 4, false), (3, 5, false), (4, 6, false)]);
         (4..=6).for_each(|pkid| drop(outbox.step(Event::Taken { pkid })));
         assert_eq!((outbox.len(), outbox.bytes()), (0, 0));
+    }
+
+    fn encode_retained(topic: u8, value: u8) -> PublishPacket {
+        let publish = MqttPublish {
+            dup: false,
+            qos: 1,
+            retain: true,
+            pkid: 0,
+            topic: &[topic],
+            properties: &[],
+            payload: &[value],
+        };
+        let mut packet = Vec::new();
+        write_publish(MqttVersion::V5, &publish, &mut packet);
+        Arc::new(packet)
+    }
+
+    #[test]
+    fn broker_retains_the_newest_message_of_each_topic_whichever_it_declines() {
+        let topics = *b"aabab";
+
+        // Each bit says whether the broker declines one attempt to publish.
+        for mut refusals in 0..1 << 10 {
+            let mut outbox = PublishQueue::new(1);
+            let mut in_flight = VecDeque::from(outbox.step(Event::Connected { session: false, max: 3 }));
+            for (value, topic) in (0..).zip(topics) {
+                in_flight.extend(outbox.step(Event::Push(encode_retained(topic, value))));
+            }
+
+            let mut accepted = Vec::new();
+            let mut retained = BTreeMap::new();
+            while outbox.len() > 0 {
+                let event = match in_flight.pop_front() {
+                    Some(Action::Send { pkid, .. }) if refusals & 1 == 1 => Event::Declined { pkid },
+                    Some(Action::Send { message, pkid, .. }) => {
+                        let value = *message.last().expect("a payload");
+                        accepted.push(value);
+                        retained.extend(find_retained_topic(&message).map(|topic| (topic[0], value)));
+                        Event::Taken { pkid }
+                    }
+                    _ => Event::Again,
+                };
+                refusals >>= 1;
+                in_flight.extend(outbox.step(event));
+            }
+
+            accepted.sort_unstable();
+            assert_eq!(accepted, [0, 1, 2, 3, 4]);
+            assert_eq!(retained, BTreeMap::from([(b'a', 3), (b'b', 4)]));
+        }
     }
 
     #[test]

@@ -464,6 +464,17 @@ pub fn write_publish(version: MqttVersion, publish: &MqttPublish, out: &mut Vec<
     out.extend_from_slice(publish.payload);
 }
 
+/// Returns the topic of an encoded PUBLISH if its retain flag is set.
+pub fn find_retained_topic(packet: &[u8]) -> Option<&[u8]> {
+    let header = FixedHeader::of(packet).ok()?.filter(|header| header.is_publish() && header.first & 1 != 0)?;
+    Bytes(&packet[header.head..]).sized().ok()
+}
+
+/// Clears the retain flag of an encoded PUBLISH.
+pub fn clear_retain_flag(packet: &mut [u8]) {
+    packet[0] &= !1;
+}
+
 /// The properties of messages from a sink.
 pub fn properties(expiry_s: Option<u32>, content_type: Option<&str>, user: &[(String, String)]) -> Vec<u8> {
     let mut out = Vec::new();
