@@ -304,7 +304,7 @@ mod tests {
     fn broker_retains_the_newest_message_of_each_topic_whichever_it_declines() {
         let topics = *b"aabab";
 
-        // Each bit says whether the broker declines one attempt to publish.
+        // Each set bit makes the broker decline one attempt to publish.
         for mut refusals in 0..1 << 10 {
             let mut outbox = PublishQueue::new(1);
             let mut in_flight = VecDeque::from(outbox.step(Event::Connected { session: false, max: 3 }));
