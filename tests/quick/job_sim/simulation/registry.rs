@@ -10,7 +10,7 @@ use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::{ModelVersion, Tallies};
 use ef_worker::connector::sync::lock;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// For each version, the number of evaluated rows and of bad ones.
 type GuardCounts = BTreeMap<u32, [i64; 2]>;
@@ -115,14 +115,12 @@ impl Simulation<'_> {
 
     /// federated.md: the merged model "is the model of all the windows' rows".
     fn check_merged_model(&mut self, rows: &[Row]) -> Checked {
-        let mut sites: BTreeMap<usize, BTreeMap<usize, i64>> = BTreeMap::new();
+        let mut sites = LabelsBySite::new();
         for row in rows.iter().filter(|row| oracle::has_label(row)) {
             let write: usize = row.id.parse().expect("a write");
             sites.entry(lock(&self.outside.inputs).partitions[write]).or_default().extend(row.v.map(|v| (write, v)));
         }
-        let windows =
-            sites.values().filter(|values| values.len() >= 3).flat_map(|values| values.values().rev().take(8));
-        let values: Vec<i64> = windows.copied().collect();
+        let values = list_window_labels(&sites, usize::MAX);
 
         let versions = self.clusters.last_mut().expect("the cloud").collect_versions()?;
         let parameters: Vec<&Vec<f64>> = versions.iter().map(|version| &version.parameters).collect();
@@ -130,7 +128,8 @@ impl Simulation<'_> {
             Some(last) => values.len() >= 4 && oracle::is_least_squares_fit(last, &values),
             None => values.len() < 4,
         };
-        let has_repeats = parameters.windows(2).any(|pair| pair[0] == pair[1]);
+        let has_repeats =
+            parameters.windows(2).any(|pair| pair[0] == pair[1] && count_fitting_windows(pair[0], &sites) < 2);
         require(is_fitted && !has_repeats, Violation::Result, || format!("{values:?} have the versions {parameters:?}"))
     }
 
@@ -169,4 +168,27 @@ impl Simulation<'_> {
         let expected = oracle::list_version_times(training, &rows);
         require(found == expected, Violation::Result, || format!("versions end at {found:?}, not at {expected:?}"))
     }
+}
+
+/// The labels of each site, by the number of their write.
+type LabelsBySite = BTreeMap<usize, BTreeMap<usize, i64>>;
+
+/// The labels in the training windows of all sites after `last_write`.
+fn list_window_labels(sites: &LabelsBySite, last_write: usize) -> Vec<i64> {
+    let written = sites.values().map(|labels| labels.range(..=last_write).map(|(_, label)| *label));
+    written.filter(|labels| labels.clone().count() >= 3).flat_map(|labels| labels.rev().take(8)).collect()
+}
+
+/// Counts the different sets of labels that the windows have held and that give this model. If there are two, it can be
+/// published twice in a row, because only the last version before each barrier is published.
+fn count_fitting_windows(parameters: &[f64], sites: &LabelsBySite) -> usize {
+    let mut fitting = BTreeSet::new();
+    for write in sites.values().flat_map(BTreeMap::keys) {
+        let mut labels = list_window_labels(sites, *write);
+        labels.sort_unstable();
+        if oracle::is_least_squares_fit(parameters, &labels) {
+            fitting.insert(labels);
+        }
+    }
+    fitting.len()
 }
