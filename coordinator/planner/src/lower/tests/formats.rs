@@ -199,3 +199,19 @@ fn constant_arguments_of_bit_fields_are_checked() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn json_wildcard_keeps_the_columns_that_can_hold_an_object() {
+    for (options, expected) in [
+        ("'json.records' = '$.*'", vec!["total", "tags", "text", "v"]),
+        ("'json.records' = '$.lines.*'", vec!["total", "tags", "text", "v"]),
+        ("'json.records' = '$.*', 'json.ignore-parse-errors' = 'true'", vec!["total", "tags", "text", "n", "v"]),
+        ("'json.records' = '$.readings[*]'", vec!["v"]),
+    ] {
+        let sql = format!(
+            "CREATE TABLE s (total ROW<v INT>, tags MAP<STRING, INT>, text STRING, n INT, v INT)
+             WITH ('connector' = 'filesystem', 'path' = 's', 'format' = 'json', {options}); SELECT v FROM s;"
+        );
+        assert_eq!(names(&source(&planned(&sql, 1)).physical), expected, "{options}");
+    }
+}

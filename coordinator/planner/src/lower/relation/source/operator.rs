@@ -21,8 +21,8 @@ use datafusion_common::DFSchema;
 use datafusion_expr::Expr as DfExpr;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
-    CAMERA, CommonTableOptions, DeferredOptions, KafkaSourceOptions, KafkaTopics, MqttSourceOptions, OptionError,
-    SourceConnector, TableFormat,
+    ANY_MEMBER, CAMERA, CommonTableOptions, DeferredOptions, KafkaSourceOptions, KafkaTopics, MqttSourceOptions,
+    OnError, OptionError, SourceConnector, TableFormat,
 };
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
@@ -269,6 +269,7 @@ fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
     let mut columns: BTreeSet<usize> = source.project.iter().chain(watermark).flat_map(Expr::columns).collect();
     // The connector may need a column itself, even if no query does.
     columns.extend(source.connector.own_column().and_then(|name| physical.index_of(name)));
+    columns.extend(list_columns_hiding_json_members(source.format.as_ref(), physical));
 
     let is_positional =
         source.format.as_ref().is_some_and(TableFormat::is_positional) || !source.connector.prunes_keys();
@@ -280,6 +281,20 @@ fn list_columns_to_read(source: &Source, physical: &Schema) -> Vec<usize> {
         columns.insert(0);
     }
     columns.into_iter().collect()
+}
+
+/// A wildcard in `'json.records'` takes every object that is not a column for a row. The decoder therefore needs the
+/// columns that can hold an object, even if no query reads them.
+fn list_columns_hiding_json_members(format: Option<&TableFormat>, physical: &Schema) -> Vec<usize> {
+    let Some(TableFormat::Json(json)) = format else { return Vec::new() };
+    if !json.records.iter().any(|key| key == ANY_MEMBER) {
+        return Vec::new();
+    }
+
+    // If unreadable fields become NULL, a column of any type accepts an object.
+    let ignores_errors = json.on_error == OnError::Null;
+    let can_hold_object = |ty: &DataType| matches!(ty, DataType::Row(_) | DataType::Map(..) | DataType::String);
+    (0..physical.len()).filter(|column| ignores_errors || can_hold_object(&physical.fields[*column].ty)).collect()
 }
 
 /// The position and the key of each METADATA column among `read_columns`.
