@@ -47,6 +47,17 @@ pub(super) fn warn_of_likely_mistakes(query: &ast::Query, plan: &LogicalPlan, sp
     notices
 }
 
+/// A view has no order, so its ORDER BY is dropped unless it selects rows with a limit. Released SQL may have one.
+pub(super) fn warn_of_sorted_view(query: &ast::Query, span: SqlSpan) -> Option<String> {
+    let has_limit = query.limit_clause.is_some() || query.fetch.is_some();
+    (query.order_by.is_some() && !has_limit).then(|| {
+        format!(
+            "line {}: ORDER BY without LIMIT has no effect in a view; its rows keep their order of arrival",
+            span.line
+        )
+    })
+}
+
 /// A syntax tree visitor that stops at the first TABLESAMPLE.
 struct TableSampleSearch;
 

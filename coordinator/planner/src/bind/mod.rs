@@ -229,6 +229,7 @@ impl Binder<'_> {
         query: ast::Query,
         span: SqlSpan,
     ) -> Result<(), PlannerError> {
+        self.script.notices.extend(mistakes::warn_of_sorted_view(&query, span));
         let (plan, name_spans) = plan_query(&self.script.catalog, query, span)?;
         self.script.notices.extend_from_slice(&name_spans.notices);
         check_order_by_is_streamable(&plan, &name_spans)?;

@@ -90,3 +90,17 @@ fn ignored_tablesample_gets_a_warning() {
         assert_eq!(notices, ["line 8: TABLESAMPLE has no effect; the query reads all rows"], "{query}");
     }
 }
+
+#[test]
+fn ignored_order_of_a_view_gets_a_warning() {
+    let warning = "line 8: ORDER BY without LIMIT has no effect in a view; its rows keep their order of arrival";
+    for (clauses, expected) in [
+        ("ORDER BY ts", vec![warning]),
+        ("ORDER BY ts LIMIT 3", vec![]),
+        ("ORDER BY ts FETCH FIRST 3 ROWS ONLY", vec![]),
+        ("", vec![]),
+    ] {
+        let sql = format!("{TABLES}CREATE VIEW sorted AS SELECT * FROM s {clauses}; SELECT k FROM sorted");
+        assert_eq!(bound(&sql).notices, expected, "{clauses}");
+    }
+}
