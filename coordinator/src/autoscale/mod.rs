@@ -41,10 +41,20 @@ pub struct LoadSample {
     pub rows_per_second: f64,
     /// The share of its time that the busiest subtask is busy.
     pub busy: f64,
-    /// The rows that wait in the sources. 0 for sources that cannot know.
-    pub backlog_rows: f64,
+    pub backlog: SourceBacklog,
     /// Why more subtasks would not raise the throughput.
     pub obstacle: Option<String>,
+}
+
+/// The input that waits in a job's sources. Sources that cannot know it add nothing.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SourceBacklog {
+    /// The backlog of the sources that count rows.
+    pub rows: f64,
+    /// The backlog of the sources that know only its size, such as files.
+    pub bytes: f64,
+    /// The rows in `bytes`, estimated from the size of those read so far.
+    pub rows_in_bytes: f64,
 }
 
 /// What the autoscaler wants for a job, and why.
@@ -132,9 +142,20 @@ impl Autoscaler {
         };
         let read = mean(|sample| sample.rows_per_second);
         let busy = mean(|sample| sample.busy).clamp(0.001, 1.0);
-        let input = (read + (last.backlog_rows - first.backlog_rows) * 1000.0 / (to_ms - from_ms) as f64).max(0.0);
-        let lag_seconds = last.backlog_rows / input.max(read).max(1.0);
-        WindowLoad { input, capacity: read / busy, busy, backlog_rows: last.backlog_rows, lag_seconds }
+
+        let backlog_rows = self.estimate_backlog_rows(last);
+        let growth_rows = backlog_rows - self.estimate_backlog_rows(first);
+        let input = (read + growth_rows * 1000.0 / (to_ms - from_ms) as f64).max(0.0);
+        let lag_seconds = backlog_rows / input.max(read).max(1.0);
+        WindowLoad { input, capacity: read / busy, busy, backlog_rows, lag_seconds }
+    }
+
+    /// Converts the bytes of every sample with the newest size of a row. Otherwise a better estimate of that size would
+    /// look like input, in proportion to the whole backlog.
+    fn estimate_backlog_rows(&self, sample: &LoadSample) -> f64 {
+        let newest = self.samples.iter().map(|(_, it)| &it.backlog).rfind(|backlog| backlog.bytes > 0.0);
+        let rows_per_byte = newest.map_or(0.0, |backlog| backlog.rows_in_bytes / backlog.bytes);
+        sample.backlog.rows + sample.backlog.bytes * rows_per_byte
     }
 
     /// Whether the input rate has risen within the window, whose average then understates it.
@@ -148,8 +169,9 @@ impl Autoscaler {
     fn has_sudden_backlog(&self, load: &WindowLoad) -> bool {
         let (_, first) = &self.samples[0];
         let (_, middle) = &self.samples[self.samples.len() / 2];
-        let growth_rows = load.backlog_rows - first.backlog_rows;
-        let early_growth_rows = middle.backlog_rows - first.backlog_rows;
+        let first_rows = self.estimate_backlog_rows(first);
+        let growth_rows = load.backlog_rows - first_rows;
+        let early_growth_rows = self.estimate_backlog_rows(middle) - first_rows;
 
         first.busy < SATURATED && growth_rows > load.capacity * JITTER_SECONDS && early_growth_rows < growth_rows / 4.0
     }

@@ -53,12 +53,11 @@ impl Job {
                 let capacity = (self.capacity)(self.parallelism) * self.random.random_range(0.95..1.05);
                 let read = self.backlog.min(capacity);
                 self.backlog -= read;
-                let (parallelism, backlog_rows) = (self.parallelism, self.backlog);
                 LoadSample {
-                    parallelism,
+                    parallelism: self.parallelism,
                     rows_per_second: read,
                     busy: read / capacity,
-                    backlog_rows,
+                    backlog: SourceBacklog { rows: self.backlog, ..SourceBacklog::default() },
                     ..self.template.clone()
                 }
             });
@@ -103,13 +102,40 @@ fn sudden_load_is_measured_before_the_first_rescale() {
     let decision = (0..60).find_map(|second| {
         if second >= 30 {
             sample.busy += (1.0 - sample.busy) / 3.0;
-            sample.backlog_rows += 760.0;
+            sample.backlog.rows += 760.0;
         }
         sample.rows_per_second = 200.0 * sample.busy;
         scaler.step(&OPTIONS, Some(sample.clone()), second * 1000)
     });
 
     assert_eq!(decision.map(|advice| advice.parallelism), Some(7));
+}
+
+#[test]
+fn better_estimate_of_the_row_size_is_not_taken_for_input() {
+    let options = AutoscaleOptions { target_lag_ms: 86_400_000, ..OPTIONS };
+
+    // A subtask reads 3,000 rows/s of 8 bytes each. Its count of bytes is a megabyte ahead of its count of rows.
+    for (input, is_scaled_up) in [(500.0, false), (6000.0, true)] {
+        let mut scaler = Autoscaler::default();
+        let decision = (1..600).find_map(|second| {
+            let read_rows = 3000.0 * f64::from(second);
+            let read_bytes = 8.0 * read_rows + 1e6;
+            let bytes = 8.0 * (3e6 + input * f64::from(second)) - read_bytes;
+            let sample = LoadSample {
+                parallelism: 1,
+                fits: 100,
+                useful: 128,
+                rows_per_second: 3000.0,
+                busy: 1.0,
+                backlog: SourceBacklog { rows: 0.0, bytes, rows_in_bytes: bytes * read_rows / read_bytes },
+                obstacle: None,
+            };
+            scaler.step(&options, Some(sample), second as u64 * 1000)
+        });
+
+        assert_eq!(decision.is_some(), is_scaled_up, "{input} rows/s: {decision:?}");
+    }
 }
 
 #[test]

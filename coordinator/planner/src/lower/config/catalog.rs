@@ -205,7 +205,7 @@ const SCHEDULING: &[SettingEntry] = &[
     (
         "autoscale.target-lag",
         "`30 s`",
-        "The backlog of the sources, in seconds of input, above which the job gets extra subtasks to catch up",
+        "If the job needs longer than this to read the backlog of its sources, it gets extra subtasks to catch up",
     ),
     (
         "autoscale.target-utilization",

@@ -6,6 +6,7 @@
 //! is reported to users, such as late, duplicate or rejected rows.
 
 use super::plans::{is_sink, is_source, list_all_subtasks};
+use crate::autoscale::SourceBacklog;
 use crate::stall::waits_for_time;
 use ef_proto::compact::CompactCollect;
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
@@ -176,14 +177,15 @@ impl ExecutionMetrics {
         self.iter_loads().filter_map(|load| load.backlog).reduce(merge_backlogs)
     }
 
-    /// The rows that wait in the job's sources. Those in files are estimated from the size of the rows read so far.
-    pub fn estimate_source_backlog_rows(&self) -> f64 {
-        self.iter_loads()
-            .map(|SubtaskLoad { counts, .. }| {
-                let rows_per_byte = counts[Counter::RowsIn] as f64 / counts[Counter::Bytes].max(1) as f64;
-                counts[Counter::WaitingRows] as f64 + counts[Counter::WaitingBytes] as f64 * rows_per_byte
-            })
-            .sum()
+    pub fn total_source_backlog(&self) -> SourceBacklog {
+        let mut backlog = SourceBacklog::default();
+        for SubtaskLoad { counts, .. } in self.iter_loads() {
+            let rows_per_byte = counts[Counter::RowsIn] as f64 / counts[Counter::Bytes].max(1) as f64;
+            backlog.rows += counts[Counter::WaitingRows] as f64;
+            backlog.bytes += counts[Counter::WaitingBytes] as f64;
+            backlog.rows_in_bytes += counts[Counter::WaitingBytes] as f64 * rows_per_byte;
+        }
+        backlog
     }
 
     /// The sites that the job's windows do not wait for because their clocks are far in the past, each with its event

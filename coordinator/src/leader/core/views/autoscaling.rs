@@ -66,7 +66,7 @@ impl ClusterView<'_> {
             useful: max_useful_parallelism,
             rows_per_second: input_rate?,
             busy: busiest.pace.busy,
-            backlog_rows: execution.metrics.estimate_source_backlog_rows(),
+            backlog: execution.metrics.total_source_backlog(),
             obstacle: load.explain_why_scaling_cannot_help(input.parallelism),
         })
     }
