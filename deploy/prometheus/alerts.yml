@@ -54,7 +54,7 @@ groups:
         annotations:
           summary: "Job {{ $labels.name }} cannot be scheduled"
           description: >-
-            No worker has enough free slots in the tier that the job needs.
+            No worker has enough free slots in the tier that the job needs, or one of the job's models has no version.
           look: >-
             Run `efctl why` and `efctl get workers`. The web UI shows why each worker cannot run the job.
           mend: >-

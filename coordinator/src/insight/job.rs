@@ -21,6 +21,8 @@ pub struct JobDiagnosisInput<'a> {
     /// The kind of error that caused the job's current state or stall. It selects the advice shown to the user.
     pub cause: ErrorKind,
     pub is_input_missing: bool,
+    /// Whether the job cannot start because one of its models has no usable version.
+    pub is_model_missing: bool,
     /// The path of the newest checkpoint.
     pub checkpoint: Option<String>,
     /// Whether a change of the job's SQL or parallelism is waiting for a checkpoint.
@@ -166,6 +168,12 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             "Restore the connection to the system that receives the buffered rows, or raise the size limit \
              of the on-disk log in the table's options.",
             &["efctl submit FILE --replace JOB"],
+        ),
+        StallKind::Workers if facts.is_model_missing => (
+            "waits to start",
+            "Register a version of the model that fits the job's CREATE MODEL, and promote it; the job then starts \
+             automatically.",
+            &["efctl get models", "efctl describe model MODEL"],
         ),
         StallKind::Workers => (
             "waits to start",

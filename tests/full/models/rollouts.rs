@@ -98,6 +98,22 @@ fn champion_that_a_job_cannot_load_is_reported_by_promote_get_jobs_and_why() {
 }
 
 #[test]
+fn job_that_waits_for_a_first_version_gets_advice_that_starts_it() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(2));
+    let sql = job("CREATE VIEW failures AS SELECT id, ts FROM parts WHERE id < 0");
+    let id = cluster.submit("judge", &sql, &["-p", "2"]);
+
+    cluster.wait_job(&id, "a reason", PATIENCE, |job| job["reason"].as_str().is_some_and(|text| text.contains("`m`")));
+    let advice = cluster.efctl(&["why", &id]).stdout;
+    assert!(advice.contains("Register a version") && !advice.contains("Start another worker"), "{advice}");
+
+    std::fs::write(cluster.directory().join("m.onnx"), model(1.0)).expect("writable");
+    cluster.efctl(&["model", "register", "m", "m.onnx"]).success();
+    cluster.wait_job(&id, "running", PATIENCE, |job| job["state"] == "RUNNING");
+}
+
+#[test]
 fn registry_alone_does_not_claim_that_no_job_uses_a_model() {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("m.onnx"), model(1.0)).expect("writable");

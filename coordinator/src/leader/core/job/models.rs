@@ -47,6 +47,8 @@ pub struct ModelSwitch {
     rejections: Vec<Rejection>,
     /// Set if a barrier may have switched subtasks to the next versions, but its checkpoint will not complete.
     is_interrupted: bool,
+    /// Whether the last attempt to start the job found a model without a usable version.
+    is_version_missing: bool,
 }
 
 /// Model versions that a worker could not load.
@@ -72,6 +74,10 @@ impl ModelSwitch {
 
     pub fn model_references(&self) -> &[ModelReference] {
         &self.references
+    }
+
+    pub fn is_version_missing(&self) -> bool {
+        self.is_version_missing
     }
 
     pub fn has_references(&self) -> bool {
@@ -116,6 +122,7 @@ impl ModelSwitch {
         is_in_use: bool,
         context: &mut JobContext<'_>,
     ) -> InitialModels {
+        self.is_version_missing = false;
         if self.is_proposed {
             return InitialModels::Pending;
         }
@@ -128,7 +135,10 @@ impl ModelSwitch {
         for reference in &self.references {
             match self.choose_initial_version(reference, restored, &assigned.current, is_in_use) {
                 Some(Ok(served)) => models.push(served),
-                Some(Err(reason)) => return InitialModels::Unavailable(reason),
+                Some(Err(reason)) => {
+                    self.is_version_missing = true;
+                    return InitialModels::Unavailable(reason);
+                }
                 None => return InitialModels::Pending,
             }
         }

@@ -57,6 +57,7 @@ impl ClusterView<'_> {
             waits: explanation.stall_kind,
             cause,
             is_input_missing: cause == ErrorKind::Input && insight::failures::is_input_missing(job),
+            is_model_missing: execution.is_some_and(|execution| execution.models.is_version_missing()),
             is_changing: job.pending.is_some(),
             checkpoint: checkpoint_to_resume.map(|checkpoint| job.checkpoint_path(checkpoint.epoch)),
             loads: load,
