@@ -25,7 +25,7 @@ pub struct DemoArgs {
     /// Parallel subtasks of each operator
     #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallelism: u32,
-    /// Explain the job, kill and resume it, and show its alarms as a table (default on a terminal; otherwise, JSON rows)
+    /// Explain the job, kill and resume it, and show its alarms as a table (the default on a terminal)
     #[arg(long)]
     tour: bool,
     /// Print the job's SQL and exit

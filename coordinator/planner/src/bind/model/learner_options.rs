@@ -32,9 +32,13 @@ pub(super) const LEARNING_RATE: OptionSpec =
 pub(super) const INTERCEPT_RATE: OptionSpec =
     OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step size of SGD for the model's intercept.").or("0.01");
 
-pub(super) const L2: OptionSpec =
-    OptionSpec::new("l2", NOT_NEGATIVE, "The strength of L2 regularisation, which pulls the weights towards 0.")
-        .or("0");
+pub(super) const L2: OptionSpec = OptionSpec::new(
+    "l2",
+    NOT_NEGATIVE,
+    "The strength of L2 regularisation, which pulls the weights towards 0. It must be above 0 for federated \
+     `logistic-regression`.",
+)
+.or("0");
 
 pub(super) const CLIP: OptionSpec =
     OptionSpec::new("clip", POSITIVE, "Gradients of the loss are clipped to this size.").or("1e12");
