@@ -147,7 +147,7 @@ fn compare<'a>(
         && (!is.stored.is_empty() || common_inputs().all(|(now, then)| now.columns == then.columns));
     let strands_rows =
         is.is_updated && was.inputs.keys().any(|from| !is.inputs.contains_key(from) && !is_removable(was, is, from));
-    if !does_the_same || strands_rows || !has_same_bounded_rows(was, is) {
+    if !does_the_same || strands_rows || has_redefined_branch(was, is) || !has_same_bounded_rows(was, is) {
         return None;
     }
 
@@ -185,6 +185,19 @@ fn compare<'a>(
         has_same_id: old == new,
     };
     Some(Candidate { rank, origin: StateOrigin { inheritance, projections, key_order }, sinks })
+}
+
+/// Whether a branch of a union still reads the same rows, but repeats them differently. By its origin alone, it would
+/// look like one removed table and one added table, although the state holds its earlier rows in their old form.
+fn has_redefined_branch(was: &StateMeaning, is: &StateMeaning) -> bool {
+    let mut removed = list_unshared_sources(was, is);
+    removed.any(|source| list_unshared_sources(is, was).any(|added| added == source))
+}
+
+/// For each origin that `other` lacks: where its rows come from before they are repeated.
+fn list_unshared_sources<'a>(meaning: &'a StateMeaning, other: &'a StateMeaning) -> impl Iterator<Item = &'a String> {
+    let unshared = meaning.inputs.iter().filter(|(origin, _)| !other.inputs.contains_key(*origin));
+    unshared.map(|(origin, input)| input.repeated_from.as_ref().unwrap_or(origin))
 }
 
 /// Whether the rows of a removed origin need no retractions, or still get them from an operator that has other origins too.

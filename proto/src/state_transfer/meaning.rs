@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of the planner's wording in a [`StateMeaning`]. It must be raised whenever the same SQL gets other words,
 /// or jobs with unchanged SQL would not find their state. Across versions, an equal operator id is trusted.
-pub const MEANING_VERSION: u32 = 3;
+pub const MEANING_VERSION: u32 = 4;
 
 /// The meaning of each source, stateful operator and changelog sink, by operator id.
 pub type StateMeanings = BTreeMap<OperatorId, StateMeaning>;
@@ -113,6 +113,9 @@ pub struct InputLineage {
     /// Whether these rows reach an input of a regular join that has only bounded tables.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_bounded: bool,
+    /// If stateless operators such as UNNEST have repeated these rows: the origin that they had before.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeated_from: Option<String>,
 }
 
 /// A description of one aggregate call that can be compared between revisions of a job.

@@ -34,11 +34,20 @@ pub struct RowLineage {
     pub recent_filters: BTreeSet<String>,
     /// The nearest upstream stateful operator.
     pub last_stateful: Option<OperatorId>,
+    /// The origin before stateless operators repeated the rows, if any did.
+    pub repeated_from: Option<String>,
 }
 
 impl RowLineage {
     fn new(origin: String, columns: Vec<String>) -> RowLineage {
-        RowLineage { origin, columns, filters: BTreeSet::new(), recent_filters: BTreeSet::new(), last_stateful: None }
+        RowLineage {
+            origin,
+            columns,
+            filters: BTreeSet::new(),
+            recent_filters: BTreeSet::new(),
+            last_stateful: None,
+            repeated_from: None,
+        }
     }
 
     /// Describes an operator's output only by its origin, when it is unknown how the columns were computed.
@@ -56,6 +65,13 @@ impl RowLineage {
         self.recent_filters.insert(filter);
     }
 
+    /// Gives the rows a new origin, because a stateless operator repeats them as `description` states.
+    fn record_repetition(&mut self, description: &str) {
+        let origin = hash_if_too_long(format!("{description} of {}", self.origin));
+        let previous = std::mem::replace(&mut self.origin, origin);
+        self.repeated_from.get_or_insert(previous);
+    }
+
     fn apply_calc(&mut self, calc: &Calc, is_changelog: bool) {
         let udf_versions = UdfVersions::for_stream(is_changelog);
 
@@ -67,7 +83,7 @@ impl RowLineage {
 
     fn apply_unnest(&mut self, unnest: &Unnest, output: &Schema) {
         let array = self.column_name(unnest.column);
-        self.origin = hash_if_too_long(format!("items of {array} outer {} of {}", unnest.outer, self.origin));
+        self.record_repetition(&format!("items of {array} outer {}", unnest.outer));
 
         self.columns.truncate(unnest.column);
         for (index, field) in output.fields.iter().skip(unnest.column).enumerate() {
@@ -122,9 +138,7 @@ impl RowLineage {
 
         match &node.kind {
             // The windows decide how often a row is repeated, also if no later operator reads their bounds.
-            OperatorKind::WindowAssign(_) => {
-                self.origin = hash_if_too_long(format!("{description} of {}", self.origin))
-            }
+            OperatorKind::WindowAssign(_) => self.record_repetition(&description),
             OperatorKind::LookupJoin(join) => {
                 let inner = if join.kind == JoinKind::Inner { "inner" } else { "" };
                 let filter = join.filter.as_ref().map(Expr::to_string).unwrap_or_default();
@@ -170,6 +184,7 @@ impl RowLineage {
         ));
         self.recent_filters.clear();
         self.last_stateful = Some(id);
+        self.repeated_from = None;
     }
 
     /// Names the operator's output columns that have no name yet.

@@ -171,19 +171,20 @@ impl MeaningBuilder<'_> {
             meaning.stored.push(fields.iter().map(describe_stored_column).collect());
         }
 
+        // Distinguish the two sides of a self-join.
+        let qualify_origin = |origin: &str| {
+            if input_index == 0 { origin.to_owned() } else { format!("{origin} as input {input_index}") }
+        };
+
         for lineage in self.tracer.list_lineages(ports) {
-            // Distinguish the two sides of a self-join.
-            let origin = if input_index == 0 {
-                lineage.origin.clone()
-            } else {
-                format!("{} as input {input_index}", lineage.origin)
-            };
+            let origin = qualify_origin(&lineage.origin);
             record_column_origins(meaning, &node.kind, &origin, &lineage);
 
             self.record_retracting_operator(meaning, &origin, &lineage, is_changelog);
 
             let input = meaning.inputs.entry(origin).or_default();
             input.number = input_index;
+            input.repeated_from = lineage.repeated_from.as_deref().map(qualify_origin);
             input.is_bounded = is_regular_join && self.is_bounded(ports);
             input.columns.insert(describe_read_columns(&node.kind, &lineage, &schema));
             input.filters.insert(lineage.filters);
@@ -347,6 +348,7 @@ fn add_origins_of_partial_aggregate(merged: &mut StateMeaning, partial: StateMea
         merged_input.columns.extend(input.columns);
         merged_input.filters.extend(input.filters);
         merged_input.since.extend(input.since);
+        merged_input.repeated_from = input.repeated_from;
     }
 
     for (merged_aggregate, aggregate) in merged.parts.iter_mut().zip(partial.parts) {

@@ -80,9 +80,12 @@ fn describe_operation(expr: &Expr, columns: &[String], udf_versions: UdfVersions
     let mut expr = expr.clone();
     let mut operands = Vec::new();
     let is_call = matches!(expr.kind, ExprKind::Call { .. });
+    let is_cast = matches!(expr.kind, ExprKind::Cast { .. });
     for child in expr.children_mut().into_iter().filter(|child| !matches!(child.kind, ExprKind::Literal(_))) {
-        // A function's result may depend on the width of an integer, as with HEX.
-        let ty = if is_call { format!(" as {}", child.ty) } else { String::new() };
+        // A function's result may depend on the width of an integer, as with HEX. That of a cast depends on any other
+        // change of type: 1 becomes '1' as an INT, and '1.0' as a DOUBLE.
+        let is_integer = matches!(child.ty, DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64);
+        let ty = if is_call || is_cast && !is_integer { format!(" as {}", child.ty) } else { String::new() };
         operands.push(describe_expr(child, columns, udf_versions) + &ty);
         *child = Expr::column(operands.len() - 1, child.ty.clone());
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::{PlannedJob, list_state_inheritances, plan_part};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
+use ef_proto::state_transfer::{StateDescription, match_states};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -156,6 +157,42 @@ fn other_operators_inherit_state_if_they_store_the_same_rows() {
     assert_eq!(change(&counts("press", two()), &counts("press", other())).len(), 2);
     let anew = counts("press", other()).replace("SUM(t)", "SUM(t) + MAX(t)");
     assert_eq!(change(&counts("press", two()), &anew), none, "a new aggregate would not know what is taken back");
+}
+
+#[test]
+fn union_branch_that_repeats_its_rows_differently_resets_the_groups() {
+    let count_with = |branch: &str| {
+        format!(
+            "INSERT INTO latest SELECT press, 1, COUNT(*) FROM (SELECT press FROM oslo UNION ALL {branch}) GROUP BY press;"
+        )
+    };
+    let items = |table: &str, array: &str| format!("SELECT press FROM {table} CROSS JOIN UNNEST({array}) AS u (item)");
+    let old = count_with(&items("bergen", "ARRAY[line]"));
+
+    for branch in [items("bergen", "ARRAY[line, parts]"), "SELECT press FROM bergen".into()] {
+        assert_eq!(change(&old, &count_with(&branch)), Vec::<String>::new(), "{branch}");
+        assert_eq!(change(&count_with(&branch), &old), Vec::<String>::new(), "{branch}");
+    }
+    assert_eq!(change(&old, &count_with(&items("molde", "ARRAY[line]"))), ["COUNT(*) |  | "], "another table");
+}
+
+#[test]
+fn aggregate_of_a_cast_is_reset_if_the_column_gets_another_type() {
+    let query = |ty: &str| {
+        format!(
+            "CREATE TABLE t (press STRING, v {ty}) WITH ('connector' = 'datagen');
+             INSERT INTO latest SELECT press, CHAR_LENGTH(MAX(CAST(v AS STRING))), COUNT(*) FROM t GROUP BY press;"
+        )
+    };
+    let count_kept_aggregates = |ty: &str| {
+        let [old, new] = ["INT", ty].map(|ty| planned_text(&query(ty)));
+        let [old, new]: [StateDescription; 2] =
+            [old, new].map(|job| serde_json::from_str(&job.plan.state_description).expect("JSON"));
+        match_states(&old.meanings, &new.meanings).iter().map(|origin| origin.inheritance.kept.len()).sum::<usize>()
+    };
+
+    assert_eq!(count_kept_aggregates("BIGINT"), 2);
+    assert_eq!(count_kept_aggregates("DOUBLE"), 1, "'1' has become '1.0'");
 }
 
 #[test]
