@@ -196,6 +196,11 @@ pub trait StreamOperator: Send {
         false
     }
 
+    /// Whether rows wait for an external system. [`StreamOperator::on_clock`] must emit their results when they arrive.
+    fn has_pending_results(&self) -> bool {
+        false
+    }
+
     /// The earliest time at which [`StreamOperator::on_input_caught_up`] has anything to do, or a window fires.
     fn oldest_buffered_ms(&self) -> Option<i64> {
         None

@@ -418,6 +418,10 @@ impl StreamOperator for LookupJoinOperator {
         }
     }
 
+    fn has_pending_results(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     fn needs_clock_ticks(&self) -> bool {
         true
     }

@@ -2,6 +2,8 @@
 //! depend on timing.
 //!
 //! A frame is any stream element. A channel that has sent its first one is blocked until all the others have too.
+//! A barrier counts as well, because its alignment must read the other channels. So after a checkpoint that precedes
+//! the end of an empty channel, that channel can hold back the watermark, and fewer rows may be late.
 
 use crate::frame::{END_OF_TIME, StreamElement};
 

@@ -213,7 +213,7 @@ impl InputGateTask {
         self.preload.record_frame(channel, &frame);
         let must_announce_rows = self.first_frames.record_frame(channel, &frame);
         if must_announce_rows {
-            self.root.outputs.announce_upcoming_rows()?;
+            self.root.announce_upcoming_rows()?;
         }
 
         match frame {
@@ -320,7 +320,7 @@ impl InputGateTask {
         match change {
             WatermarkChange::None => {}
             // This only announces that rows will follow: forward it without calling the operators.
-            WatermarkChange::Advanced(NO_WATERMARK) => return self.root.outputs.announce_upcoming_rows(),
+            WatermarkChange::Advanced(NO_WATERMARK) => return self.root.announce_upcoming_rows(),
             // Before the final watermark, send the highest watermark that any input has reached, whichever of them ends
             // first.
             WatermarkChange::Advanced(END_OF_TIME) => {

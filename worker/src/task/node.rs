@@ -6,6 +6,7 @@
 
 mod checkpoint;
 mod end;
+mod idle_status;
 mod memory;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::EdgeOutput;
 use ef_proto::rpc::LateRow;
+use idle_status::IdleStatus;
 use memory::StateMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,6 +78,7 @@ pub struct TaskNode {
     /// Snapshots of unfinished checkpoints: the epoch, and the store's sequence number.
     unconfirmed_snapshots: VecDeque<(Epoch, u64)>,
     phase: NodePhase,
+    idle_status: IdleStatus,
     timer_firing: TimerFiring,
     timer_backlog: Option<TimerBacklog>,
 }
@@ -120,6 +123,7 @@ impl TaskNode {
             epoch_to_commit: None,
             unconfirmed_snapshots: VecDeque::new(),
             phase: NodePhase::Reading,
+            idle_status: IdleStatus::Active,
             timer_firing: TimerFiring::InOneCall,
             timer_backlog: None,
         }
@@ -260,6 +264,7 @@ impl TaskNode {
         if let OperatorOrSink::Operator(operator) = &self.body {
             operator.report_metrics(&self.outputs.metrics);
         }
+        self.update_idle_status(now_ms)?;
         self.enforce_memory_limit(growth_bytes)
     }
 
@@ -283,7 +288,8 @@ impl TaskNode {
                 self.emit_rejected_rows(now_ms)
             }
             OperatorOrSink::Operator(operator) if operator.needs_clock_ticks() => {
-                self.call_operator(now_ms, |operator, context| operator.on_clock(context))
+                self.call_operator(now_ms, |operator, context| operator.on_clock(context))?;
+                self.update_idle_status(now_ms)
             }
             OperatorOrSink::Operator(_) => Ok(()),
         }

@@ -213,9 +213,7 @@ impl OperatorOutputs {
     /// inputs reads nothing until each of its channels has sent something.
     pub fn announce_upcoming_rows(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
-        self.broadcast_frame(&StreamElement::Watermark(NO_WATERMARK), &mut |child| {
-            child.outputs.announce_upcoming_rows()
-        })
+        self.broadcast_frame(&StreamElement::Watermark(NO_WATERMARK), &mut TaskNode::announce_upcoming_rows)
     }
 
     pub fn send_watermark(&mut self, watermark: i64) -> TaskResult {

@@ -57,6 +57,71 @@ fn buffered_rows_are_emitted_before_idle_mark_and_end() {
     }
 }
 
+/// An operator whose result for a batch arrives at a fixed time, like that of a slow lookup.
+struct SlowOperator(Option<RecordBatch>);
+
+const RESPONSE_MS: i64 = 9_000;
+
+impl StreamOperator for SlowOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, _context: &mut OperatorContext<'_>) -> Result<()> {
+        self.0 = Some(batch);
+        Ok(())
+    }
+
+    fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
+        self.0.take_if(|_| context.now_ms >= RESPONSE_MS).map_or(Ok(()), |batch| context.out.emit(batch))
+    }
+
+    fn needs_clock_ticks(&self) -> bool {
+        true
+    }
+
+    fn has_pending_results(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+#[test]
+fn output_is_active_while_rows_of_an_idle_input_are_pending() {
+    for input_resumes in [false, true] {
+        let gate = create_input_gate(1, 1 << 20);
+        let target = OutputTarget::Exchange(ExchangeOutput::One(OutputChannel::Local(gate.sender(0))));
+        let edges = vec![OutputEdge { is_muted: false, drops_repeats: false, output: EdgeOutput::Main, target }];
+        let outputs = OperatorOutputs { operator: OperatorId(1), edges, metrics: OperatorMetrics::new(), now_ms: 0 };
+        let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
+        let store = Box::new(MemoryStore::new(String::new(), 0..0));
+        let body = OperatorOrSink::Operator(Box::new(SlowOperator(None)));
+        let mut node = TaskNode::new(subtask, "lookup".into(), body, store, outputs, 1 << 20);
+        let one_row = RecordBatchOptions::new().with_row_count(Some(1));
+        let batch = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &one_row).expect("one row");
+        let receive_frames = || -> Vec<StreamElement> {
+            let receive = || match gate.receive(&|_| false, Duration::ZERO) {
+                GateInput::Frame(_, frame) => Some(frame),
+                _ => None,
+            };
+            std::iter::from_fn(receive).collect()
+        };
+
+        assert!(node.on_watermark(50, 0).is_ok());
+        assert!(node.on_idle(Some(1_000), 1_000).is_ok());
+        assert!(matches!(receive_frames()[..], [.., StreamElement::Idle(Some(1_000))]));
+
+        assert!(node.on_batch(0, batch, 3_000).is_ok());
+        assert!(node.on_clock(RESPONSE_MS - 1).is_ok());
+        assert!(matches!(receive_frames()[..], [StreamElement::Watermark(50)]));
+
+        if input_resumes {
+            assert!(node.announce_upcoming_rows().is_ok());
+        }
+        assert!(node.on_clock(RESPONSE_MS).is_ok());
+        match &receive_frames()[..] {
+            [StreamElement::Data(_), StreamElement::Idle(Some(9_000))] => assert!(!input_resumes),
+            [.., StreamElement::Data(_)] => assert!(input_resumes),
+            frames => panic!("{frames:?}"),
+        }
+    }
+}
+
 /// A store that records the calls that it receives.
 struct RecordingStore(MemoryStore, Arc<Mutex<Vec<String>>>);
 

@@ -6,7 +6,7 @@
 //! An input is *caught up* when its sources have no more rows for now. It is *idle* when it no longer holds back the
 //! watermark; event time may then continue by the processing clock (see [`crate::task::IdleRelease`]).
 
-use super::{OperatorOrSink, TaskNode, update_operator_metrics};
+use super::{IdleStatus, OperatorOrSink, TaskNode, update_operator_metrics};
 use crate::frame::END_OF_TIME;
 use crate::task::{NO_WATERMARK, TaskResult};
 use std::sync::atomic::Ordering;
@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 impl TaskNode {
     /// Handles a watermark from the input.
     pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        self.idle_status = IdleStatus::Active;
         if self.fires_timers_in_chunks() {
             return self.apply_watermark_in_chunks(watermark, now_ms);
         }
@@ -93,7 +94,7 @@ impl TaskNode {
     }
 
     /// The watermark to send downstream, lowered because this operator's output may be older than its input.
-    fn compute_output_watermark(&self, input_watermark: i64) -> i64 {
+    pub(super) fn compute_output_watermark(&self, input_watermark: i64) -> i64 {
         let input_watermark =
             self.idle_release.map_or(input_watermark, |release| release.effective_watermark(input_watermark));
         match &self.body {
@@ -140,7 +141,7 @@ impl TaskNode {
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             sink.on_idle();
         }
-        self.outputs.send_idle(silent_ms)
+        self.report_idle(silent_ms, now_ms)
     }
 
     fn flush_operator_before_idle(&mut self, silent_ms: Option<u64>, now_ms: i64) -> TaskResult {
