@@ -193,9 +193,11 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
         && matches!(step, Step::Window(window, _) if window != Window::Session)
         && (scenario.has(Feature::StoredWatermarks) || !scenario.has_restarts());
     let is_in_lockstep = scenario.has(Feature::Lockstep) && !scenario.events.contains(&Event::Kill);
-    // Over bounded input, a task first waits for the subtasks without rows to end.
-    let ends_empty_channels =
-        scenario.has(Feature::StreamingMode) && scenario.partitions == 1 && !scenario.has_restarts();
+    // Over bounded input, a task first waits for the subtasks without rows to end, unless it must align a barrier.
+    let ends_empty_channels = scenario.has(Feature::StreamingMode)
+        && scenario.partitions == 1
+        && !scenario.has_restarts()
+        && !may_checkpoint_before_first_read(scenario);
     let has_one_channel = (scenario.is_serial() || ends_empty_channels) && step.count_inputs() == 1;
     let has_one_watermark = !scenario.has(Feature::Tiers)
         && if scenario.partitions == 1 {
@@ -205,6 +207,12 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
         };
 
     has_one_watermark && !scenario.has(Feature::IdleTimeout) && !waits_for_all_rows(scenario)
+}
+
+/// Whether a checkpoint starts before any event that makes every source subtask read.
+fn may_checkpoint_before_first_read(scenario: &Scenario) -> bool {
+    let mut first_events = scenario.events.iter().take_while(|event| !matches!(event, Event::Pause(_) | Event::Commit));
+    first_events.any(|event| *event == Event::Checkpoint)
 }
 
 /// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,

@@ -28,6 +28,8 @@ pub struct SinkHistory {
     pub earlier_inputs: Vec<(Query, usize)>,
     /// The extra aggregate covers the rows after this many writes. None if there is none, or if that is unknown.
     pub extra_since: Option<usize>,
+    /// The tables that were new when the state was reset. [`Expectation::RowsSince`] skips none of their rows.
+    pub new_tables: Vec<Table>,
     /// Whether all state has expired, so that later results owe nothing to earlier rows.
     pub has_expired: bool,
     /// The results after this many writes are those of the query over all rows, although earlier ones are not.
@@ -40,6 +42,7 @@ impl SinkHistory {
             expectation: Expectation::AllRows,
             earlier_inputs: Vec::new(),
             extra_since: insert.has_extra_aggregate.then_some(0),
+            new_tables: Vec::new(),
             has_expired: false,
             exact_since: None,
         }
@@ -56,6 +59,7 @@ impl SinkHistory {
             self.expectation = Expectation::RowsSince(writes);
         }
         self.extra_since = self.extra_since.map(|_| writes);
+        self.new_tables.clear();
         self.exact_since = None;
     }
 }
@@ -281,6 +285,11 @@ fn shares_table(old: &Query, new: &Query) -> bool {
     new.list_tables().iter().any(|table| old.list_tables().contains(table))
 }
 
+fn list_new_tables(old: &Job, new: &Query) -> Vec<Table> {
+    let is_new = |table: &Table| old.inserts.iter().all(|insert| !insert.query.list_tables().contains(table));
+    new.list_tables().into_iter().filter(is_new).collect()
+}
+
 fn list_other_steps(query: &Query) -> Vec<Step> {
     query.list_subqueries().iter().map(|query| query.0).filter(|step| !matches!(step, Step::Filter(_))).collect()
 }
@@ -338,12 +347,19 @@ impl AcceptedEdit<'_> {
             Some(old) if resets_state(self.old, self.new) && !shares_table(&old.query, &insert.query) => {
                 history.forget_rows(0)
             }
-            _ if resets_state(self.old, self.new) => history.forget_rows(self.writes),
+            _ if resets_state(self.old, self.new) => {
+                history.forget_rows(self.writes);
+                history.new_tables = list_new_tables(self.old, &insert.query);
+            }
             Some(old) if changes_only_filters(self.old, insert) => {
                 history.earlier_inputs.push((old.query.1[0].clone(), self.writes))
             }
             Some(_) if !history.earlier_inputs.is_empty() => history.expectation = Expectation::Unknown,
             _ => history.expectation = self.update_expectation(insert, previous.map(|previous| previous.expectation)),
+        }
+
+        if history.expectation == Expectation::RowsSince(self.writes) && is_enrichment(&insert.query) {
+            history.new_tables.clear();
         }
 
         // state.md: without a warning, all state is kept as it is. Only modules and some arguments apply from the change on.

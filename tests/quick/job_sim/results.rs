@@ -140,7 +140,8 @@ impl SinkCheck<'_> {
 
     fn read_table(&self, table: Table, writes: &Range<usize>) -> Vec<Row> {
         let drops_late_rows = allowances::has_exact_lateness(self.scenario, &self.insert.query);
-        let rows = lock(self.inputs).read_table(table, self.job, writes);
+        let first_write = if self.history.new_tables.contains(&table) { 0 } else { writes.start };
+        let rows = lock(self.inputs).read_table(table, self.job, &(first_write..writes.end));
         rows.into_iter().map(|row| Row { watermark: row.watermark.filter(|_| drops_late_rows), ..row }).collect()
     }
 
