@@ -435,6 +435,36 @@ fn sink_mistakes_are_reported_before_any_row_is_read() {
 }
 
 #[test]
+fn wrong_password_fails_the_job_with_each_guarantee() {
+    let options = KafkaServerOptions { users: vec![("writer", "t0p-secret")], ..KafkaServerOptions::default() };
+    let kafka = KafkaServer::start(options);
+    let topics = topics(kafka.client());
+    let work = work();
+    let login = |secret: &str| {
+        format!(
+            "'properties.security.protocol' = 'SASL_PLAINTEXT', 'properties.sasl.mechanism' = 'PLAIN',
+             'properties.sasl.username' = 'writer', 'properties.sasl.password' = '${{secret:{secret}}}'"
+        )
+    };
+    kafka.client().produce(&topics.input, &numbers(0..10)).expect("rows are written");
+    kafka.client().allow("writer", AclResource::Topic(&topics.input), AclPermission::Read).expect("a permission");
+    kafka.client().allow("writer", AclResource::Group(&topics.input), AclPermission::Read).expect("a permission");
+
+    for guarantee in ["exactly-once", "at-least-once", "none"] {
+        let source = format!("{BOUNDED}, {}", login("right"));
+        let sink = format!("'sink.delivery-guarantee' = '{guarantee}', {}", login("wrong"));
+        let done = EfctlRun::sql(work.path(), &copy(kafka.client(), &topics, &source, &sink))
+            .env("EDGEFLOW_SECRET_RIGHT", "t0p-secret")
+            .env("EDGEFLOW_SECRET_WRONG", "wrong-canary")
+            .done();
+
+        assert_eq!(done.code, Some(1), "{guarantee}: {}", done.stderr);
+        assert!(done.stderr.contains("authentication failed at"), "{guarantee}: {}", done.stderr);
+        assert!(!done.stderr.contains("wrong-canary"), "{guarantee}: {}", done.stderr);
+    }
+}
+
+#[test]
 fn missing_write_or_transactional_id_permission_is_reported() {
     let options = KafkaServerOptions { users: vec![("writer", "t0p-secret")], ..KafkaServerOptions::default() };
     let kafka = KafkaServer::start(options);

@@ -3,9 +3,11 @@
 use super::deliveries::KafkaDeliveryReports;
 use super::record::KafkaProducerRecord;
 use super::refusal::BATCH_BYTES;
+use crate::kafka::client;
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::metadata::Metadata;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +21,12 @@ const AROUND_BYTES: usize = 512;
 
 /// Memory for rows in the client's queue, unless 'properties.queue.buffering.max.kbytes' is set.
 const QUEUE_KBYTES: usize = 16 << 10;
+
+/// How long the first request for metadata waits, after which a refused login is reported.
+const FIRST_METADATA_WAIT: Duration = Duration::from_secs(2);
+
+/// How long the producer is polled for the cause of a timeout.
+const ERROR_REPORT_WAIT: Duration = Duration::from_millis(20);
 
 /// Adds defaults to the configuration. Also returns the largest size of a record's key and value.
 pub fn complete(mut config: ClientConfig) -> (ClientConfig, usize) {
@@ -130,7 +138,7 @@ pub fn partition_count(
     topic: &str,
     timeout: Duration,
 ) -> Result<i32, KafkaError> {
-    let metadata = producer.client().fetch_metadata(Some(topic), timeout)?;
+    let metadata = fetch_metadata(producer, topic, timeout)?;
     let unknown = || KafkaError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition);
     let found = metadata.topics().iter().find(|found| found.name() == topic).ok_or_else(unknown)?;
     if let Some(error) = found.error() {
@@ -139,6 +147,29 @@ pub fn partition_count(
     match found.partitions().len() {
         0 => Err(unknown()),
         count => Ok(count as i32),
+    }
+}
+
+/// A refused login or TLS handshake only makes the request time out. Its cause arrives when the producer is polled.
+fn fetch_metadata(
+    producer: &BaseProducer<KafkaDeliveryReports>,
+    topic: &str,
+    timeout: Duration,
+) -> Result<Metadata, KafkaError> {
+    let fetch = |wait: Duration| {
+        producer.client().fetch_metadata(Some(topic), wait).inspect_err(|_| producer.poll(ERROR_REPORT_WAIT))
+    };
+    let may_succeed = |error: &KafkaError| {
+        let is_refused = producer.context().context().last().is_some_and(|report| client::is_refusal(report.code));
+        !is_refused && error.rdkafka_error_code().is_some_and(client::is_silence)
+    };
+
+    if timeout <= 2 * FIRST_METADATA_WAIT {
+        return fetch(timeout);
+    }
+    match fetch(FIRST_METADATA_WAIT) {
+        Err(error) if may_succeed(&error) => fetch(timeout - FIRST_METADATA_WAIT),
+        result => result,
     }
 }
 
