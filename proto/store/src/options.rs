@@ -34,6 +34,8 @@ pub struct StoreOptions {
     pub request_timeout: Duration,
     /// How long a request is retried.
     pub retry_timeout: Duration,
+    /// Whether these are the `store.*` options of a table, which errors must name instead.
+    pub belongs_to_table: bool,
 }
 
 impl Default for StoreOptions {
@@ -47,6 +49,7 @@ impl Default for StoreOptions {
             secret_key: None,
             request_timeout: Duration::from_secs(60),
             retry_timeout: Duration::from_secs(120),
+            belongs_to_table: false,
         }
     }
 }
@@ -76,7 +79,16 @@ impl StoreOptions {
             secret_key: reference(SECRET_KEY)?,
             request_timeout: duration(REQUEST_TIMEOUT, default.request_timeout)?,
             retry_timeout: duration(RETRY_TIMEOUT, default.retry_timeout)?,
+            belongs_to_table: false,
         })
+    }
+
+    /// Names one of the `state.store.*` keys as the user must write it.
+    pub fn describe_key(&self, key: &str) -> String {
+        match key.strip_prefix("state.") {
+            Some(option) if self.belongs_to_table => format!("option '{option}'"),
+            _ => format!("SET '{key}'"),
+        }
     }
 }
 

@@ -34,7 +34,8 @@ pub fn client(
 ) -> Result<Arc<dyn ObjectStore>, Error> {
     let failed = |e: object_store::Error| {
         let bucket = &remote.bucket;
-        Error::invalid(format!("cannot set up the state store `{bucket}`: {}", describe(&e)))
+        let store = if options.belongs_to_table { "object store" } else { "state store" };
+        Error::invalid(format!("cannot set up the {store} `{bucket}`: {}", describe(&e)))
     };
     let patient = IdleTimeoutConnector { silence: request_timeout(options, patience), last_error: last_error.clone() };
 
@@ -138,7 +139,7 @@ fn client_options(endpoint: Option<&str>, options: &StoreOptions) -> Result<Clie
 /// Whether the endpoint uses plain HTTP. State is user data, so this is allowed only on loopback or if the options permit it.
 fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Error> {
     let Some(endpoint) = endpoint else { return Ok(false) };
-    let key = options::ENDPOINT;
+    let key = options.describe_key(options::ENDPOINT);
     let expected = "`https://host:port` is expected";
     let url = Url::parse(endpoint).map_err(|e| Error::invalid(format!("{key} is not a URL: {e}; {expected}")))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
@@ -156,10 +157,9 @@ fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Er
         "https" => Ok(false),
         "http" if loopback || options.allow_http => Ok(true),
         "http" => {
-            let allow = options::ALLOW_HTTP;
+            let allow = options.describe_key(options::ALLOW_HTTP);
             Err(Error::invalid(format!(
-                "{key} `{endpoint}` does not use TLS and is not on this machine; use https, or SET '{allow}' \
-                 = 'true'"
+                "{key} `{endpoint}` does not use TLS and is not on this machine; use https, or {allow} = 'true'"
             )))
         }
         scheme => Err(Error::invalid(format!("{key} has the scheme `{scheme}`; {expected}"))),
@@ -184,6 +184,11 @@ mod tests {
             assert_eq!(plain_http(Some(elsewhere), &allowed), Ok(true));
         }
         assert_eq!(plain_http(Some("https://minio:9000"), &strict), Ok(false));
+
+        let table = StoreOptions { belongs_to_table: true, ..StoreOptions::default() };
+        let error = plain_http(Some("http://minio:9000"), &table).expect_err("no TLS");
+        assert!(error.message.contains("option 'store.allow-http'") && !error.message.contains("state."), "{error}");
+
         let error = plain_http(Some("http://me:hidden@127.0.0.1"), &allowed).expect_err("a password");
         assert!(!error.message.contains("hidden"), "{error}");
     }

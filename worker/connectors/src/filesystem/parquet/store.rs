@@ -191,6 +191,7 @@ impl FileStore {
             account: access.account.clone(),
             access_key: access.access_key.as_ref().map(reveal).transpose()?,
             secret_key: access.secret_key.as_ref().map(reveal).transpose()?,
+            belongs_to_table: true,
             ..StoreOptions::default()
         };
 
