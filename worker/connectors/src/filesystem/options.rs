@@ -43,7 +43,7 @@ const ON_TRUNCATED: OptionSpec = OptionSpec::new(
 pub(super) const ROLLING_SIZE: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.file-size",
     SIZE,
-    "The sink starts a new file when the current one reaches this size.",
+    "The sink starts a new file after the batch of rows with which the current one reaches this size.",
 )
 .or("128 mb");
 pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(

@@ -67,7 +67,8 @@ pub const OPTIONS: &[&OptionSpec] = &[
 pub const CHANGELOG_OPTIONS: &[&OptionSpec] = &[
     &mark_unused(IGNORE_ERRORS),
     &mark_unused(FAIL_ON_MISSING),
-    &mark_unused(CHARSET),
+    &OptionSpec::new(CHARSET.name, "'auto' or 'utf-8'", "Has no effect, because a sink always writes UTF-8.")
+        .or("auto"),
     &mark_unused(DATE_ORDER),
     &mark_unused(EPOCH_UNIT),
     &TIMESTAMPS,
