@@ -20,8 +20,30 @@ fn table_with_a_log_is_refused_by_the_name_of_its_format() {
             assert_fails(&prepare_select(work.path(), "n INT", path, "").done(), &format!("a table of {format}"));
         }
 
+        for (directory, path) in [("table", "site=a"), ("table/site=a", "."), ("table/site=a", "*.parquet")] {
+            let run = prepare_select(&work.path().join(directory), "n INT", path, "");
+            assert_fails(&run.done(), &format!("a table of {format}"));
+        }
+
         let run = prepare_select(work.path(), "n INT", "table/*/*.parquet", ", 'parquet.ignore-table-log' = 'true'");
         assert_eq!(parse_numbers(&run.done().success().stdout), [1], "{format}");
+    }
+}
+
+#[test]
+fn hudi_partition_is_refused_whatever_its_name() {
+    for marker in [".hoodie_partition_metadata", ".hoodie_partition_metadata.parquet"] {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let partition = work.path().join("table/americas/brazil");
+        write_parquet(&partition.join("1.parquet"), "SELECT 1 AS n");
+        std::fs::write(partition.join(marker), "partitionDepth=2").expect("writable");
+
+        for path in ["table/americas/brazil", "table/americas", "table/americas/*/*.parquet"] {
+            assert_fails(&prepare_select(work.path(), "n INT", path, "").done(), "a table of Hudi");
+        }
+
+        let run = prepare_select(work.path(), "n INT", "table/americas", ", 'parquet.ignore-table-log' = 'true'");
+        assert_eq!(parse_numbers(&run.done().success().stdout), [1], "{marker}");
     }
 }
 
