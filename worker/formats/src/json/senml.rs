@@ -7,6 +7,7 @@
 
 use super::cursor::JsonCursor;
 use super::rows::JsonRowBuilder;
+use crate::column::ValueBuffers;
 use crate::field_error::FieldParseResult;
 use crate::literal;
 
@@ -48,6 +49,8 @@ impl SenmlPack {
                 self.bases[base] = Some(value.to_vec());
             } else if let Some(field) = BASES.iter().position(|(_, field)| *field == name) {
                 own[field] = Some(value);
+            } else if name == b"vd" && is_bytes_column(table, &name) {
+                member(&mut text, &name, &convert_to_standard_base64(value));
             } else {
                 member(&mut text, &name, value);
             }
@@ -94,6 +97,20 @@ impl SenmlPack {
         (cursor.nulled, cursor.first_nulled) = (resolved.nulled, resolved.first_nulled);
         row
     }
+}
+
+fn is_bytes_column(table: &JsonRowBuilder, name: &[u8]) -> bool {
+    table.keys.column(name).is_some_and(|column| matches!(table.columns[column].values, ValueBuffers::Bytes(_)))
+}
+
+/// SenML writes data values in the URL-safe alphabet of Base64, while BYTES columns read the standard one.
+fn convert_to_standard_base64(value: &[u8]) -> Vec<u8> {
+    let convert = |byte: &u8| match byte {
+        b'-' => b'+',
+        b'_' => b'/',
+        other => *other,
+    };
+    if value.starts_with(b"\"") { value.iter().map(convert).collect() } else { value.to_vec() }
 }
 
 fn member(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {

@@ -395,6 +395,24 @@ fn records_lie_behind_a_path_and_have_the_fields_around_them() {
 }
 
 #[test]
+fn senml_data_values_use_either_base64_alphabet() {
+    let decode = |ty| {
+        let options = JsonOptions { senml: true, ..JsonOptions::default() };
+        let mut decoder = JsonDecoder::new(&Schema::new(vec![Field::new("vd", ty, true)]), &options).unwrap();
+        let pack = br#"[{"vd": "-_8"}, {"vd": "+/8="}, {"v": 1}]"#;
+        assert_eq!(decoder.decode_record(pack, &mut NulledFieldErrors::default()), Ok(3));
+        decoder.take().unwrap().column(0).clone()
+    };
+
+    let bytes = decode(DataType::Bytes);
+    let expected: &[u8] = &[0xfb, 0xff];
+    assert_eq!(bytes.as_binary::<i32>().iter().collect::<Vec<_>>(), [Some(expected), Some(expected), None]);
+
+    let text = decode(DataType::String);
+    assert_eq!(text.as_string::<i32>().iter().collect::<Vec<_>>(), [Some("-_8"), Some("+/8="), None]);
+}
+
+#[test]
 fn senml_packs_are_resolved_as_in_rfc_8428() {
     let types = [("n", DataType::String), ("t", DataType::Float64), ("u", DataType::String), ("v", DataType::Float64)];
     let fields = types.map(|(name, ty)| Field::new(name, ty, true)).to_vec();
