@@ -16,7 +16,7 @@ pub struct AuditArgs {
     /// Check the hash chain, and fail with the number of the first line that does not match
     #[arg(long)]
     verify: bool,
-    /// Start at this line number
+    /// Start at this line number; earlier lines are not verified
     #[arg(long, value_name = "N", default_value_t = 1)]
     since_line: u64,
     /// Output format; json prints the lines as they are stored
@@ -66,6 +66,10 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
         Some(fault) if args.verify => return Err(Exit::Failed(fault)),
         Some(fault) => session.tell(fault),
         None if number < args.since_line => session.tell("no changes found"),
+        None if args.verify && args.since_line > 1 => session.tell(format_args!(
+            "audit log lines {} to {number} are as they were written; earlier lines were not checked",
+            args.since_line
+        )),
         None if args.verify => {
             session.tell(format_args!("all audit log lines up to {number} are as they were written: none was altered"))
         }

@@ -235,6 +235,8 @@ LINE   AT                         WHO       WHAT   ON
     let ran = efctl(&fake, &["audit", "--verify"]).await;
     assert_eq!(ran.err, "all audit log lines up to 2 are as they were written: none was altered\n");
     assert_eq!(ran.done(), expected);
+    let partial = efctl(&fake, &["audit", "--verify", "--since-line", "2"]).await;
+    assert_eq!(partial.err, "audit log lines 2 to 2 are as they were written; earlier lines were not checked\n");
     fake.change(|world| {
         world.audit(3, "ada", "its hash is another");
         world.audit(4, "ada", "the line before it is missing");
