@@ -5,11 +5,12 @@ use crate::embedded::{Ended, Resume, RunOptions};
 use crate::output::tell;
 use crate::resources;
 use crate::service::{TEST_COMMIT_EARLY, is_planted};
+use crate::summary::Summary;
 use ef_coordinator::flags::LabelFlags;
 use ef_proto::plan::Plan;
 use ef_worker::config;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub struct Flags {
@@ -73,13 +74,23 @@ impl Flags {
     }
 }
 
-pub fn finish(ended: Result<Ended, String>, summary_json: Option<&std::path::Path>, quiet: bool) -> Result<(), Exit> {
-    let ended = ended.map_err(Exit::Failed)?;
-    if let Some(path) = summary_json {
-        let json = serde_json::to_vec_pretty(&ended.summary).expect("plain numbers and strings");
-        std::fs::write(path, json)
-            .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", path.display())))?;
+/// Writes the summary of a job that did not start, so that scripts do not find the summary of an earlier run.
+pub fn record_failed_start(exit: &Exit, summary_json: Option<&Path>) {
+    let summary = Summary { status: "failed".into(), error: exit.message().map(String::from), ..Summary::default() };
+    if let Err(error) = write_summary(&summary, summary_json) {
+        tell(format_args!("warning: {error}"));
     }
+}
+
+fn write_summary(summary: &Summary, summary_json: Option<&Path>) -> Result<(), String> {
+    let Some(path) = summary_json else { return Ok(()) };
+    let json = serde_json::to_vec_pretty(summary).expect("plain numbers and strings");
+    std::fs::write(path, json).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+pub fn finish(ended: Result<Ended, String>, summary_json: Option<&Path>, quiet: bool) -> Result<(), Exit> {
+    let ended = ended.map_err(Exit::Failed).inspect_err(|exit| record_failed_start(exit, summary_json))?;
+    write_summary(&ended.summary, summary_json).map_err(Exit::Failed)?;
 
     if !quiet {
         tell(&ended.summary);

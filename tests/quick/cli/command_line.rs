@@ -209,3 +209,27 @@ fn version_and_completion_describe_this_build() {
     let checked = Command::new("bash").arg("-n").arg(&file).output().expect("bash is there");
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }
+
+#[test]
+fn job_that_does_not_start_replaces_the_summary_of_the_last_run() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let run = |sql, args: &[&str]| {
+        let done = EfctlRun::sql(work, sql).args(&["--summary-json", "summary.json"]).args(args).done();
+        (done.code, json(&work.join("summary.json")))
+    };
+
+    let failures: [(&str, &[&str], i32, &str); 3] = [
+        ("SELECT n FROM absent;", &[], 2, "absent"),
+        ("SELECT 1 AS n;", &["--memory", "plenty"], 2, "plenty"),
+        ("SELECT 1 AS n;", &["--from-savepoint", "nowhere"], 1, "nowhere"),
+    ];
+    for (sql, args, expected_code, cause) in failures {
+        assert_eq!(run("SELECT 1 AS n;", &[]).1["status"], "finished");
+
+        let (code, summary) = run(sql, args);
+        assert_eq!(code, Some(expected_code), "{summary}");
+        assert_eq!(summary["status"], "failed");
+        assert!(summary["error"].as_str().is_some_and(|error| error.contains(cause)), "{summary}");
+    }
+}

@@ -6,7 +6,7 @@ mod planning;
 use super::Exit;
 use super::job::{JobArgs, SqlFile};
 use ef_client::cli::live;
-use ef_client::cli::run::{Flags, finish};
+use ef_client::cli::run::{Flags, finish, record_failed_start};
 use ef_client::embedded::{self, Ended, Ports};
 use ef_client::includes::expand_includes;
 use ef_client::output::tell;
@@ -51,15 +51,11 @@ pub struct RunArgs {
 }
 
 pub fn run(args: RunArgs) -> Result<(), Exit> {
-    let file = read_sql(&args).map_err(Exit::Usage)?;
-    let mut plan = plan_job(&args, &file).map_err(Exit::Usage)?;
-    set_result_format(&mut plan, args.output, args.execute.is_some()).map_err(Exit::Usage)?;
-    if args.allow_non_restored_state {
-        plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
-    }
+    let record_failure = |exit: &Exit| record_failed_start(exit, args.run.summary_json.as_deref());
+    let (file, plan) = prepare_job(&args).map_err(Exit::Usage).inspect_err(record_failure)?;
 
     let has_final_answer = plan.has_final_answer();
-    let (options, labels) = args.run.options(plan)?;
+    let (options, labels) = args.run.options(plan).inspect_err(record_failure)?;
     start_log(args.log);
     service::prepare_process();
     let http = args.http;
@@ -74,6 +70,16 @@ pub fn run(args: RunArgs) -> Result<(), Exit> {
         tell("the job was stopped; a query writes its final answer only once it has read all of its input");
     }
     outcome
+}
+
+fn prepare_job(args: &RunArgs) -> Result<(SqlFile, Plan), String> {
+    let file = read_sql(args)?;
+    let mut plan = plan_job(args, &file)?;
+    set_result_format(&mut plan, args.output, args.execute.is_some())?;
+    if args.allow_non_restored_state {
+        plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
+    }
+    Ok((file, plan))
 }
 
 fn read_sql(args: &RunArgs) -> Result<SqlFile, String> {
