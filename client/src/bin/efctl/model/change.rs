@@ -6,6 +6,7 @@ use crate::session::CliSession;
 use crate::wait::{self, WaitArgs};
 use ef_client::remote::{Client, Models};
 use ef_client::show::{human, models};
+use ef_proto::error::Error;
 use ef_proto::model::CHAMPION;
 use ef_proto::status::ModelUseStatus;
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelRequest, ModelUse};
@@ -91,8 +92,10 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
     let has_ended = |model: &ModelDescription| models::state(model).rollout.is_none_or(|rollout| rollout.id != started);
     let pending_message = |model: &ModelDescription| format!("the rollout waits for {}", human::line(&model.waits));
     let Some(model) = until(&common, registry, session, has_ended, pending_message).await? else { return Ok(()) };
+
+    let newest = model.change.as_ref().map_or(started, |last| last.number);
     let changes =
-        registry.history(&common.model, model.change.as_ref().map_or(0, |last| last.number - started)).await?;
+        read_changes_after(started, newest, async |count| registry.history(&common.model, count).await).await?;
     let is_its = |change: &ModelChange| change.state.as_ref().is_some_and(|state| state.rollout.is_some());
     changes.iter().take_while(|change| is_its(change)).for_each(|step| session.tell(human::line(&step.message)));
 
@@ -101,6 +104,26 @@ pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSes
         session.print(&format_output(&end, common.output, |end| format!("{}\n", human::line(&end.message))))
     } else {
         Err(Exit::Failed(human::line(&end.message)))
+    }
+}
+
+/// Reads a model's history after the entry `start`. The registry returns only its last entries, and a learner may have added
+/// more since the entry `newest` was seen.
+async fn read_changes_after(
+    start: u32,
+    newest: u32,
+    read_last_changes: impl AsyncFn(u32) -> Result<Vec<ModelChange>, Error>,
+) -> Result<Vec<ModelChange>, Error> {
+    let mut count = newest.saturating_sub(start);
+    loop {
+        let mut changes = read_last_changes(count).await?;
+        let needed = changes.last().map_or(0, |last| last.number.saturating_sub(start));
+        if needed <= count {
+            changes.retain(|change| change.number > start);
+            return Ok(changes);
+        }
+
+        count = needed.saturating_mul(2);
     }
 }
 
@@ -211,4 +234,27 @@ async fn switched(
             used.version
         )))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[tokio::test]
+    async fn end_of_a_rollout_is_read_while_a_learner_registers_versions() {
+        for added_per_request in [0, 1, 5] {
+            let newest = Cell::new(10u32);
+            let read_last_changes = async |count: u32| {
+                newest.set(newest.get() + added_per_request);
+                let numbers = newest.get().saturating_sub(count) + 1..=newest.get();
+                Ok(numbers.map(|number| ModelChange { number, ..ModelChange::default() }).collect())
+            };
+
+            let changes = read_changes_after(9, 10, read_last_changes).await.expect("the history is read");
+
+            let numbers: Vec<u32> = changes.iter().map(|change| change.number).collect();
+            assert_eq!(numbers, Vec::from_iter(10..=newest.get()), "{added_per_request} entries per request");
+        }
+    }
 }
