@@ -20,7 +20,10 @@ fn table_with_a_log_is_refused_by_the_name_of_its_format() {
             assert_fails(&prepare_select(work.path(), "n INT", path, "").done(), &format!("a table of {format}"));
         }
 
-        for (directory, path) in [("table", "site=a"), ("table/site=a", "."), ("table/site=a", "*.parquet")] {
+        std::fs::create_dir(work.path().join("table/site=a/day=1")).expect("writable");
+        let relative_paths =
+            [("table", "site=a"), ("table/site=a", "."), ("table/site=a", "*.parquet"), ("table/site=a/day=1", "..")];
+        for (directory, path) in relative_paths {
             let run = prepare_select(&work.path().join(directory), "n INT", path, "");
             assert_fails(&run.done(), &format!("a table of {format}"));
         }

@@ -32,6 +32,9 @@ pub fn recognize_log(path: &str) -> Option<(String, &'static str)> {
 pub fn find_enclosing_log(path: &str, open: impl Fn(&str) -> Result<FileStore>) -> Option<&'static str> {
     // A relative path may start inside the table.
     let absolute = match StoreLocation::parse(path) {
+        Ok(StoreLocation::Directory(directory)) if directory.iter().any(|part| part == "..") => {
+            directory.canonicalize().ok()
+        }
         Ok(StoreLocation::Directory(directory)) => std::path::absolute(directory).ok(),
         _ => None,
     };
