@@ -1,10 +1,12 @@
 //! The reading side of an ingest log: finds the log of a checkpoint, reads its records, and deletes those that no
 //! retained checkpoint needs.
 //!
-//! A position is the JSON object `{"version":1,"log":ID,"next":RECORD}`, to which a connector may add fields.
+//! A position is the JSON object `{"version":1,"log":ID,"next":RECORD,"generation":ID}`, to which a connector may add
+//! fields. The [generation](generations) is optional.
 
 use super::log::{IntakeLog, read_record};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::generations::{self, LogGenerations};
 use crate::journal::{JournalReader, covered};
 use crate::log_takeover::{LogTakeover, adopt};
 use crate::metrics::SourceNotice;
@@ -26,6 +28,8 @@ struct LogPosition {
     version: u32,
     log: u64,
     next: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -40,6 +44,7 @@ struct PositionWithState<State> {
 pub struct IntakeCursor {
     log: Arc<IntakeLog>,
     reader: JournalReader,
+    generations: LogGenerations,
     next: u64,
     is_restored: bool,
     /// The positions of the checkpoints in progress, and of the retained completed ones.
@@ -71,7 +76,10 @@ impl IntakeCursor {
         }
 
         let log = Arc::new(IntakeLog::open(&directory, log_bytes, context.disk_budget.clone(), clock)?);
-        let restored_next = position.as_ref().filter(|position| position.log == log.id).map(|position| position.next);
+        let own_position = position.as_ref().filter(|position| position.log == log.id);
+        let earlier_generations = generations::read(&directory);
+        let divergence = own_position.and_then(|own| earlier_generations.find_divergence(own.next, own.generation?));
+        let restored_next = own_position.filter(|_| divergence.is_none()).map(|position| position.next);
         if restored_next.is_some_and(|next| next < log.first() || next > log.durable()) {
             return Err(Error::corrupt(format!(
                 "the ingest log `{}` no longer has the position of the checkpoint",
@@ -79,9 +87,10 @@ impl IntakeCursor {
             )));
         }
 
-        let next = restored_next.or_else(|| covered::read(&directory, log.id)).unwrap_or(0);
+        let next = restored_next.or(divergence).or_else(|| covered::read(&directory, log.id)).unwrap_or(0);
         let mut cursor = IntakeCursor {
             next: next.clamp(log.first(), log.durable()),
+            generations: generations::begin(&directory, earlier_generations, log.first()..log.durable()),
             log,
             reader: JournalReader::new(directory),
             is_restored: restored_next.is_some(),
@@ -91,7 +100,12 @@ impl IntakeCursor {
             released: 0,
             notices: Vec::new(),
         };
-        if position.is_some() && !cursor.is_restored {
+        if divergence.is_some() {
+            cursor.add_notice(
+                "the ingest log was restored from a backup that is older than the checkpoint; messages that followed the \
+                 checkpoint are missing, and those in the backup may be read again",
+            );
+        } else if position.is_some() && !cursor.is_restored {
             cursor.add_notice(
                 "the checkpoint's ingest log is not on this worker; messages that arrived after the checkpoint stay there",
             );
@@ -140,7 +154,8 @@ impl IntakeCursor {
     }
 
     pub(super) fn encode_position(&self, state: impl Serialize) -> Result<Vec<u8>> {
-        let position = LogPosition { version: VERSION, log: self.log.id, next: self.next };
+        let generation = self.generations.find_generation(self.next);
+        let position = LogPosition { version: VERSION, log: self.log.id, next: self.next, generation };
         serde_json::to_vec(&PositionWithState { position, state })
             .internal(|| "cannot encode the position of an ingest log".into())
     }
@@ -187,6 +202,39 @@ fn take_over_log(directory: &Path, id: u64) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::copy_files;
+
+    #[test]
+    fn position_that_is_newer_than_a_restored_log_skips_no_record() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let context = SubtaskContext { scratch: directory.path().into(), ..SubtaskContext::for_table("job", "t") };
+        let open = |restored: &[Vec<u8>]| {
+            IntakeCursor::open("log", 1 << 20, &context, restored, Box::new(|| 0)).expect("it opens")
+        };
+        let receive = |mut cursor: IntakeCursor, records: &[&str]| {
+            assert!(cursor.notices.is_empty());
+            for record in records {
+                assert!(cursor.log.append(record.as_bytes()).is_ok());
+                cursor.advance();
+            }
+            [cursor.encode_position(()).expect("JSON")]
+        };
+
+        // The backup is a snapshot of a running worker, so the savepoint names a generation that the backup has.
+        let log = directory.path().join("log");
+        let backup = directory.path().join("backup");
+        let running = open(&receive(open(&[]), &["first"]));
+        assert!(running.log.append(b"in backup").is_ok());
+        copy_files(&log, &backup);
+        let savepoint = receive(running, &["lost", "also lost"]);
+
+        copy_files(&backup, &log);
+        receive(open(&[]), &["after restore", "second", "third"]);
+
+        let mut cursor = open(&savepoint);
+        assert_eq!(cursor.read_record().expect("a record"), b"after restore");
+        assert!(cursor.notices[0].message.contains("restored from a backup"));
+    }
 
     #[test]
     fn full_log_requests_checkpoints_until_it_has_space() {

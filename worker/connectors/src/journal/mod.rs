@@ -8,6 +8,7 @@
 mod chunk;
 pub mod covered;
 mod disk;
+pub mod generations;
 mod open;
 mod reader;
 pub(crate) mod segment;

@@ -22,8 +22,6 @@ mod executor;
 #[cfg(feature = "mqtt")]
 mod gather;
 #[cfg(feature = "mqtt")]
-mod generations;
-#[cfg(feature = "mqtt")]
 mod identity;
 #[cfg(feature = "mqtt")]
 mod inbox;

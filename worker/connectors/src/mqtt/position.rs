@@ -5,7 +5,7 @@
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
 //! session and log are read.
 //!
-//! The state is JSON. Version 2 adds `"shared":true` and `"generation"` to a slot, and is written only for a shared session.
+//! The state is JSON. Version 2 adds `"shared":true` to a slot, and is written only for a shared session.
 
 use super::log::record::UnreleasedPacketIds;
 use crate::check_version;
@@ -44,7 +44,7 @@ pub struct SlotPosition {
     /// The next messages are in the log of a session that several jobs share.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
-    /// The [generation](super::generations) of the record before `next`.
+    /// The [generation](crate::journal::generations) of the record before `next`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
 }

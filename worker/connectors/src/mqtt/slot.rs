@@ -16,6 +16,7 @@ use super::sharing;
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::covered;
+use crate::journal::generations::{self, LogGenerations};
 use crate::journal::{CHUNK_HEAD, ChunkHeader, JournalDirectory, JournalLimits, JournalReader};
 use crate::log_takeover::{self, LogTakeover};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options};
@@ -45,6 +46,7 @@ pub struct MqttSessionSlot {
     pub(super) log: Option<u64>,
     /// The directory of the log.
     directory: Option<PathBuf>,
+    generations: LogGenerations,
     pub(super) ingest: MqttIngest,
     /// The lock on the client id. Declared after the connection, which must be closed before another process may use the id.
     _orphan: Option<orphan::LockedClientId>,
@@ -133,12 +135,18 @@ impl MqttSessionSlot {
         let mut keep = position;
         let mut start = (position, old.map(SlotPosition::outstanding).unwrap_or_default());
         let mut emit_from = position;
+        let mut generations = LogGenerations::default();
 
         if let Some(directory) = directory {
-            let opened = open_log(&name, &directory, options, place, old)?;
+            let OpenedLog { log: opened, earlier_generations, divergence } =
+                open_log(&name, &directory, options, place, old)?;
             let journal = &opened.journal;
+            generations =
+                generations::begin(&directory, earlier_generations, journal.first_record()..journal.next_record());
             emit_from = match old {
-                Some(old) if old.log == Some(journal.id()) => position.max(journal.first_record()),
+                Some(old) if old.log == Some(journal.id()) => {
+                    divergence.unwrap_or(position).max(journal.first_record())
+                }
                 Some(_) => journal.first_record(),
                 None => covered::read(&directory, journal.id())
                     .unwrap_or(0)
@@ -166,6 +174,7 @@ impl MqttSessionSlot {
             lane,
             log: id,
             directory: kept_in,
+            generations,
             ingest,
             _orphan: orphan,
             reader,
@@ -310,6 +319,13 @@ fn keys_bytes(log_bytes: u64, disk_bytes: u64) -> u64 {
     (log_bytes / KEYS_PART).min(disk_bytes / KEYS_PART_OF_DISK)
 }
 
+struct OpenedLog {
+    log: IngestLog<JournalDirectory>,
+    earlier_generations: LogGenerations,
+    /// Set if the checkpoint belongs to another history of the log: the first record that it may not have read.
+    divergence: Option<u64>,
+}
+
 /// Opens the on-disk message log, and checks that it matches the position in the restored checkpoint.
 fn open_log(
     name: &str,
@@ -317,7 +333,7 @@ fn open_log(
     options: &Options,
     place: &SubtaskContext,
     old: Option<&SlotPosition>,
-) -> Result<IngestLog<JournalDirectory>> {
+) -> Result<OpenedLog> {
     let shown = || format!("{name}: ingest log `{}`", directory.display());
     // The log has no file before its first message, and afterwards always keeps its last file.
     let is_new = !directory.exists();
@@ -339,7 +355,14 @@ fn open_log(
         tracing::warn!("{}: {} bytes at the end of the log were not synced, and are cut off", shown(), opened.cut);
     }
 
-    let Some(old) = old else { return Ok(log) };
+    let earlier_generations = generations::read(directory);
+    let Some(old) = old else { return Ok(OpenedLog { log, earlier_generations, divergence: None }) };
+    let divergence = old
+        .generation
+        .filter(|_| old.log == Some(log.journal.id()))
+        .and_then(|generation| earlier_generations.find_divergence(old.next, generation))
+        .map(|first| first.min(log.journal.next_record()));
+
     let is_successor = opened.files > 0 && log.journal.id() == begun;
     // If the log was created after the checkpoint, all its messages are unread.
     let next = if is_successor { 0 } else { old.next };
@@ -367,6 +390,11 @@ fn open_log(
             log.journal.first_record(),
             log.journal.first_record() - next
         ))
+    } else if divergence.is_some() {
+        Some(format!(
+            "the log was restored from a backup that is older than the checkpoint, so it lacks the messages that followed \
+             the checkpoint's position, number {next}"
+        ))
     } else {
         if next > log.journal.next_record() {
             tracing::warn!(
@@ -380,6 +408,7 @@ fn open_log(
         None
     };
 
+    let log = OpenedLog { log, earlier_generations, divergence };
     match (gap, options.on_gap) {
         (None, _) => Ok(log),
         (Some(gap), MqttGapPolicy::Continue) => {

@@ -13,6 +13,7 @@ use crate::disk_budget::DiskBudget;
 use crate::error::{Error, Result};
 use crate::source_trait::counted;
 use crate::stdout::tests::place;
+use crate::testing::copy_files;
 use crate::{PollResult, Sink, Source, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -357,6 +358,46 @@ fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log()
     let error =
         source(&broker, &[], &at("other", Some(second.path())), &[savepoint]).err().expect("not its own").message;
     assert!(error.contains("and this worker has log"), "{error}");
+}
+
+#[test]
+fn savepoint_that_is_newer_than_a_restored_log_is_a_gap() {
+    for ids_after_restore in [vec![], vec![8], vec![8, 9, 10]] {
+        let broker = MockBroker::start();
+        let directory = tempfile::tempdir().unwrap();
+        let place = at("j", Some(directory.path()));
+        let log = directory.path().join("j/1/slot-0");
+        let backup = directory.path().join("backup");
+        let receive = |restored: &[Vec<u8>], ids: &[i64]| {
+            let mut source = source(&broker, &[], &place, restored).unwrap();
+            let mut client = broker.accept(!restored.is_empty());
+            for id in ids {
+                client.publish((1, *id as u16, false), "a", &[], &format!("{{\"id\":{id}}}"));
+            }
+            assert_eq!(read(&mut source, |_, came| came.ids.len() == ids.len()).ids, ids);
+            source.stop();
+            read(&mut source, |source, _| source.is_drained());
+            let position = source.snapshot(Epoch(1)).unwrap();
+            drop(client);
+            [position]
+        };
+
+        let in_backup = receive(&[], &[1]);
+        copy_files(&log, &backup);
+        let savepoint = receive(&in_backup, &[2, 3]);
+        copy_files(&backup, &log);
+        receive(&in_backup, &ids_after_restore);
+
+        let error = source(&broker, &[], &place, &savepoint).err().expect("a gap").message;
+        assert!(error.contains("restored from a backup") && error.contains("'ingest.log.on-gap'"), "{error}");
+
+        // No message of the restored log is skipped.
+        let mut continued = source(&broker, &[("ingest.log.on-gap", "continue")], &place, &savepoint).unwrap();
+        let mut client = broker.accept(true);
+        client.publish((1, 11, false), "a", &[], "{\"id\":11}");
+        let expected = [&[1], ids_after_restore.as_slice(), &[11]].concat();
+        assert_eq!(read(&mut continued, |_, came| came.ids.contains(&11)).ids, expected);
+    }
 }
 
 #[test]

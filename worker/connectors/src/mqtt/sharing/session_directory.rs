@@ -1,20 +1,18 @@
 //! The directory of a shared session, `mqtt.<id>` beside those of the jobs. Ids are 16 hexadecimal digits.
 //!
 //! It holds an ordinary ingest log, and a file `pin-<id>` for each member, with the relative path that the member's directory had
-//! when it last started. A pin is written before its membership begins, and removed after that has ended. The file `generations`
-//! has the [`LogGenerations`] as JSON, `[[first record, id], …]`, and is written before the records of a new one.
+//! when it last started. A pin is written before its membership begins, and removed after that has ended.
 
 use super::member_directory::{Membership, describe_log, list_names, read_json, write_json};
 use crate::error::{ErrorContext, Result};
+use crate::journal::generations::{self, LogGenerations};
 use crate::log_takeover;
-use crate::mqtt::generations::LogGenerations;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// The name of a job's directory has no dot.
 const PREFIX: &str = "mqtt.";
 const PIN_PREFIX: &str = "pin-";
-const GENERATIONS_FILE: &str = "generations";
 
 /// The files of one shared session.
 #[derive(Clone)]
@@ -38,11 +36,11 @@ impl SessionDirectory {
     }
 
     pub fn read_generations(&self) -> Result<LogGenerations> {
-        Ok(read_json(&self.path, GENERATIONS_FILE)?.unwrap_or_default())
+        Ok(read_json(&self.path, generations::FILE)?.unwrap_or_default())
     }
 
     pub fn write_generations(&self, generations: &LogGenerations) -> Result<()> {
-        write_json(&self.path, GENERATIONS_FILE, generations)
+        write_json(&self.path, generations::FILE, generations)
     }
 
     pub fn list_pins(&self) -> Result<Vec<u64>> {

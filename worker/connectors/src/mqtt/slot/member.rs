@@ -32,6 +32,7 @@ impl MqttSessionSlot {
             lane: partition,
             log: Some(handle.id),
             directory: Some(handle.directory.clone()),
+            generations: handle.session.generations.clone(),
             ingest: MqttIngest::without_connection(handle.member.state.clone()),
             _orphan: None,
             reader: Some(JournalReader::new(handle.session.directory.path.clone())),
@@ -101,7 +102,6 @@ impl MqttSessionSlot {
     }
 
     pub fn describe_position(&self, is_stopping: bool) -> SlotPosition {
-        let handle = if CLUSTER { self.member_handle() } else { None };
         SlotPosition {
             slot: self.number,
             log: self.log,
@@ -111,8 +111,8 @@ impl MqttSessionSlot {
             fingerprints: self.outstanding.values().copied().collect(),
             client: self.client.clone(),
             unread: is_stopping.then(|| self.unread()),
-            shared: handle.is_some(),
-            generation: handle.and_then(|handle| handle.session.generations.find_generation(self.position())),
+            shared: CLUSTER && self.member.is_some(),
+            generation: self.generations.find_generation(self.position()),
         }
     }
 }

@@ -1,9 +1,18 @@
-//! Detects a position that belongs to another history of a shared log, as Kafka's leader epochs do. No I/O.
+//! Detects a position that belongs to another history of an ingest log, as Kafka's leader epochs do.
 //!
 //! A log that is restored from a backup uses its record numbers again, and can grow past a stopped job's checkpoint.
 //! So each opening of the log begins a generation, and a position names the generation of the last record that was read.
+//!
+//! The file `generations` beside the log has them as JSON, `[[first record, id], …]`, and is written before the records of a
+//! new one.
 
 use serde::{Deserialize, Serialize};
+use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::Path;
+
+pub const FILE: &str = "generations";
 
 /// The first record and the random id of each generation, in order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +43,36 @@ impl LogGenerations {
 
         let successor = self.0.iter().skip_while(|(_, id)| *id != generation).nth(1);
         Some(successor.map_or(0, |(first, _)| *first))
+    }
+}
+
+/// Reads the generations of a locked log. Without a readable file, no position counts as diverged.
+pub fn read(directory: &Path) -> LogGenerations {
+    let path = directory.join(FILE);
+    let stored = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+
+    stored.unwrap_or_else(|error| {
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!("cannot read `{}`: {error}; a restore from a backup may go unnoticed", path.display());
+        }
+        LogGenerations::default()
+    })
+}
+
+/// Begins and stores a generation after the log's `records`. A full disk must not keep the job from starting, so if the file
+/// cannot be written, the result is empty, and positions name no generation until the next start.
+pub fn begin(directory: &Path, mut generations: LogGenerations, records: Range<u64>) -> LogGenerations {
+    generations.forget_before(records.start);
+    generations.begin_generation(records.end, RandomState::new().hash_one(records.end));
+
+    let path = directory.join(FILE);
+    let bytes = serde_json::to_vec(&generations).expect("plain numbers");
+    match ef_store::replace_file(&path, &path.with_extension("new"), &bytes) {
+        Ok(()) => generations,
+        Err(error) => {
+            tracing::warn!("cannot write `{}`: {error}; a restore from a backup may go unnoticed", path.display());
+            LogGenerations::default()
+        }
     }
 }
 
