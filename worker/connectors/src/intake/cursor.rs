@@ -77,16 +77,16 @@ impl IntakeCursor {
 
         let log = Arc::new(IntakeLog::open(&directory, log_bytes, context.disk_budget.clone(), clock)?);
         let own_position = position.as_ref().filter(|position| position.log == log.id);
-        let earlier_generations = generations::read(&directory);
-        let divergence = own_position.and_then(|own| earlier_generations.find_divergence(own.next, own.generation?));
-        let restored_next = own_position.filter(|_| divergence.is_none()).map(|position| position.next);
-        if restored_next.is_some_and(|next| next < log.first() || next > log.durable()) {
+        if own_position.is_some_and(|own| own.next < log.first() || own.next > log.durable()) {
             return Err(Error::corrupt(format!(
                 "the ingest log `{}` no longer has the position of the checkpoint",
                 directory.display()
             )));
         }
 
+        let earlier_generations = generations::read(&directory);
+        let divergence = own_position.and_then(|own| earlier_generations.find_divergence(own.next, own.generation?));
+        let restored_next = own_position.filter(|_| divergence.is_none()).map(|position| position.next);
         let next = restored_next.or(divergence).or_else(|| covered::read(&directory, log.id)).unwrap_or(0);
         let mut cursor = IntakeCursor {
             next: next.clamp(log.first(), log.durable()),
@@ -208,9 +208,8 @@ mod tests {
     fn position_that_is_newer_than_a_restored_log_skips_no_record() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let context = SubtaskContext { scratch: directory.path().into(), ..SubtaskContext::for_table("job", "t") };
-        let open = |restored: &[Vec<u8>]| {
-            IntakeCursor::open("log", 1 << 20, &context, restored, Box::new(|| 0)).expect("it opens")
-        };
+        let try_open = |restored: &[Vec<u8>]| IntakeCursor::open("log", 1 << 20, &context, restored, Box::new(|| 0));
+        let open = |restored: &[Vec<u8>]| try_open(restored).expect("it opens");
         let receive = |mut cursor: IntakeCursor, records: &[&str]| {
             assert!(cursor.notices.is_empty());
             for record in records {
@@ -229,6 +228,11 @@ mod tests {
         let savepoint = receive(running, &["lost", "also lost"]);
 
         copy_files(&backup, &log);
+        // The first opening begins a generation. The log ends before the savepoint, whatever its generation is.
+        drop(open(&[]));
+        let error = try_open(&savepoint).err().expect("the log is too short");
+        assert!(error.to_string().contains("no longer has the position"), "{error}");
+
         receive(open(&[]), &["after restore", "second", "third"]);
 
         let mut cursor = open(&savepoint);

@@ -92,4 +92,20 @@ mod tests {
         let found = [(20, 2), (21, 4), (21, 2), (21, 3)].map(|(next, id)| generations.find_divergence(next, id));
         assert_eq!(found, [None, None, Some(20), Some(0)]);
     }
+
+    #[test]
+    fn damaged_file_is_replaced_and_unwritable_file_names_no_generation() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = directory.path();
+        std::fs::write(directory.join(FILE), "[[0,").expect("a damaged file");
+        assert_eq!(read(directory).find_divergence(5, 1), None);
+
+        let generation = begin(directory, read(directory), 0..0).find_generation(5);
+        assert!(generation.is_some());
+        assert_eq!(read(directory).find_generation(5), generation);
+
+        std::fs::create_dir(directory.join(FILE).with_extension("new")).expect("an obstacle");
+        assert_eq!(begin(directory, read(directory), 0..5).find_generation(9), None);
+        assert_eq!(read(directory).find_generation(5), generation);
+    }
 }
