@@ -92,7 +92,8 @@ fn start(job: Job) -> Result<(), Exit> {
         planned.split_first().ok_or_else(|| Exit::Failed("this binary contains no job plan to run".into()))?;
     let args = parse(&job, &newest.plan);
     let given: BTreeMap<String, String> = args.define.iter().cloned().compact_collect();
-    let values = variables::values(&job, &given).map_err(Exit::Usage)?;
+    let record_failure = |exit: &Exit| run::record_failed_start(exit, args.run.summary_json.as_deref());
+    let values = variables::values(&job, &given).map_err(Exit::Usage).inspect_err(record_failure)?;
     let bind = |planned: &PlannedJob| variables::bind(planned.plan.clone(), &values).map_err(Exit::Usage);
     if args.explain {
         return exit::print(&about::explain(&job, &bind(newest)?, &values));
@@ -107,19 +108,22 @@ fn start(job: Job) -> Result<(), Exit> {
         return device::run(args, job, given);
     }
 
-    if let Some(tier) = &job.tier {
-        return Err(Exit::Usage(format!(
-            "this binary runs the part of the job in tier {tier}; give --state-dir DIR, and at the first \
-             start --parent URL and --site NAME"
-        )));
-    }
+    let bind_versions = || {
+        if let Some(tier) = &job.tier {
+            return Err(Exit::Usage(format!(
+                "this binary runs the part of the job in tier {tier}; give --state-dir DIR, and at the first \
+                 start --parent URL and --site NAME"
+            )));
+        }
 
-    variables::check_complete(&job, &values).map_err(Exit::Usage)?;
-    let plan = Plan { earlier: earlier.iter().map(bind).collect::<Result<_, _>>()?, ..bind(newest)? };
+        variables::check_complete(&job, &values).map_err(Exit::Usage)?;
+        Ok(Plan { earlier: earlier.iter().map(bind).collect::<Result<_, _>>()?, ..bind(newest)? })
+    };
+    let plan = bind_versions().inspect_err(record_failure)?;
     let version = Version { planned: newest.clone(), lets_state_go: args.allow_non_restored_state };
     drop((planned, job));
 
-    let (options, labels) = args.run.options(plan)?;
+    let (options, labels) = args.run.options(plan).inspect_err(record_failure)?;
     start_log(LevelFilter::WARN, None);
     service::prepare_process();
     args.run.finish(live::shown(!args.run.quiet, |show| embedded::run_version(options, labels, version, show)))

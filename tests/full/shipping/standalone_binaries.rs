@@ -7,6 +7,7 @@ use ef_tests::prerequisite::Prerequisite;
 use ef_tests::process::{TestHost, binary};
 use ef_tests::program::{build, run, try_build};
 use ef_tests::seed::seed;
+use ef_tests::table::json;
 use ef_tests::{EfctlRun, FinishedRun, wait};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -48,6 +49,13 @@ fn variables_of_table_options_get_their_values_at_the_start_and_all_others_at_th
     refused(run(work, &["-D", "input=x", "-D", "limit=70"]).done(), &["'80' is part of the plan"]);
     run(work, &["-D", &format!("input={odd}"), "-D", "limit=80"]).done().success();
     assert_eq!(sorted(&work.join("to/hot")), [r#"{"pump":"B"}"#]);
+
+    for (variable, cause) in [("output=other", "-D input=VALUE"), ("inptu=x", "no such variable")] {
+        refused(run(work, &["--summary-json", "summary.json", "-D", variable]).done(), &[cause]);
+        let summary = json(&work.join("summary.json"));
+        assert_eq!(summary["status"], "failed");
+        assert!(summary["error"].as_str().is_some_and(|error| error.contains(cause)), "{summary}");
+    }
 }
 
 #[test]
