@@ -61,6 +61,11 @@ pub fn canonicalize_interval(expr: &Expr) -> Result<Expr, String> {
 
 /// Builds an INTERVAL of `amount` units. `unit` is a time unit as TIMESTAMPADD names it, such as HOUR.
 pub fn build_interval(amount: i64, unit: &str) -> Option<Expr> {
+    multiply_unit(amount, unit).map(length_to_literal)
+}
+
+/// None: the unit is unknown, or the length overflows.
+fn multiply_unit(amount: i64, unit: &str) -> Option<IntervalLength> {
     let unit_length = match unit.to_uppercase().as_str() {
         "MILLISECOND" => IntervalLength::Millis(1),
         "SECOND" => IntervalLength::Millis(1_000),
@@ -74,10 +79,10 @@ pub fn build_interval(amount: i64, unit: &str) -> Option<Expr> {
         _ => return None,
     };
 
-    Some(length_to_literal(match unit_length {
+    Some(match unit_length {
         IntervalLength::Millis(unit_length) => IntervalLength::Millis(unit_length.checked_mul(amount)?),
         IntervalLength::Months(unit_length) => IntervalLength::Months(unit_length.checked_mul(amount)?),
-    }))
+    })
 }
 
 fn length_to_literal(length: IntervalLength) -> Expr {
@@ -108,6 +113,12 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
         return parse_canonical_length(text, is_negative).ok_or_else(malformed);
     };
 
+    let sign = if is_negative { -1 } else { 1 };
+    if let Some(unit) = find_standalone_unit(leading).filter(|_| literal.last_field.is_none()) {
+        let amount = text.parse::<i64>().ok().filter(|amount| *amount >= 0).ok_or_else(malformed)?;
+        return multiply_unit(sign * amount, unit).ok_or_else(|| too_long_interval_message(&sql));
+    }
+
     let first_rank = field_rank(leading).ok_or_else(malformed)?;
     let last_rank = field_rank(literal.last_field.as_ref().unwrap_or(leading)).ok_or_else(malformed)?;
     let is_year_month = first_rank <= MONTH_RANK;
@@ -116,7 +127,6 @@ fn parse_length(literal: &Interval) -> Result<IntervalLength, String> {
         return Err(malformed());
     }
 
-    let sign = if is_negative { -1 } else { 1 };
     // The string has one number for each field from the first to the last, as in '1 02:30' DAY TO MINUTE.
     let parts: Vec<&str> = text.split(['-', ':', ' ']).filter(|part| !part.is_empty()).collect();
     if parts.len() != last_rank - first_rank + 1 {
@@ -145,7 +155,7 @@ fn sum_fields(fields: &[&str], first_rank: usize, sql: &str) -> Result<i64, Stri
         total = amount
             .checked_mul(unit_length)
             .and_then(|length| total.checked_add(length))
-            .ok_or_else(|| format!("the interval `{sql}` is too long"))?;
+            .ok_or_else(|| too_long_interval_message(sql))?;
     }
     Ok(total)
 }
@@ -160,6 +170,20 @@ fn as_string_or_number(expr: &Expr) -> Option<&str> {
 
 fn malformed_interval_message(sql: &str) -> String {
     format!("malformed `{sql}`; accepted: INTERVAL '10' SECOND, INTERVAL '1:30' MINUTE TO SECOND")
+}
+
+fn too_long_interval_message(sql: &str) -> String {
+    format!("the interval `{sql}` is too long")
+}
+
+/// The name of a unit that cannot be part of a range such as `DAY TO HOUR`.
+fn find_standalone_unit(field: &DateTimeField) -> Option<&'static str> {
+    match field {
+        DateTimeField::Millisecond | DateTimeField::Milliseconds => Some("MILLISECOND"),
+        DateTimeField::Week(None) | DateTimeField::Weeks => Some("WEEK"),
+        DateTimeField::Quarter => Some("QUARTER"),
+        _ => None,
+    }
 }
 
 fn field_rank(field: &DateTimeField) -> Option<usize> {
@@ -193,5 +217,31 @@ fn parse_canonical_length(text: &str, is_negative: bool) -> Option<IntervalLengt
         "milliseconds" => Some(IntervalLength::Millis(amount)),
         "months" => Some(IntervalLength::Months(amount)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use datafusion_sql::sqlparser::dialect::GenericDialect;
+    use datafusion_sql::sqlparser::parser::Parser;
+
+    fn parse(text: &str) -> Result<IntervalLength, String> {
+        let sql = format!("INTERVAL {text}");
+        let parsed = Parser::new(&GenericDialect).try_with_sql(&sql).and_then(|mut parser| parser.parse_expr());
+        let Ok(Expr::Interval(literal)) = parsed else { panic!("{sql} is {parsed:?}") };
+        parse_length(&literal)
+    }
+
+    #[test]
+    fn milliseconds_weeks_and_quarters_take_one_whole_number() {
+        assert_eq!(parse("'250' MILLISECOND"), Ok(IntervalLength::Millis(250)));
+        assert_eq!(parse("'-2' WEEKS"), Ok(IntervalLength::Millis(-1_209_600_000)));
+        assert_eq!(parse("'3' QUARTER"), Ok(IntervalLength::Months(9)));
+
+        for text in ["'1.5' WEEK", "'--1' WEEK", "'1 2' WEEK TO DAY", "'1' WEEK TO DAY", "'' QUARTER"] {
+            assert!(parse(text).is_err_and(|error| error.starts_with("malformed")), "{text}");
+        }
+        assert!(parse("'9223372036854775807' WEEK").is_err_and(|error| error.ends_with("is too long")));
     }
 }
