@@ -65,21 +65,28 @@ pub fn labels(
     if let Some((path, text)) = file {
         let wrong = |what: String| format!("--label-file {}: {what}", path.display());
         let text = text.map_err(|error| wrong(error.to_string()))?;
-        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| affects_plan(line)) {
-            labels.extend([label(line.trim()).map_err(|error| wrong(format!("line {number}: {error}")))?]);
+        let lines = text.trim_start_matches('\u{feff}').lines();
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| has_label(line)) {
+            labels.extend([parse_label_line(line).map_err(|error| wrong(format!("line {number}: {error}")))?]);
         }
     }
 
     // Also split at `;`, because a service's environment file has only one line per variable.
-    for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| affects_plan(text)) {
-        labels.extend([label(text.trim()).map_err(|error| format!("{LABELS}: {error}"))?]);
+    for text in variable.unwrap_or_default().split([';', '\n']).filter(|text| has_label(text)) {
+        labels.extend([parse_label_line(text).map_err(|error| format!("{LABELS}: {error}"))?]);
     }
 
     labels.extend(flags.iter().cloned());
     Ok(labels)
 }
 
-fn affects_plan(line: &str) -> bool {
+/// Ignores spaces around the key and the value, as a [`SiteSelector`] does.
+fn parse_label_line(line: &str) -> Result<(String, String), String> {
+    let (key, value) = label(line.trim())?;
+    Ok((key.trim().to_string(), value.trim().to_string()))
+}
+
+fn has_label(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 
@@ -264,6 +271,15 @@ mod tests {
         assert_eq!(given("", Some("b"), &[]), Err("EDGEFLOW_LABELS: `b` is not KEY=VALUE".into()));
         let gone = labels(Some((path, Err(std::io::ErrorKind::NotFound.into()))), None, &[]);
         assert!(gone.is_err_and(|error| error.starts_with("--label-file labels: ")));
+    }
+
+    #[test]
+    fn label_file_from_an_editor_matches_selectors() {
+        let file = (Path::new("labels"), Ok("\u{feff}role = pump\r\nhall =north wing \r\n".into()));
+        let labels = labels(Some(file), Some("line= 3"), &[]).expect("valid labels");
+
+        let selector = SiteSelector::parse("role=pump, hall=north wing, line=3").expect("well formed");
+        assert!(selector.matches("plant-a", &labels), "{labels:?}");
     }
 
     #[test]
