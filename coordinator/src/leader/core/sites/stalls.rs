@@ -66,9 +66,27 @@ impl SiteDirectory<'_> {
         let report = part.report?;
         match SiteJobState::from_report(report) {
             SiteJobState::Failed => Some(format!("its part of the job has failed: {}", report.reason)),
-            SiteJobState::Starting | SiteJobState::Running if !report.reason.is_empty() => Some(report.reason.clone()),
+            SiteJobState::Starting | SiteJobState::Running if !report.reason.is_empty() => {
+                Some(match self.explain_moved_descendant(part.site, context) {
+                    Some(moved) => format!("{}; {moved}", report.reason),
+                    None => report.reason.clone(),
+                })
+            }
             _ => None,
         }
+    }
+
+    /// Names a site that has moved from `parent` to this coordinator, and whose rows still need a parent in that tier.
+    /// The old parent cannot know this, and reports the site as offline.
+    fn explain_moved_descendant(&self, parent: &str, context: &JobContext<'_>) -> Option<String> {
+        let split = context.job.part.as_ref()?;
+        let prefix = format!("{parent}/");
+        let moved = self.meta.sites.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+
+        moved.filter(|(name, _)| !self.is_offline(name)).find_map(|(name, record)| {
+            let reason = split.explain_undeliverable_rows(name, record, context.config.tier)?;
+            Some(format!("site `{name}` has moved to this coordinator: {reason}"))
+        })
     }
 
     /// Why a child site, or one of its descendants, has no open row stream. None if the site itself is offline.
