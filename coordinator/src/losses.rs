@@ -92,8 +92,10 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
         let first_bad = mine.iter().find_map(|load| load.first_bad.as_deref());
         let first = first_bad.map_or_else(String::new, |first| format!("; the first error: {first}"));
         if let OperatorKind::Source(source) = &op.kind {
-            notice("bad rows", sum(Counter::BadRows), first.clone());
-            notice("fields that could not be read", sum(Counter::FailedFields), first);
+            // A subtask reports the error of a field only while it has no bad row.
+            let first_field = if sum(Counter::BadRows) == 0 { first.clone() } else { String::new() };
+            notice("bad rows", sum(Counter::BadRows), first);
+            notice("fields that could not be read", sum(Counter::FailedFields), first_field);
             for InputWarning { subject, detail, remedy, .. } in select_warnings(&mine, rows_min) {
                 let key = format!("table `{}`: {subject}", source.table);
                 notices.push(LossNotice { message: format!("{key}, {detail}. {remedy}"), key });
@@ -327,5 +329,15 @@ mod tests {
         let first_bad = Some("in.csv:7: `x` is no INT".into());
         let bad = SubtaskLoad { first_bad, ..load(1, 90).with(Counter::BadRows, 10) };
         assert_eq!(messages(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first error: in.csv:7: `x` is no INT"]);
+    }
+
+    #[test]
+    fn failed_field_notice_does_not_quote_a_bad_row() {
+        let fields = SubtaskLoad { first_bad: Some("in.csv:7".into()), ..load(1, 90).with(Counter::FailedFields, 9) };
+        let alone = messages(std::slice::from_ref(&fields), 0);
+        assert_eq!(alone, ["fields that could not be read of table `a`: 9 of 90; the first error: in.csv:7"]);
+
+        let both = messages(&[fields.with(Counter::BadRows, 10)], 0);
+        assert_eq!(both[1], "fields that could not be read of table `a`: 9 of 100");
     }
 }

@@ -92,13 +92,16 @@ impl ClusterView<'_> {
 
         let mut losses = Vec::new();
         for counter in execution.diagnostics.iter_recently_grown_loss_counters(now) {
+            let totals = self.sum_job_losses(job).total.counts();
             let first_bad_row = match counter {
+                // A subtask reports the error of a field only while it has no bad row.
+                Counter::FailedFields if totals[Counter::BadRows] > 0 => None,
                 Counter::BadRows | Counter::FailedFields => {
                     execution.metrics.iter_loads().find_map(|load| load.first_bad.as_deref())
                 }
                 _ => None,
             };
-            losses.push((counter, self.sum_job_losses(job).total.counts()[counter], first_bad_row));
+            losses.push((counter, totals[counter], first_bad_row));
         }
         losses
     }
