@@ -221,8 +221,8 @@ fn is_operator_keyword(word: &str) -> bool {
 
 pub fn too_deep_error(span: SqlSpan) -> PlannerError {
     PlannerError::new("the statement is nested too deeply", span).hint(format!(
-        "accepted: fewer than 50 brackets inside one another and {} operators in a row; use IN (…) for many \
-         alternatives, a view for each part of a long query",
+        "accepted: about 45 levels of brackets, half as many for subqueries or brackets that follow an operator, and {} \
+         operators in a row; use IN (…) for many alternatives, a view for each part of a long query",
         ef_proto::expr::DEPTH_MAX
     ))
 }

@@ -150,7 +150,8 @@ pub const FUNCTIONS: &[FunctionEntry] = functions! {
         "TIMESTAMPADD(unit, n, ts)": "Adds n units to a timestamp",
             "TIMESTAMPADD(DAY, 2, TIMESTAMP '2026-03-14 07:00:00')" => "2026-03-16 07:00:00.000";
         "TIMESTAMPDIFF(unit, a, b)":
-            "Number of complete units from `a` to `b`. From SECOND up, fractions of a millisecond are ignored",
+            "Number of complete units from `a` to `b`, as an INT, which overflows at 24.8 days in milliseconds. \
+             From SECOND up, fractions of a millisecond are ignored",
             "TIMESTAMPDIFF(MINUTE, TIMESTAMP '2026-03-14 07:00:00', TIMESTAMP '2026-03-14 08:30:00')" => "90";
         "CURRENT_WATERMARK(ts)": "The current [watermark](../guides/event-time.md); NULL before the first watermark";
         "CURRENT_TIMESTAMP, CURRENT_ROW_TIMESTAMP(), NOW()": "The current time, as TIMESTAMP_LTZ";
