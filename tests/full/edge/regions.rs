@@ -44,7 +44,6 @@ fn gateway_that_left_its_merging_region_is_named_and_delivers_after_its_return()
     let mut gateway = north.child(&directory, "gateway", "north/g");
     await_site(&cloud, "north/g", "its connection", |site| site["state"] == "CONNECTED");
 
-    fs::create_dir(directory.join("in")).expect("writable");
     let write_minute = |minute: u32| {
         let row = format!("{{\"k\":\"a\",\"amount\":1,\"ts\":\"2026-03-14 07:0{minute}:00\"}}\n");
         fs::write(directory.join(format!("in/{minute}.json")), row).expect("writable");
