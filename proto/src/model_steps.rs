@@ -19,10 +19,24 @@ pub const RUNTIME: OptionSpec = OptionSpec::new(
 .or("auto");
 pub const DEVICE: OptionSpec = OptionSpec::new(
     "device",
-    "'cpu', 'cuda', 'tensorrt', 'openvino', 'qnn' or 'rknpu', or for LiteRT 'gpu' or 'npu'",
+    "'cpu', 'cuda', 'tensorrt', 'openvino' or 'qnn', or for LiteRT 'gpu'",
     "The hardware that runs the model; a worker that lacks it fails.",
 )
 .or("cpu");
+const BATCH_SIZE: OptionSpec = OptionSpec::new(
+    "device.batch-size",
+    "a number from 1 to 256",
+    "The images per call on a device; if unset, 64 at 224 x 224 pixels, and fewer for larger inputs.",
+);
+const BATCH_WAIT: OptionSpec = OptionSpec::new(
+    "device.batch-wait",
+    "a duration like '5 ms'",
+    "The longest time that an image waits for others that are being decoded.",
+)
+.or("5 ms");
+const PRECISION: OptionSpec =
+    OptionSpec::new("device.precision", "'file' or 'fp16'", "With fp16, TensorRT computes a 32-bit graph in 16 bits.")
+        .or("file");
 pub const PRESET: OptionSpec = OptionSpec::new(
     "preset",
     "'yolox', 'yolov5', 'yolov8', 'yolo26', 'ssd', 'detr' or 'imagenet'",
@@ -103,7 +117,8 @@ pub const GRAPH_OPTIONS: &[&OptionSpec] =
     &[&PRESET, &FIT, &CHANNELS, &SCALE, &MEAN, &STD, &FILTER, &SIZE, &RANGE, &DECODE, &LABELS];
 
 /// The options that a job may set for any version of a model.
-pub const JOB_OPTIONS: &[&OptionSpec] = &[&RUNTIME, &DEVICE, &KEEP, &MIN_SCORE, &IOU, &ACROSS, &MAX, &TILES, &RANGE];
+pub const JOB_OPTIONS: &[&OptionSpec] =
+    &[&RUNTIME, &DEVICE, &BATCH_SIZE, &BATCH_WAIT, &PRECISION, &KEEP, &MIN_SCORE, &IOU, &ACROSS, &MAX, &TILES, &RANGE];
 
 const IMAGENET_MEAN: &str = "0.485,0.456,0.406";
 const IMAGENET_STD: &str = "0.229,0.224,0.225";
@@ -120,18 +135,55 @@ const PRESETS: [(&str, [&str; 7]); 7] = [
     ("imagenet", ["crop", "rgb", "1/255", IMAGENET_MEAN, IMAGENET_STD, "smooth", "classes"]),
 ];
 
-const DEVICES: [&str; 8] = ["cpu", "cuda", "tensorrt", "openvino", "qnn", "rknpu", "gpu", "npu"];
+const DEVICES: [&str; 6] = ["cpu", "cuda", "tensorrt", "openvino", "qnn", "gpu"];
 
 /// The parsed steps of a model.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ModelSteps {
     pub runtime: RuntimeChoice,
-    pub device: &'static str,
+    pub device: DeviceSettings,
     /// None if neither a preset nor the options describe how an image is prepared.
     pub image: Option<ImageSteps>,
     pub range: SampleRange,
     pub layout: Option<DetectionLayout>,
     pub detect: DetectionSteps,
+}
+
+/// The hardware that runs a model, and how it is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceSettings {
+    pub name: &'static str,
+    /// None: chosen by the size of the model's input.
+    pub batch_size: Option<usize>,
+    pub batch_wait_ms: u64,
+    pub computes_in_fp16: bool,
+}
+
+impl DeviceSettings {
+    pub const CPU: DeviceSettings =
+        DeviceSettings { name: "cpu", batch_size: None, batch_wait_ms: 0, computes_in_fp16: false };
+
+    pub fn is_cpu(&self) -> bool {
+        self.name == DeviceSettings::CPU.name
+    }
+
+    fn parse(options: &mut TableOptions) -> Result<DeviceSettings, OptionError> {
+        let name = DEVICE.choice(options, DEVICES.map(|device| (device, device)))?;
+        let computes_in_fp16 = PRECISION.choice(options, [("file", false), ("fp16", true)])?;
+        if computes_in_fp16 && name != "tensorrt" {
+            return Err(
+                PRECISION.error(options, "needs 'device' = 'tensorrt'; for others, export the model in 16 bits")
+            );
+        }
+
+        let parse_size = |text: &str| text.trim().parse().ok().filter(|size| (1..=256).contains(size));
+        Ok(DeviceSettings {
+            name,
+            batch_size: BATCH_SIZE.read(options, parse_size)?,
+            batch_wait_ms: BATCH_WAIT.duration_ms(options)?,
+            computes_in_fp16,
+        })
+    }
 }
 
 /// The library that runs a model.
@@ -243,7 +295,7 @@ impl ModelSteps {
                 options,
                 [("auto", Auto), ("tract", Tract), ("onnxruntime", OnnxRuntime), ("litert", LiteRt)],
             )?,
-            device: DEVICE.choice(options, DEVICES.map(|device| (device, device)))?,
+            device: DeviceSettings::parse(options)?,
             image: has_image.then(|| image_steps(options)).transpose()?,
             range: RANGE.read(options, parse_range)?.unwrap_or(SampleRange::Full),
             layout: DECODE.one_of(options, layouts)?,

@@ -159,15 +159,7 @@ fn missing_device_or_library_is_an_error() {
     };
     run("yolox_nano.onnx", ", 'device' = 'cpu'").done().success();
     let (onnx, tflite) = ("yolox_nano.onnx", "yolox_nano_fp16.tflite");
-    for (file, device) in [
-        (onnx, "cuda"),
-        (onnx, "tensorrt"),
-        (onnx, "openvino"),
-        (onnx, "qnn"),
-        (onnx, "rknpu"),
-        (tflite, "gpu"),
-        (tflite, "npu"),
-    ] {
+    for (file, device) in [(onnx, "cuda"), (onnx, "tensorrt"), (onnx, "openvino"), (onnx, "qnn"), (tflite, "gpu")] {
         let done = run(file, &format!(", 'device' = '{device}'")).done();
         assert!(
             done.code != Some(0)

@@ -10,7 +10,8 @@ use crate::metrics::StallReporter;
 use crate::model::{ModelGeneration, OfferedGeneration};
 use crate::operator::{
     StreamOperator, bins::DriftBinsOperator, guard::ModelGuardOperator, learn::LearnOperator,
-    learn::ModelVersionPublisher, learn::SiteMergeOperator, learn::SiteSumsOperator, score::RegistryPredictOperator,
+    learn::ModelVersionPublisher, learn::SiteMergeOperator, learn::SiteSumsOperator, score::RegistryScorer,
+    scoring::ScoringOperator,
 };
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::model::ModelAssignment;
@@ -105,7 +106,8 @@ impl DeploymentModels {
 
         Ok(match &op.kind {
             OperatorKind::Score(spec) => {
-                Box::new(RegistryPredictOperator::new(spec, find_versions()?, index, &op.schema, switches_at_once))
+                let scorer = RegistryScorer::new(spec, find_versions()?, index, &op.schema, switches_at_once);
+                Box::new(ScoringOperator::new(scorer))
             }
             OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, find_versions()?, &op.schema)),
             OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, find_versions()?, index)),

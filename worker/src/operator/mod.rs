@@ -49,6 +49,7 @@ mod resample;
 pub(crate) mod row_kinds;
 mod row_migration;
 pub mod score;
+pub mod scoring;
 mod search_from_end;
 pub mod session;
 mod set_event_time;
@@ -93,9 +94,10 @@ use join::RegularJoinOperator;
 use learn::{LearnOperator, MonitorOperator, QLearningOperator, SiteMergeOperator};
 use over::{NonTimeOverOperator, OverWindowOperator};
 use pattern::MatchRecognizeOperator;
-use predict::PredictOperator;
+use predict::FileScorer;
 use recommend::RecommendOperator;
 use resample::ResampleOperator;
+use scoring::ScoringOperator;
 use session::SessionWindowOperator;
 use set_event_time::SetEventTimeOperator;
 use temporal_join::TemporalJoinOperator;
@@ -224,7 +226,7 @@ pub fn build(
             Box::new(array_aggregate::PerRowArrayAggregateOperator::new(spec, input(0)?, output)?)
         }
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
-        OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),
+        OperatorKind::Predict(spec) => Box::new(ScoringOperator::new(FileScorer::new(spec, input(0)?, output)?)),
         OperatorKind::Recommend(spec) => Box::new(RecommendOperator::new(spec, input(0)?, output, max_parallelism)?),
         // Federated learning: merges what several edge sites have learned.
         OperatorKind::Learn(spec) if spec.federation.is_some() => {

@@ -1,12 +1,13 @@
 //! `ML_PREDICT`: appends a model's outputs to each input row.
 //!
 //! A row on which the graph fails, such as one with an unknown category or a short array, gets NULL outputs and is
-//! counted: failing the task would only make it read the same row again.
+//! counted: failing the task would only make it read the same row again. A failure of the model's device does fail it.
 
-use super::{OperatorContext, StreamOperator};
+use super::OperatorContext;
+use super::scoring::BatchScorer;
 use crate::error::{Error, Result};
 use crate::metrics::OperatorMetrics;
-use crate::model::{ModelPredictions, ModelRunner, shared};
+use crate::model::{ModelPredictions, ModelRunner, PendingPredictions, shared};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
@@ -14,8 +15,8 @@ use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
-/// The `ML_PREDICT` operator for a model file, which appends the model's outputs to each row.
-pub struct PredictOperator {
+/// Appends the outputs of a model file to each row.
+pub struct FileScorer {
     runner: Arc<ModelRunner>,
     args: Vec<usize>,
     schema: SchemaRef,
@@ -25,9 +26,9 @@ pub struct PredictOperator {
     has_logged_error: bool,
 }
 
-impl PredictOperator {
+impl FileScorer {
     /// Loads the model; `output` is the operator's schema: the input's columns, then the model's outputs.
-    pub fn new(spec: &plan::Predict, input: &Schema, output: &Schema) -> Result<PredictOperator> {
+    pub fn new(spec: &plan::Predict, input: &Schema, output: &Schema) -> Result<FileScorer> {
         if let Some(column) = spec.args.iter().find(|column| **column >= input.len()) {
             return Err(Error::invalid(format!(
                 "model `{}` reads column {column} of an input with {} columns",
@@ -37,7 +38,7 @@ impl PredictOperator {
         }
 
         let runner = shared::find_or_load(&spec.model, || ModelRunner::load(&spec.model))?;
-        Ok(PredictOperator {
+        Ok(FileScorer {
             runner,
             args: spec.args.clone(),
             schema: output.to_arrow(),
@@ -47,11 +48,29 @@ impl PredictOperator {
     }
 }
 
-impl StreamOperator for PredictOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+impl BatchScorer for FileScorer {
+    type Pending = PendingPredictions;
+
+    fn start_batch(&mut self, batch: &RecordBatch) -> Result<PendingPredictions> {
         let args: Vec<ArrayRef> = self.args.iter().map(|column| batch.column(*column).clone()).collect();
-        let ModelPredictions { columns, skipped, failed, error } =
-            self.runner.predict_or_null(&args, batch.num_rows())?;
+        self.runner.start_predictions(&args, batch.num_rows())
+    }
+
+    fn is_ready(pending: &PendingPredictions) -> bool {
+        pending.is_ready()
+    }
+
+    fn count_rows_in_flight_max(&self) -> usize {
+        self.runner.count_rows_in_flight_max()
+    }
+
+    fn finish_batch(
+        &mut self,
+        batch: RecordBatch,
+        pending: PendingPredictions,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let ModelPredictions { columns, skipped, failed, error } = pending.wait()?;
         self.unscored_rows += (skipped + failed) as u64;
 
         if let Some(error) = error

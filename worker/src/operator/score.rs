@@ -5,16 +5,17 @@
 //!
 //! A model version never fails the task, because the job would restart with the same version and the same row. A row
 //! that cannot be scored gets NULL outputs and counts for the rollout's `errors` guard. This depends only on the row
-//! and the assigned model versions, so a replay yields the same rows.
+//! and the assigned model versions, so a replay yields the same rows. A failure of the device is not the version's, and
+//! does fail the task.
 
+use super::OperatorContext;
 use super::batches::gather_rows;
 use super::guard_counts::ModelGuardCounts;
-use super::{OperatorContext, StreamOperator};
+use super::scoring::BatchScorer;
 use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use crate::metrics::OperatorMetrics;
-use crate::model::{ActiveModelVersions, ModelPredictions, ModelRunner, numbers};
-use crate::state::KeyedStateStore;
+use crate::model::{ActiveModelVersions, ModelPredictions, ModelRunner, PendingPredictions, numbers};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
@@ -25,7 +26,7 @@ use ef_proto::plan;
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The first error of each model version is logged, for at most this many versions.
 const LOGGED_MAX: usize = 64;
@@ -36,8 +37,8 @@ const MAIN_OUTPUT: usize = 0;
 /// A numeric prediction above this value stands for the positive class, which counts as an alert.
 const POSITIVE_THRESHOLD: f64 = 0.5;
 
-/// The `ML_PREDICT` operator for a model in the registry, whose version can change while the job runs.
-pub struct RegistryPredictOperator {
+/// Appends the outputs of a model in the registry, whose version can change while the job runs.
+pub struct RegistryScorer {
     plan: plan::Score,
     versions: ActiveModelVersions,
     guard_counts: ModelGuardCounts,
@@ -55,24 +56,34 @@ struct VersionOutputs {
     unscored_rows: u64,
 }
 
-/// The model outputs of a whole batch.
-struct BatchOutputs {
-    columns: Vec<ArrayRef>,
-    /// For each row, whether the candidate has scored it. Empty if the candidate has no share of the rows.
-    uses_candidate: Vec<bool>,
+/// Rows that one model version is scoring.
+struct PendingVersion {
+    version: u32,
+    rows: usize,
+    predictions: PendingPredictions,
+    /// The time that starting has taken.
+    spent: Duration,
 }
 
-impl RegistryPredictOperator {
+/// A batch that the model's versions are scoring.
+pub struct PendingVersions {
+    /// The champion, and the candidate if there is one. Empty until the model has a version in production.
+    versions: Vec<PendingVersion>,
+    /// For each row, whether the candidate scores it. None if the candidate has no share of the rows.
+    uses_candidate: Option<Vec<bool>>,
+}
+
+impl RegistryScorer {
     pub fn new(
         plan: &plan::Score,
         versions: ActiveModelVersions,
         subtask: u32,
         output: &Schema,
         switches_at_once: bool,
-    ) -> RegistryPredictOperator {
+    ) -> RegistryScorer {
         let guard_counts = ModelGuardCounts::new(&plan.reference.model, subtask);
         let schema = output.to_arrow();
-        RegistryPredictOperator {
+        RegistryScorer {
             plan: plan.clone(),
             versions,
             guard_counts,
@@ -87,15 +98,12 @@ impl RegistryPredictOperator {
         self.plan.model.outputs.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), rows)).collect()
     }
 
-    /// Scores rows with one model version, and updates the counts that the rollout's guards check.
-    fn score_with_version(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<VersionOutputs> {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the model guard `latency` measures real time on this machine; no output row depends on it"
-        )]
-        let started = Instant::now();
-        let ModelPredictions { columns, skipped, failed, error } = runner.predict_or_null(args, args[0].len())?;
-        let is_slow = started.elapsed().as_millis() > u128::from(self.plan.slow_ms);
+    /// Waits for the outputs of one model version, and updates the counts that the rollout's guards check.
+    fn finish_version(&mut self, pending: PendingVersion) -> Result<VersionOutputs> {
+        let PendingVersion { version, rows, predictions, spent } = pending;
+        let (predictions, waited) = measure_time(|| predictions.wait());
+        let ModelPredictions { columns, skipped, failed, error } = predictions?;
+        let is_slow = (spent + waited).as_millis() > u128::from(self.plan.slow_ms);
 
         if let Some(error) = error
             && self.logged_versions.len() < LOGGED_MAX
@@ -104,7 +112,7 @@ impl RegistryPredictOperator {
             tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
         }
 
-        self.update_guard_counts(version, &columns, args[0].len(), skipped, failed, is_slow)?;
+        self.update_guard_counts(version, &columns, rows, skipped, failed, is_slow)?;
         Ok(VersionOutputs { columns, unscored_rows: (skipped + failed) as u64 })
     }
 
@@ -146,77 +154,64 @@ impl RegistryPredictOperator {
         Ok(())
     }
 
-    /// Scores each row with the model version that its key is routed to.
-    fn score_batch(&mut self, batch: &RecordBatch) -> Result<BatchOutputs> {
-        let loaded = self.versions.loaded().clone();
-        // `served` describes the versions and the rollout, and `loaded` has the runner of each version.
-        let served = &loaded.served;
-        let args = select_columns(batch, &self.plan.args);
-
-        // Until the model has a version in production, all outputs are NULL.
-        let (Some(champion), Some(champion_runner)) = (&served.champion, &loaded.champion) else {
-            self.unscored_rows += batch.num_rows() as u64;
-            return Ok(BatchOutputs { columns: self.build_null_outputs(batch.num_rows()), uses_candidate: Vec::new() });
-        };
-        let candidate = served.candidate.as_ref().zip(loaded.candidate.as_ref());
-
-        if let Some((candidate, candidate_runner)) = candidate
-            && served.share > 0
-        {
-            let mut hashes = Vec::new();
-            hash_rows(&select_columns(batch, &self.plan.split_keys), &mut hashes)?;
-            let uses_candidate: Vec<bool> =
-                hashes.iter().map(|hash| bucket(served.rollout, *hash) < served.share).collect();
-
-            let versions: [(u32, &ModelRunner); 2] =
-                [(champion.number, champion_runner), (candidate.number, candidate_runner)];
-            let columns = self.score_split_between_versions(versions, &args, &uses_candidate)?;
-            return Ok(BatchOutputs { columns, uses_candidate });
-        }
-
-        let outputs = self.score_with_version(champion.number, champion_runner, &args)?;
-        self.unscored_rows += outputs.unscored_rows;
-
-        if let Some((shadow, shadow_runner)) = candidate {
-            let shadow_outputs = self.score_with_version(shadow.number, shadow_runner, &args)?;
-            let counts = count_disagreements(&outputs.columns[MAIN_OUTPUT], &shadow_outputs.columns[MAIN_OUTPUT])?;
-            self.guard_counts.add_counts(shadow.number, plan::Score::DISAGREES, served.rollout, counts);
-        }
-        Ok(BatchOutputs { columns: outputs.columns, uses_candidate: Vec::new() })
-    }
-
-    /// Scores each row with one of `versions`, the champion or the candidate. The outputs keep the order of the rows.
-    fn score_split_between_versions(
+    /// The model's outputs for a batch of `rows` rows, in their order.
+    fn finish_versions(
         &mut self,
-        versions: [(u32, &ModelRunner); 2],
-        args: &[ArrayRef],
-        uses_candidate: &[bool],
+        rows: usize,
+        pending: Vec<PendingVersion>,
+        uses_candidate: Option<&[bool]>,
     ) -> Result<Vec<ArrayRef>> {
-        let mut rows_by_version = [Vec::new(), Vec::new()];
-        let mut output_positions = Vec::with_capacity(uses_candidate.len());
-        for (row, is_candidate) in (0..).zip(uses_candidate) {
-            let version_index = usize::from(*is_candidate);
-            output_positions.push((version_index, rows_by_version[version_index].len()));
-            rows_by_version[version_index].push(row);
+        let mut pending = pending.into_iter();
+        let Some(champion) = pending.next() else {
+            self.unscored_rows += rows as u64;
+            return Ok(self.build_null_outputs(rows));
+        };
+        let champion = self.finish_version(champion)?;
+        self.unscored_rows += champion.unscored_rows;
+
+        let Some(candidate) = pending.next() else { return Ok(champion.columns) };
+        let version = candidate.version;
+        let candidate = self.finish_version(candidate)?;
+        let Some(uses_candidate) = uses_candidate else {
+            let counts = count_disagreements(&champion.columns[MAIN_OUTPUT], &candidate.columns[MAIN_OUTPUT])?;
+            self.guard_counts.add_counts(
+                version,
+                plan::Score::DISAGREES,
+                self.versions.loaded().served.rollout,
+                counts,
+            );
+            return Ok(champion.columns);
+        };
+        self.unscored_rows += candidate.unscored_rows;
+
+        let mut taken = [0, 0];
+        let mut positions = Vec::with_capacity(rows);
+        for side in uses_candidate.iter().map(|is_candidate| usize::from(*is_candidate)) {
+            positions.push((side, taken[side]));
+            taken[side] += 1;
         }
 
-        let mut columns_by_version = Vec::new();
-        for (rows, (version, runner)) in rows_by_version.into_iter().zip(versions) {
-            let version_args =
-                gather_rows(args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
-            let outputs = self.score_with_version(version, runner, &version_args)?;
-            self.unscored_rows += outputs.unscored_rows;
-            columns_by_version.push(outputs.columns);
-        }
-
-        let mut columns = Vec::new();
-        for (champion, candidate) in columns_by_version[0].iter().zip(&columns_by_version[1]) {
-            let column = interleave(&[champion, candidate], &output_positions)
-                .internal(|| "cannot combine the outputs of two model versions".into())?;
-            columns.push(column);
-        }
-        Ok(columns)
+        let combine = |(champion, candidate): (&ArrayRef, &ArrayRef)| {
+            interleave(&[champion, candidate], &positions)
+                .internal(|| "cannot combine the outputs of two model versions".into())
+        };
+        champion.columns.iter().zip(&candidate.columns).map(combine).collect()
     }
+}
+
+fn start_version(version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<PendingVersion> {
+    let rows = args[0].len();
+    let (predictions, spent) = measure_time(|| runner.start_predictions(args, rows));
+    Ok(PendingVersion { version, rows, predictions: predictions?, spent })
+}
+
+fn measure_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the model guard `latency` measures real time on this machine; no output row depends on it"
+    )]
+    let started = Instant::now();
+    (work(), started.elapsed())
 }
 
 /// Returns the number of rows for which two model versions both predict a class, and for how many the classes differ.
@@ -259,21 +254,71 @@ fn count_matching_values(column: &ArrayRef, condition: impl Fn(f64) -> bool) -> 
     })
 }
 
-impl StreamOperator for RegistryPredictOperator {
-    fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
+impl BatchScorer for RegistryScorer {
+    type Pending = PendingVersions;
+
+    /// Gives each row to the model version that its key is routed to.
+    fn start_batch(&mut self, batch: &RecordBatch) -> Result<PendingVersions> {
         if self.switches_at_once {
             self.versions.switch_without_barrier()?;
         }
 
-        let outputs = self.score_batch(&batch)?;
+        // `served` describes the versions and the rollout, and `loaded` has the runner of each version.
+        let loaded = self.versions.loaded();
+        let served = &loaded.served;
+        let Some(champion) = served.champion.as_ref().zip(loaded.champion.as_ref()) else {
+            return Ok(PendingVersions { versions: Vec::new(), uses_candidate: None });
+        };
+        let candidate = served.candidate.as_ref().zip(loaded.candidate.as_ref());
+
+        let mut uses_candidate = None;
+        if candidate.is_some() && served.share > 0 {
+            let mut hashes = Vec::new();
+            hash_rows(&select_columns(batch, &self.plan.split_keys), &mut hashes)?;
+            uses_candidate =
+                Some(Vec::from_iter(hashes.iter().map(|hash| bucket(served.rollout, *hash) < served.share)));
+        }
+
+        let mut versions = Vec::new();
+        for ((version, runner), is_candidate) in [champion].into_iter().chain(candidate).zip([false, true]) {
+            let mut args = select_columns(batch, &self.plan.args);
+            if let Some(uses_candidate) = &uses_candidate {
+                let rows = (0..).zip(uses_candidate).filter(|(_, uses)| **uses == is_candidate).map(|(row, _)| row);
+                args = gather_rows(
+                    &args,
+                    &UInt32Array::from_iter_values(rows),
+                    "cannot select the input rows of a model version",
+                )?;
+            }
+            versions.push(start_version(version.number, runner, &args)?);
+        }
+        Ok(PendingVersions { versions, uses_candidate })
+    }
+
+    fn is_ready(pending: &PendingVersions) -> bool {
+        pending.versions.iter().all(|version| version.predictions.is_ready())
+    }
+
+    fn count_rows_in_flight_max(&self) -> usize {
+        self.versions.loaded().champion.as_ref().map_or(0, |runner| runner.count_rows_in_flight_max())
+    }
+
+    fn finish_batch(
+        &mut self,
+        batch: RecordBatch,
+        pending: PendingVersions,
+        context: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let uses_candidate = pending.uses_candidate.as_deref();
+        let outputs = self.finish_versions(batch.num_rows(), pending.versions, uses_candidate)?;
         let served = &self.versions.loaded().served;
-        let row_versions = (0..batch.num_rows()).map(|row| match outputs.uses_candidate.get(row) {
+        let row_versions = (0..batch.num_rows()).map(|row| match uses_candidate.map(|rows| rows[row]) {
             Some(true) => (served.candidate.as_ref(), "candidate"),
             _ => (served.champion.as_ref(), "champion"),
         });
 
         // `plan.metadata` has an entry for each appended column: its METADATA key, or "" for the model's next output.
-        let mut model_columns = outputs.columns.into_iter();
+        let mut model_columns = outputs.into_iter();
         let mut columns = batch.columns().to_vec();
         for key in &self.plan.metadata {
             match key.as_str() {
@@ -302,11 +347,11 @@ impl StreamOperator for RegistryPredictOperator {
         self.versions.switch_to_generation(generation)
     }
 
-    fn snapshot(&mut self, _: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
-        Ok(self.guard_counts.encode_snapshot())
+    fn snapshot(&mut self) -> Vec<u8> {
+        self.guard_counts.encode_snapshot()
     }
 
-    fn restore(&mut self, _: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+    fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         self.guard_counts.restore(blobs)
     }
 

@@ -35,6 +35,18 @@ pub struct ImagePlacement {
 }
 
 impl ImagePlacement {
+    /// The pixels `from` of the image have become the pixels `to` of the input.
+    fn new(image: &RgbImage<'_>, from: &PixelRegion, to: &PixelRegion) -> ImagePlacement {
+        let width = image.width as f32;
+        let height = image.height as f32;
+        let scale = [from.x.len() as f32 / to.x.len() as f32 / width, from.y.len() as f32 / to.y.len() as f32 / height];
+        let x1 = from.x.start as f32 / width;
+        let y1 = from.y.start as f32 / height;
+        let seen = BoundingBox { x1, y1, x2: from.x.end as f32 / width, y2: from.y.end as f32 / height };
+        let offset = [x1 - to.x.start as f32 * scale[0], y1 - to.y.start as f32 * scale[1]];
+        ImagePlacement { scale, offset, seen }
+    }
+
     /// Whether a point of the input, in pixels, shows the image rather than padding.
     pub fn covers_point(self, x: f32, y: f32) -> bool {
         (self.seen.x1..=self.seen.x2).contains(&(x * self.scale[0] + self.offset[0]))
@@ -96,14 +108,28 @@ impl InputGeometry {
             }
         }
 
-        let width = image.width as f32;
-        let height = image.height as f32;
-        let scale = [from.x.len() as f32 / to.x.len() as f32 / width, from.y.len() as f32 / to.y.len() as f32 / height];
-        let x1 = from.x.start as f32 / width;
-        let y1 = from.y.start as f32 / height;
-        let seen = BoundingBox { x1, y1, x2: from.x.end as f32 / width, y2: from.y.end as f32 / height };
-        let offset = [x1 - to.x.start as f32 * scale[0], y1 - to.y.start as f32 * scale[1]];
-        (values, ImagePlacement { scale, offset, seen })
+        (values, ImagePlacement::new(image, &from, &to))
+    }
+
+    /// Like [`InputGeometry::fill`], but leaves the bytes as they are, pixel by pixel, for a device that converts them itself.
+    pub fn fill_bytes(&self, image: &RgbImage<'_>, tile: BoundingBox, steps: &ImageSteps) -> (Vec<u8>, ImagePlacement) {
+        let (from, to) = self.regions(image.region(tile).unwrap_or_else(|| image.whole()), steps.fit);
+        let scaled = image.resized(&from, to.x.len(), to.y.len(), steps.filter);
+        let mut bytes = vec![PADDING; self.width * self.height * self.channels];
+
+        for (row, y) in to.y.clone().enumerate() {
+            let line = &mut bytes[(y * self.width + to.x.start) * self.channels..][..to.x.len() * self.channels];
+            if self.channels == 1 {
+                line.iter_mut().zip(scaled.row(row).as_chunks().0).for_each(|(byte, pixel)| *byte = grey(*pixel));
+                continue;
+            }
+
+            line.copy_from_slice(scaled.row(row));
+            if steps.is_bgr {
+                line.as_chunks_mut::<3>().0.iter_mut().for_each(|pixel| pixel.swap(0, 2));
+            }
+        }
+        (bytes, ImagePlacement::new(image, &from, &to))
     }
 
     /// The pixels of the image that are used, and the pixels of the input that they fill.

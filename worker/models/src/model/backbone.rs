@@ -7,10 +7,10 @@ use super::onnx::{
     OnnxAttribute, OnnxDimension, OnnxGraph, OnnxInitializer, OnnxNode, OnnxShape, OnnxType, OnnxValueInfo, TensorType,
 };
 use super::stored_steps::{is_tflite, with_steps};
+use super::tensor::Tensor;
 use super::wire;
 use ef_proto::model_steps::{GRAPH_OPTIONS, ModelSteps};
 use ef_proto::plan::{ModelSpec, PatchMemorySettings};
-use ef_vision::RgbImage;
 use prost::Message;
 use prost::encoding::encode_varint;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl PatchBackbone {
         let steps = ModelSteps::parse(&spec.name, &spec.steps).map_err(|error| error.message)?;
         let file = super::tensor_names::rename_reserved_tensors(&file)?;
         let graph = ModelGraph::open(&file, &steps, true)?;
-        let model = ImageModel::new(&graph, &steps, false)?;
+        let model = ImageModel::new(&graph, &file, &steps, false)?;
         let shapes: Vec<&[usize]> = model.sample.iter().map(|output| &output.shape[..]).collect();
         let (&[&[1, length @ (1..), rows @ (1..), columns @ (1..)]], 1) =
             (&shapes[..], graph.fixed_rows().unwrap_or(1))
@@ -75,9 +75,8 @@ impl PatchBackbone {
         Ok(PatchBackbone { model, settings, length, rows, columns, file, output: graph.outputs[0].clone(), steps })
     }
 
-    /// The vectors of an image's patches, one after the other.
-    pub fn compute_patch_vectors(&self, image: &RgbImage<'_>) -> Result<Vec<f32>, String> {
-        let outputs = self.model.outputs(image)?;
+    /// The vectors of an image's patches, one after the other, from the network's outputs for it.
+    pub fn compute_patch_vectors(&self, outputs: &[Tensor]) -> Result<Vec<f32>, String> {
         let count = self.rows * self.columns;
         let features = outputs[0]
             .values

@@ -13,7 +13,7 @@ use super::{onnx, outline, wire};
 #[cfg(not(feature = "onnx"))]
 use crate::error::Error;
 #[cfg(feature = "vision")]
-use ef_proto::model_steps::{ModelSteps, RuntimeChoice};
+use ef_proto::model_steps::{DeviceSettings, ModelSteps, RuntimeChoice};
 use prost::Message;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl ModelGraph {
         use super::runtime::onnxruntime::OnnxRuntimeModel;
         match choose_runtime(bytes, steps, takes_image)? {
             RuntimeChoice::LiteRt => {
-                let (model, [inputs, outputs]) = LiteRtModel::load(bytes, steps.device)?;
+                let (model, [inputs, outputs]) = LiteRtModel::load(bytes, steps.device.name)?;
                 let input = |LiteRtTensor { name, kind, shape, .. }| ModelGraphInput {
                     name,
                     kind: kind.widened(),
@@ -149,8 +149,9 @@ impl ModelGraph {
                 let graph = onnx::OnnxModel::decode(bytes).map_err(|_| outline::DAMAGED)?.graph.ok_or(NO_GRAPH)?;
                 support::refuse_external_data(&graph)?;
                 let inputs = inputs(&graph)?;
-                let model =
-                    OnnxRuntimeModel::load(bytes, inputs.iter().map(|input| input.declared).collect(), steps.device)?;
+                // An image model opens sessions of its own on the device, and uses this one only for its checks.
+                let device = if takes_image { DeviceSettings::CPU } else { steps.device };
+                let model = OnnxRuntimeModel::load(bytes, inputs.iter().map(|input| input.declared).collect(), device)?;
                 Ok(ModelGraph {
                     is_shared_library: true,
                     ..ModelGraph::of_onnx(&graph, inputs, vec![Box::new(Arc::new(model))])
@@ -220,10 +221,10 @@ pub fn choose_runtime(
         (Auto | LiteRt, true) => Ok(LiteRt),
         (_, true) => Err("is a TensorFlow Lite model; accepted for it: 'runtime' = 'litert'".into()),
         (LiteRt, false) => Err("is not a TensorFlow Lite model, which 'runtime' = 'litert' needs".into()),
-        (Tract, false) if steps.device != "cpu" => {
-            Err(format!("needs 'device' = '{}', but tract runs only on the CPU", steps.device))
+        (Tract, false) if !steps.device.is_cpu() => {
+            Err(format!("needs 'device' = '{}', but tract runs only on the CPU", steps.device.name))
         }
-        (Auto, false) if steps.device != "cpu" || takes_image && is_installed() => Ok(OnnxRuntime),
+        (Auto, false) if !steps.device.is_cpu() || takes_image && is_installed() => Ok(OnnxRuntime),
         (Auto | Tract, false) => Ok(Tract),
         (OnnxRuntime, false) => Ok(OnnxRuntime),
     }

@@ -5,10 +5,12 @@ use super::tensor::{Tensor, TensorElementType};
 use ef_vision::{ImagePlacement, InputGeometry};
 
 /// A graph's input `[N, H, W]` with a name like `pixel_mask`. It may be coarser than the image.
+#[derive(Clone, Copy)]
 pub struct PixelMaskInput {
     /// The position among the graph's inputs.
     pub index: usize,
     kind: TensorElementType,
+    pub declared: TensorElementType,
     height: Option<usize>,
     width: Option<usize>,
 }
@@ -17,7 +19,7 @@ impl PixelMaskInput {
     pub fn find(inputs: &[ModelGraphInput]) -> Option<PixelMaskInput> {
         inputs.iter().enumerate().find_map(|(index, input)| match input.shape.as_deref() {
             Some(&[_, height, width]) if input.name.contains("pixel_mask") && input.kind != TensorElementType::Text => {
-                Some(PixelMaskInput { index, kind: input.kind, height, width })
+                Some(PixelMaskInput { index, kind: input.kind, declared: input.declared, height, width })
             }
             _ => None,
         })

@@ -5,6 +5,7 @@
 //! switched at barriers (`assigned`). `import` reads the files of other tools; `write` exports them and learned models.
 //! Trees, linear models and small dense networks run on the built-in `interpreter` with its `operators`, other models on
 //! tract (feature `onnx`), ONNX Runtime or LiteRT (`runtime`). An `image` model has steps around its graph (`stored_steps`).
+//! On a device such as a GPU, images share calls through a `batcher`.
 //! Operators that tract miscomputes are refused at plan time (`support`).
 //! A graph's memory is bounded (`budget`, `tract::memory`), and a large file is checked before it is decoded (`outline`).
 //! A row's result does not depend on the other rows of its batch (`batching`). A row with a NULL in any input has NULL in
@@ -19,16 +20,21 @@ mod arrays;
 mod assigned;
 #[cfg(feature = "vision")]
 mod backbone;
+#[cfg(feature = "vision")]
+mod batcher;
 mod batching;
 mod binding;
 mod budget;
 mod dense;
+mod device_error;
 pub mod embedded_models;
 mod engine;
 mod graph;
 mod graph_input;
 #[cfg(feature = "vision")]
 mod image;
+#[cfg(feature = "vision")]
+mod image_device;
 #[cfg(feature = "vision")]
 mod image_labels;
 #[cfg(feature = "vision")]
@@ -71,7 +77,7 @@ pub use engine::needs_tract;
 pub use image::ImageModel;
 pub use import::ImportedModel;
 pub use inputs::{complete, numbers};
-pub use runner::{ModelPredictions, ModelRunner, inspect};
+pub use runner::{ModelPredictions, ModelRunner, PendingPredictions, inspect};
 pub use tensor::{Tensor, TensorValues};
 pub use write::{OnnxGraphWriter, TreeNode, with_encoded_inputs};
 

@@ -2,24 +2,27 @@
 
 mod learner_rows;
 mod open_axes;
+mod pending;
 
 use super::BATCH_ROWS_DEFAULT;
 use super::batching::BatchPlan;
 use super::binding::{self, ModelOutputBinding, OutputColumnBuilder};
+use super::device_error::{build_device_error, is_device_error};
 use super::graph::ModelGraph;
 use super::graph_input::{ModelGraphInput, shown};
 use super::import::ImportedModel;
 use super::inputs::{ModelInputLayout, declared_shape};
 use super::tensor::Tensor;
-use super::{steps, stored_steps, time_major};
+use super::{steps, time_major};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, new_null_array};
 use arrow_buffer::NullBuffer;
 use ef_columns::select::concat;
-use ef_proto::model_steps::{DEVICE, RUNTIME, SHAPE};
+use ef_proto::model_steps::SHAPE;
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
 use open_axes::OpenAxes;
+pub use pending::PendingPredictions;
 use std::collections::BTreeMap;
 use std::path::Path;
 #[cfg(feature = "vision")]
@@ -37,11 +40,8 @@ pub fn inspect(
 ) -> Result<ModelSpec> {
     let ImportedModel { onnx, digest, .. } = ImportedModel::read(path)?;
     // The machine that submits a job need not have the worker's GPU.
-    let mut declared = ModelSpec { steps: options.clone(), ..without_outputs(inputs.clone()) };
-    if declared.steps.remove(DEVICE.name).is_some_and(|device| device != "cpu") && !stored_steps::is_tflite(&onnx) {
-        declared.steps.entry(RUNTIME.name.into()).or_insert_with(|| "onnxruntime".into());
-    }
-
+    let mut declared =
+        steps::move_to_cpu(&ModelSpec { steps: options.clone(), ..without_outputs(inputs.clone()) }, &onnx);
     let is_step = |name: &str| !["provider", "path", "null-inputs"].contains(&name) && !name.starts_with("onnx.");
     declared.steps.retain(|name, _| is_step(name) || name == SHAPE.name);
     let in_file = || format!("model file `{}`", path.display());
@@ -101,7 +101,7 @@ fn image_scorer(
     file: &[u8],
     names: Option<&str>,
 ) -> std::result::Result<ImageScorer, String> {
-    ImageScorer::new(model, graph, &steps::of(Some(model), file)?.0, names)
+    ImageScorer::new(model, graph, file, &steps::of(Some(model), file)?.0, names)
 }
 
 /// A model that scores one row per call, and has no declared outputs.
@@ -125,7 +125,7 @@ pub fn signature(file: &[u8]) -> Result<String> {
             // The preset of classifiers also serves networks whose outputs are features.
             let detects =
                 steps.layout.is_some_and(|it| it != DetectionLayout::Classes || !steps.detect.labels.is_empty());
-            let outputs = ImageModel::new(&graph, &steps, detects).map(|_| graph.outputs.join("`, `"))?;
+            let outputs = ImageModel::new(&graph, file, &steps, detects).map(|_| graph.outputs.join("`, `"))?;
             return Ok(if detects { "image → DETECTIONS".into() } else { format!("image → `{outputs}`") });
         }
 
@@ -166,7 +166,7 @@ pub struct ModelRunner {
     open: Option<Box<OpenAxes>>,
     /// Set for a model whose input is an image, which has no `layout`, `bounds` or `plans`.
     #[cfg(feature = "vision")]
-    images: Option<ImageScorer>,
+    images: Option<std::sync::Arc<ImageScorer>>,
 }
 
 /// The result of scoring a batch in which the model may fail on some rows.
@@ -208,7 +208,7 @@ impl ModelRunner {
         #[cfg(feature = "vision")]
         if model.takes_image() {
             let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
-            let images = Some(image_scorer(model, &graph, _file, names.as_deref())?);
+            let images = Some(image_scorer(model, &graph, _file, names.as_deref())?.into());
             let name = model.name.clone();
             let outputs = model.outputs.fields.iter().map(|field| field.ty.clone()).collect();
             let (names, layout, bounds, plans) = Default::default();
@@ -229,7 +229,7 @@ impl ModelRunner {
             ModelSpec { steps, ..without_outputs(Schema::new(vec![Field::new("image", DataType::Bytes, true)])) };
         caught(|| {
             let graph = steps::graph(Some(&model), file).map_err(|what| format!("the file {what}"))?;
-            ImageModel::new(&graph, &steps::of(Some(&model), file)?.0, true)
+            ImageModel::new(&graph, file, &steps::of(Some(&model), file)?.0, true)
         })
     }
 
@@ -327,12 +327,11 @@ impl ModelRunner {
     }
 
     /// Like [`ModelRunner::predict`], but a row on which the model fails gets NULL outputs. A failing batch is bisected.
+    /// A failure of the device is an error.
     pub fn predict_or_null(&self, args: &[ArrayRef], rows: usize) -> Result<ModelPredictions> {
         #[cfg(feature = "vision")]
         if let Some(images) = &self.images {
-            let (columns, errors) = images.score(&args[0], &self.outputs)?;
-            let error = errors.first().map(|error| self.named(Error::invalid(error.clone())));
-            return Ok(ModelPredictions { columns, skipped: args[0].null_count(), failed: errors.len(), error });
+            return images.score(&args[0]);
         }
 
         if let Some(open) = &self.open {
@@ -346,6 +345,7 @@ impl ModelRunner {
 
         match self.predict_valid(args, rows, valid) {
             Ok(columns) => return Ok(ModelPredictions { columns, skipped, failed, error }),
+            Err(error) if is_device_error(&error) => return Err(self.named(error)),
             Err(error) if rows == 1 => {
                 return Ok(ModelPredictions {
                     columns: self.nulls(1),
@@ -393,9 +393,13 @@ impl ModelRunner {
         for rows in scored.chunks(self.batch_rows()) {
             let plan = self.plans.iter().find(|plan| plan.rows_max >= rows.len()).expect("the last plan takes a chunk");
             let padded = plan.padded(rows);
-            let inputs = self.layout.tensors(args, &converted, &padded);
+            let inputs = || self.layout.tensors(args, &converted, &padded);
             let size = padded.len();
-            let found = plan.run(inputs, size, false).map_err(Error::invalid)?;
+            let found =
+                plan.run(inputs(), size, false).map_err(|cause| match plan.plan.is_device_at_fault(&inputs) {
+                    true => build_device_error(&cause),
+                    false => Error::invalid(cause),
+                })?;
 
             for ((column, bound), width) in columns.iter_mut().zip(&self.bounds).zip(&mut widths) {
                 let name = &self.names[bound.output];

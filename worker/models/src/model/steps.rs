@@ -1,12 +1,12 @@
 //! Combines the steps that a model's file stores with those of its declaration, and reads the file for their runtime.
 
 use super::graph::ModelGraph;
-use super::outline;
+use super::{outline, stored_steps};
+use ef_proto::model_steps::{DEVICE, RUNTIME};
 use ef_proto::plan::ModelSpec;
 #[cfg(feature = "vision")]
 use {
     super::engine::choose_runtime,
-    super::stored_steps,
     ef_proto::model_steps::{ModelSteps, RuntimeChoice},
 };
 
@@ -21,6 +21,18 @@ pub fn of(model: Option<&ModelSpec>, file: &[u8]) -> Result<(ModelSteps, bool), 
 
     let takes_image = model.map_or(steps.image.is_some(), ModelSpec::takes_image);
     Ok((steps, takes_image))
+}
+
+/// The same model in the same runtime, without its device.
+pub fn move_to_cpu(model: &ModelSpec, file: &[u8]) -> ModelSpec {
+    let mut model = model.clone();
+    let has_device = model.steps.get(DEVICE.name).is_some_and(|device| device != "cpu");
+    model.steps.retain(|name, _| !name.starts_with(DEVICE.name));
+
+    if has_device && !stored_steps::is_tflite(file) && model.steps.get(RUNTIME.name).is_none_or(|it| it == "auto") {
+        model.steps.insert(RUNTIME.name.into(), "onnxruntime".into());
+    }
+    model
 }
 
 /// Reads a model's graph. The error continues "the file …".

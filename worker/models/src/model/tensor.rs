@@ -364,6 +364,17 @@ impl Tensor {
         Tensor::new([&[1], &self.shape[1..]].concat(), self.values.pick(&Vec::from_iter(0..self.width())))
     }
 
+    /// A copy of one row, as a tensor with one row.
+    #[cfg(feature = "vision")]
+    pub fn copy_row(&self, row: usize) -> Tensor {
+        let range = row * self.width()..(row + 1) * self.width();
+        let values = match &self.values {
+            TensorValues::Float32(values) => TensorValues::Float32(values[range].to_vec()),
+            values => values.pick(&Vec::from_iter(range)),
+        };
+        Tensor::new([&[1], &self.shape[1..]].concat(), values)
+    }
+
     /// The number of values per row.
     pub fn width(&self) -> usize {
         self.shape.iter().skip(1).product()

@@ -6,7 +6,7 @@
 //! panics.
 
 use super::runner::{ModelRunner, signature};
-use super::steps::check_outline;
+use super::steps::{check_outline, move_to_cpu};
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::plan::ModelSpec;
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -78,6 +78,9 @@ fn run(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
 /// Loads the file for the declared columns and runs a batch. Without columns, returns a description of the graph's
 /// inputs and outputs.
 pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
+    // A device's libraries alone exceed the child's memory limit.
+    let model = model.map(|model| move_to_cpu(model, file));
+    let model = model.as_ref();
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
     }

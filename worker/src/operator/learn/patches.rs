@@ -210,15 +210,15 @@ impl PatchMemoryOperator {
 
     /// Returns each image's score, and the x and y of its most unusual patch. None: the image is unusable, or there is
     /// no version yet.
-    fn score_and_sample_images(&mut self, slot: u32, images: &ArrayRef) -> Vec<Option<[f32; 3]>> {
+    fn score_and_sample_images(&mut self, slot: u32, images: &ArrayRef) -> Result<Vec<Option<[f32; 3]>>> {
         let PatchMemoryOperator { plan, backbone, state, .. } = self;
         let memory = &state.entry(slot).memory;
-        let results = backbone.model.map_images(images, |image| {
-            let patches = backbone.compute_patch_vectors(image)?;
+        let results = backbone.model.map_images(images, |tiles| {
+            let patches = backbone.compute_patch_vectors(&tiles[0].tensors)?;
             let farthest =
                 if memory.is_empty() { None } else { Some(farthest_patch(&patches, memory, vector_length(backbone))) };
             Ok((farthest, patches))
-        });
+        })?;
 
         let mut scores = Vec::new();
         for result in results {
@@ -249,7 +249,7 @@ impl PatchMemoryOperator {
                 }
             });
         }
-        scores
+        Ok(scores)
     }
 }
 
@@ -258,7 +258,7 @@ impl StreamOperator for PatchMemoryOperator {
         self.state.advance_ttl_clock(context.now_ms);
         let slot = self.state.find_or_load_unkeyed_slot(context.store)?;
         let images = batch.column(self.plan.args[0]);
-        let scores = self.score_and_sample_images(slot, images);
+        let scores = self.score_and_sample_images(slot, images)?;
         self.state.remove_empty_keys();
 
         if self.plan.at_sites().is_some() {

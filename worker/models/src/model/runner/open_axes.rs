@@ -122,6 +122,7 @@ impl OpenAxes {
                     (all.failed, all.error) = (all.failed + part.failed, all.error.or(part.error));
                     parts.push(part.columns);
                 }
+                Err(error) if crate::model::device_error::is_device_error(&error) => return Err(error),
                 Err(error) => (all.failed, all.error) = (all.failed + rows.len(), all.error.or(Some(error))),
             }
         }

@@ -162,10 +162,9 @@ impl LiteRtSession {
         let accelerator = match device {
             "cpu" => 1,
             "gpu" => 2,
-            "npu" => 4,
             _ => {
                 return Err(format!(
-                    "is a TensorFlow Lite model, but 'device' = '{device}' is for ONNX; accepted: gpu or npu"
+                    "is a TensorFlow Lite model, but 'device' = '{device}' is for ONNX; accepted: cpu or gpu"
                 ));
             }
         };
@@ -359,6 +358,11 @@ impl LiteRtModel {
 impl InferenceSession for LiteRtModel {
     fn run(&self, inputs: Vec<Tensor>, _: bool) -> Result<Vec<Tensor>, String> {
         self.sessions.with(|session| session.run(inputs))
+    }
+
+    /// All inputs have the shapes that the model was compiled for.
+    fn is_device_at_fault(&self, _: &dyn Fn() -> Vec<Tensor>) -> bool {
+        self.device != "cpu"
     }
 
     fn description(&self) -> String {

@@ -2,6 +2,8 @@
 //! last two are shared libraries that are loaded when a model first needs them.
 
 #[cfg(feature = "vision")]
+mod engine_cache;
+#[cfg(feature = "vision")]
 mod library;
 #[cfg(feature = "vision")]
 pub mod litert;
@@ -9,6 +11,8 @@ pub mod litert;
 pub mod onnxruntime;
 #[cfg(feature = "vision")]
 mod pool;
+#[cfg(feature = "vision")]
+pub mod providers;
 
 use super::interpreter::GraphInterpreter;
 use super::tensor::Tensor;
@@ -24,6 +28,11 @@ pub trait InferenceRuntime: Send + Sync {
 pub trait InferenceSession: std::any::Any + Send + Sync {
     /// Computes the graph's outputs. `is_test`: the rows are made up, so an unknown category in them is no error.
     fn run(&self, inputs: Vec<Tensor>, is_test: bool) -> Result<Vec<Tensor>, String>;
+
+    /// Whether a call has failed because of the device, and not because of the rows that `inputs` builds again.
+    fn is_device_at_fault(&self, _inputs: &dyn Fn() -> Vec<Tensor>) -> bool {
+        false
+    }
 
     /// The library and the device, for users.
     fn description(&self) -> String;

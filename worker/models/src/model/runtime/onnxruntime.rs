@@ -1,17 +1,18 @@
 //! Runs ONNX graphs with ONNX Runtime, on the CPU or with one of its execution providers.
 
 use super::pool::SessionPool;
+use super::providers::{ProviderSession, open_session};
 use super::{InferenceSession, library, narrowed};
 use crate::model::tensor::{FLOAT16, INT8, Tensor, TensorElementType, TensorValues, UINT8};
+use ef_columns::sync::lock;
+use ef_proto::model_steps::DeviceSettings;
 use half::f16;
 use half::slice::HalfFloatSliceExt;
 use ort::environment::Environment;
-use ort::ep::{self, ExecutionProviderDispatch};
-use ort::logging::LogLevel;
 use ort::memory::Allocator;
 use ort::session::{Session, SessionInputValue};
 use ort::value::{DynTensor, DynTensorValueType, DynValue, Tensor as OrtTensor, TensorElementType as OrtType};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 
 const VARIABLE: &str = "EDGEFLOW_ONNXRUNTIME";
 
@@ -46,80 +47,77 @@ pub fn is_installed() -> bool {
         || std::env::var_os(VARIABLE).is_none() && LOADED.is_ok()
 }
 
+pub(super) fn load_environment() -> Result<&'static Environment, String> {
+    LOADED.as_ref().map_err(String::clone)
+}
+
 /// A model in ONNX Runtime.
+///
+/// A device has one session, whatever the number of threads. Test runs stay on the CPU, and so does the second attempt at a call
+/// that failed on the device: only rows that fail there too are themselves the cause.
 pub struct OnnxRuntimeModel {
-    sessions: SessionPool<Session>,
+    on_cpu: SessionPool<Session>,
+    on_device: Option<Mutex<Session>>,
     /// The element type of each input.
     declared: Vec<TensorElementType>,
-    device: &'static str,
+    description: String,
 }
 
 impl OnnxRuntimeModel {
     pub fn load(
         file: &[u8],
         declared: Vec<TensorElementType>,
-        device: &'static str,
+        device: DeviceSettings,
     ) -> Result<OnnxRuntimeModel, String> {
+        let (on_device, description) = match device.is_cpu() {
+            true => (None, "onnxruntime on cpu".into()),
+            false => {
+                let ProviderSession { session, description } = open_session(file, device)?;
+                (Some(Mutex::new(session)), description)
+            }
+        };
+
         let file = file.to_vec();
-        Ok(OnnxRuntimeModel { sessions: SessionPool::new(move || open(&file, device))?, declared, device })
-    }
-}
-
-fn open(file: &[u8], device: &str) -> Result<Session, String> {
-    let environment = LOADED.as_ref().map_err(String::clone)?;
-    let options = || -> ort::Result<_> {
-        Ok(Session::builder(environment)?.with_intra_threads(1)?.with_log_level(LogLevel::Error)?)
-    };
-    let mut options = options().map_err(|error| format!("cannot be loaded, because ONNX Runtime fails: {error}"))?;
-    if let Some(provider) = provider(device)? {
-        options = options.with_execution_providers([provider.error_on_failure()]).map_err(|error| {
-            let cause = error.to_string();
-            format!("needs 'device' = '{device}', which this worker's ONNX Runtime cannot use: {}", cause.trim())
-        })?;
+        let on_cpu = SessionPool::new(move || Ok(open_session(&file, DeviceSettings::CPU)?.session))?;
+        Ok(OnnxRuntimeModel { on_cpu, on_device, declared, description })
     }
 
-    options
-        .commit_from_memory(file)
-        .map_err(|error| format!("is refused by ONNX Runtime: {}", error.to_string().trim()))
-}
+    fn convert_inputs(&self, inputs: Vec<Tensor>) -> Result<Vec<SessionInputValue<'static>>, String> {
+        inputs.into_iter().zip(&self.declared).map(|(input, declared)| Ok(to_ort(input, *declared)?.into())).collect()
+    }
 
-fn provider(device: &str) -> Result<Option<ExecutionProviderDispatch>, String> {
-    Ok(Some(match device {
-        "cpu" => return Ok(None),
-        "cuda" => ep::CUDA::default().build(),
-        "tensorrt" => ep::TensorRT::default().build(),
-        "openvino" => ep::OpenVINO::default().with_device_type("AUTO").build(),
-        // Without a backend, this provider leaves the graph to the CPU.
-        "qnn" => ep::QNN::default().with_backend_path("libQnnHtp.so").build(),
-        "rknpu" => ep::RKNPU::default().build(),
-        _ => {
-            return Err(format!(
-                "is an ONNX model, but 'device' = '{device}' is for LiteRT; accepted: cuda, tensorrt, openvino, qnn or rknpu"
-            ));
-        }
-    }))
+    fn run_on_cpu(&self, inputs: Vec<Tensor>) -> Result<Vec<Tensor>, String> {
+        let inputs = self.convert_inputs(inputs)?;
+        self.on_cpu.with(|session| run_session(session, &inputs))
+    }
 }
 
 impl InferenceSession for OnnxRuntimeModel {
-    fn run(&self, inputs: Vec<Tensor>, _: bool) -> Result<Vec<Tensor>, String> {
-        let inputs =
-            inputs.into_iter().zip(&self.declared).map(|(input, declared)| Ok(to_ort(input, *declared)?.into()));
-        let inputs = inputs.collect::<Result<Vec<SessionInputValue>, String>>()?;
-        self.sessions.with(|session| {
-            let outputs = session.run(&inputs[..]).map_err(|error| error.to_string().trim().to_owned())?;
-            outputs
-                .iter()
-                .map(|(name, value)| from_ort(&value).map_err(|what| format!("output `{name}` {what}")))
-                .collect()
-        })
+    fn run(&self, inputs: Vec<Tensor>, is_test: bool) -> Result<Vec<Tensor>, String> {
+        match &self.on_device {
+            Some(session) if !is_test => {
+                let inputs = self.convert_inputs(inputs)?;
+                run_session(&mut lock(session), &inputs)
+            }
+            _ => self.run_on_cpu(inputs),
+        }
+    }
+
+    fn is_device_at_fault(&self, inputs: &dyn Fn() -> Vec<Tensor>) -> bool {
+        self.on_device.is_some() && self.run_on_cpu(inputs()).is_ok()
     }
 
     fn description(&self) -> String {
-        format!("onnxruntime on {}", self.device)
+        self.description.clone()
     }
 }
 
-fn to_ort(Tensor { shape, values }: Tensor, declared: TensorElementType) -> Result<DynValue, String> {
+pub fn run_session(session: &mut Session, inputs: &[SessionInputValue<'_>]) -> Result<Vec<Tensor>, String> {
+    let outputs = session.run(inputs).map_err(|error| error.to_string().trim().to_owned())?;
+    outputs.iter().map(|(name, value)| from_ort(&value).map_err(|what| format!("output `{name}` {what}"))).collect()
+}
+
+pub fn to_ort(Tensor { shape, values }: Tensor, declared: TensorElementType) -> Result<DynValue, String> {
     macro_rules! value {
         ($values:expr) => {
             OrtTensor::from_array((shape, $values)).map(OrtTensor::into_dyn)
