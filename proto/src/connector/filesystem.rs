@@ -40,4 +40,7 @@ pub struct FilesystemSinkOptions {
     /// `'sink.rolling-policy.rollover-interval'`, default 30 min.
     pub rolling_interval_ms: u64,
     pub compression: FileCompression,
+    /// `'sink.allow-output-rewind'`.
+    #[serde(default)]
+    pub allows_rewind: bool,
 }

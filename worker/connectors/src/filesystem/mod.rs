@@ -29,6 +29,7 @@ mod pending;
 mod position;
 mod prescan;
 mod reader;
+mod rewind;
 mod sampled_files;
 pub mod sink;
 mod source;

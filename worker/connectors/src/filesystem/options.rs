@@ -52,6 +52,12 @@ pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
     "The sink starts a new file when the current one has been open this long, and at each checkpoint.",
 )
 .or("30 min");
+pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(
+    "sink.allow-output-rewind",
+    OptionSpec::FLAG,
+    "Whether a job restored from an old checkpoint may write rows a second time that are already in the directory.",
+)
+.or("false");
 pub const FILE_NAME: OptionSpec = OptionSpec::new(
     "file.name",
     "a relative path like '{camera}/{track}.jpg' that ends in .jpg, .png or .ppm",
@@ -86,6 +92,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ON_TRUNCATED,
     &ROLLING_SIZE,
     &ROLLING_INTERVAL,
+    &ALLOW_REWIND,
     &FILE_NAME,
     &MAX_AGE,
     &MAX_SIZE,
@@ -133,6 +140,7 @@ impl FilesystemOptions {
         let split_bytes = SPLIT_SIZE.get(options, size)?;
         let rolling_bytes = ROLLING_SIZE.get(options, size)?;
         let rolling_interval_ms = ROLLING_INTERVAL.duration_ms(options)?;
+        let allows_rewind = ALLOW_REWIND.flag(options)?;
 
         Ok(FilesystemOptions {
             source: FilesystemSourceOptions {
@@ -142,7 +150,7 @@ impl FilesystemOptions {
                 split_bytes,
                 keep_truncated,
             },
-            sink: FilesystemSinkOptions { path: local, rolling_bytes, rolling_interval_ms, compression },
+            sink: FilesystemSinkOptions { path: local, rolling_bytes, rolling_interval_ms, compression, allows_rewind },
         })
     }
 }

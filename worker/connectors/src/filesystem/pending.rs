@@ -31,6 +31,9 @@ pub(super) struct FileSinkState {
     /// The sink's path as written in the SQL. None in checkpoints of older EdgeFlow versions.
     #[serde(default)]
     pub path: Option<String>,
+    /// See `rewind`. None in checkpoints of older EdgeFlow versions.
+    #[serde(default)]
+    pub lineage: Option<String>,
     pub pending: Vec<PendingFile>,
 }
 
@@ -56,6 +59,11 @@ impl PendingFile {
     /// The subtask that wrote the file.
     pub fn subtask(&self) -> Option<u32> {
         self.name.strip_prefix("part-")?.split('-').nth(2)?.parse().ok()
+    }
+
+    /// The digest of the job and operator that wrote the file.
+    pub fn job(&self) -> Option<&str> {
+        self.name.split('-').nth(1)
     }
 
     /// Renames the file to its final name. Idempotent.

@@ -5,13 +5,14 @@
 //! become `part-…` files. `<job>` is a digest of the job and the operator, so that two statements that insert into
 //! one table never share a name; the incarnation keeps a restarted job from reusing the names of the one before.
 //!
-//! Restoring the latest checkpoint neither loses nor repeats a row. Restoring an older one by hand rewinds the job:
-//! files that were published since then stay, and their rows are written once more under new names. A sink that is
-//! restored with another path publishes its pending files in the old directory.
+//! Restoring the latest checkpoint neither loses nor repeats a row. Restoring an older one is refused if files
+//! were published since (see `rewind`). A sink that is restored with another path publishes its pending files in the old
+//! directory.
 
 use super::file::{PartFileWriter, cannot};
 use super::marker::PublishMarkers;
 use super::pending::{FileSinkState, PendingFile, PublishHistory, sync_directory};
+use super::rewind::check_rewind;
 use crate::error::{Error, Result};
 use crate::format::encode::{RowEncoder, encoder};
 use crate::{CommitPermit, Sink, SubtaskContext};
@@ -34,6 +35,8 @@ pub struct FileSink {
     path: String,
     directory: PathBuf,
     names: PartFileNames,
+    /// Names the marker files; see `rewind`.
+    lineage: String,
     encoder: Box<dyn RowEncoder>,
     compression: FileCompression,
     rolling_bytes: u64,
@@ -146,11 +149,24 @@ impl FileSink {
 
         let mut restored = Vec::new();
         let mut moved_from = None;
+        let mut lineage = None;
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
             let blob = FileSinkState::decode(blob)?;
             moved_from = moved_from.or(blob.path.filter(|path| *path != options.path));
+            lineage = lineage.or(blob.lineage);
             restored.extend(blob.pending);
         }
+
+        let lineage =
+            lineage.unwrap_or_else(|| restored.iter().find_map(PendingFile::job).unwrap_or(&names.job).into());
+        let restored_epoch = permit.map(|permit| permit.epoch().0);
+        let rewinds = match restored_epoch.filter(|_| !blobs.is_empty()) {
+            Some(epoch) => {
+                let published = PublishMarkers { directory: &directory, lineage: &lineage }.read_newest()?;
+                check_rewind(&options.path, epoch, published, options.allows_rewind)?
+            }
+            None => false,
+        };
 
         // After a rescale, all pending files of one old subtask go to the same new subtask, because one marker file
         // records which of them were published.
@@ -161,6 +177,7 @@ impl FileSink {
             path: options.path.clone(),
             directory,
             names,
+            lineage,
             encoder: encoder(format, schema, changelog)?,
             compression: options.compression,
             rolling_bytes: options.rolling_bytes,
@@ -183,7 +200,10 @@ impl FileSink {
             sink.commit(permit)?;
         }
 
-        sink.markers(&sink.directory).rewind(permit.map(|permit| permit.epoch().0), mine)?;
+        if rewinds {
+            sink.lineage.clone_from(&sink.names.job);
+        }
+        sink.markers(&sink.directory).rewind(restored_epoch, mine)?;
         Ok(sink)
     }
 
@@ -233,7 +253,7 @@ impl FileSink {
     }
 
     fn markers<'a>(&'a self, directory: &'a Path) -> PublishMarkers<'a> {
-        PublishMarkers { directory, job: &self.names.job }
+        PublishMarkers { directory, lineage: &self.lineage }
     }
 
     /// The directory of a pending file. After a change of the sink's path this is the old directory, unless the files were
@@ -259,9 +279,11 @@ impl FileSink {
 
         let directories: BTreeSet<&Path> = writers.keys().map(|(directory, _)| *directory).compact_collect();
         directories.into_iter().try_for_each(sync_directory)?;
+        let newest = self.pending.iter().map(|file| file.epoch).filter(|due| *due <= epoch.0).max();
         for ((directory, writer), published) in writers {
-            if published < Some(epoch.0) {
-                self.markers(directory).write(writer, epoch.0)?;
+            // Not `epoch`: a later checkpoint without rows would make a restore from this one look like a rewind.
+            if let Some(newest) = newest.filter(|newest| published < Some(*newest)) {
+                self.markers(directory).write(writer, newest)?;
             }
         }
 
@@ -292,7 +314,8 @@ impl Sink for FileSink {
             sync_directory(&self.directory)?;
             self.pending.extend(self.closed.drain(..).map(|file| PendingFile { epoch: epoch.0, ..file }));
         }
-        let blob = FileSinkState { path: Some(self.path.clone()), pending: self.pending.clone() }.encode()?;
+        let lineage = Some(self.lineage.clone());
+        let blob = FileSinkState { path: Some(self.path.clone()), lineage, pending: self.pending.clone() }.encode()?;
         if self.commit_early {
             self.publish(epoch)?;
         }

@@ -255,6 +255,7 @@ async fn deployment_runs_checkpoints_and_is_cancelled() {
         rolling_bytes: 1 << 20,
         rolling_interval_ms: 60_000,
         compression: FileCompression::None,
+        allows_rewind: false,
     };
     let mut stream = soon("a stream", streams.recv()).await.expect("the worker dials");
     let hello = stream.hello().await;

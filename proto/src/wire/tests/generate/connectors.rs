@@ -153,6 +153,7 @@ impl RandomPlanGenerator {
                 rolling_bytes: self.number(),
                 rolling_interval_ms: self.number(),
                 compression: self.any(),
+                allows_rewind: false,
             }),
             1 => SinkConnector::Print { prefix: self.option(RandomPlanGenerator::text) },
             2 => SinkConnector::Stdout,

@@ -9,6 +9,8 @@ mod columns;
 #[cfg(feature = "parquet")]
 mod conform;
 #[cfg(feature = "parquet")]
+mod epoch_markers;
+#[cfg(feature = "parquet")]
 mod file;
 #[cfg(feature = "parquet")]
 mod monitor;

@@ -1,6 +1,6 @@
 //! Options of `'connector' = 'filesystem'` with `'format' = 'parquet'`, whose files may also be in an object store.
 
-use crate::filesystem::options::{MONITOR_INTERVAL, PATH, ROLLING_INTERVAL, ROLLING_SIZE};
+use crate::filesystem::options::{ALLOW_REWIND, MONITOR_INTERVAL, PATH, ROLLING_INTERVAL, ROLLING_SIZE};
 use ef_formats::options::FORMAT;
 use ef_proto::connector::{OptionError, OptionSpec, PARTITION_KEYS, TableOptions, units, word_in_any_case};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
@@ -102,6 +102,7 @@ pub struct ParquetTableOptions {
     pub monitor_interval_ms: Option<u64>,
     pub rolling_bytes: u64,
     pub rolling_interval_ms: u64,
+    pub allows_rewind: bool,
     /// The columns of PARTITIONED BY, by position in the table.
     pub partition_keys: Vec<usize>,
     pub default_partition: String,
@@ -141,6 +142,7 @@ impl ParquetTableOptions {
                 .read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?,
             rolling_bytes: ROLLING_SIZE.get(options, size)?,
             rolling_interval_ms: ROLLING_INTERVAL.duration_ms(options)?,
+            allows_rewind: ALLOW_REWIND.flag(options)?,
             partition_keys: partition_keys(options, columns)?,
             default_partition: DEFAULT_PARTITION.get(options, |text| is_name(text).then(|| text.to_owned()))?,
             codec: own(CODEC).get(options, word_in_any_case(codecs))?,

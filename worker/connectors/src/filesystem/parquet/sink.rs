@@ -1,6 +1,7 @@
 //! One subtask of the Parquet sink. It has one open file per partition. Files roll by size, by age and at every barrier.
 
 use super::conform::conform;
+use super::epoch_markers::{EpochMarkers, RestoredLineage};
 use super::options::{ParquetCodec, ParquetTableOptions};
 use super::partition::push_folder;
 use super::spool::{PartitionSpool, ReopenedFile};
@@ -49,6 +50,8 @@ pub struct ParquetSink {
     stored: Vec<usize>,
     schema: SchemaRef,
     area: StagingArea,
+    /// None if no job can start from this one's checkpoints.
+    epoch_markers: Option<EpochMarkers>,
     /// The directory below which files are written: the table's own, or a temporary one for an object store.
     local: PathBuf,
     next_id: PartId,
@@ -89,19 +92,28 @@ impl ParquetSink {
         ef_store::create_directory(&local.join(STAGING))
             .invalid(|| format!("cannot create the directory `{}`", local.display()))?;
 
+        let next_id = PartId::first(place);
+        let states = restore.blobs.iter().filter(|blob| !blob.is_empty()).map(|blob| StagingState::decode(blob));
+        let states = states.collect::<Result<Vec<_>>>()?;
+        let restored = restore.permit.as_ref().filter(|_| !states.is_empty()).map(|permit| RestoredLineage {
+            lineage: states.iter().find_map(StagingState::find_lineage).unwrap_or(next_id.sink),
+            epoch: permit.epoch().0,
+            allows_rewind: options.allows_rewind,
+        });
+        let mut epoch_markers = EpochMarkers::open(&store, &options.path, next_id.sink, restored.as_ref(), place)?;
+
         let mut area = StagingArea::open(store)?;
         let is_mine = |subtask: u32| subtask % place.parallelism.max(1) == place.index;
-        for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
-            let mut state = StagingState::decode(blob)?;
+        for mut state in states {
             state.files.retain(|file| is_mine(file.id.subtask));
             if state.path == options.path || state.files.is_empty() {
+                epoch_markers.advance(&area.store, state.files.last().map(|file| file.epoch))?;
                 area.publish(&state.files)?
             } else {
                 area_at(&state.path)?.publish(&state.files)?
             }
         }
 
-        let next_id = PartId::first(place);
         area.clean(next_id, is_mine)?;
         let stored: Vec<usize> = (0..input.len()).filter(|column| !options.partition_keys.contains(column)).collect();
         let field = |column: &usize| Field {
@@ -111,7 +123,8 @@ impl ParquetSink {
 
         Ok(ParquetSink {
             schema: Schema::new(stored.iter().map(field).collect()).to_arrow(),
-            state: StagingState::new(&options.path),
+            state: StagingState::new(&options.path, epoch_markers.lineage),
+            epoch_markers: (restored.is_some() || !place.is_last()).then_some(epoch_markers),
             options,
             input: input.clone(),
             formatter: PlainTextFormatter::new(input),
@@ -299,7 +312,11 @@ impl Sink for ParquetSink {
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         let complete = self.state.files.partition_point(|file| file.epoch <= permit.epoch().0);
-        self.area.publish(&self.state.files[..complete])?;
+        let due = &self.state.files[..complete];
+        if let Some(markers) = &mut self.epoch_markers {
+            markers.advance(&self.area.store, due.last().map(|file| file.epoch))?;
+        }
+        self.area.publish(due)?;
         self.state.files.drain(..complete);
         Ok(())
     }

@@ -80,12 +80,19 @@ pub struct StagedFile {
 pub struct StagingState {
     version: u32,
     pub path: String,
+    /// See `epoch_markers`. None in checkpoints of older EdgeFlow versions.
+    #[serde(default)]
+    pub lineage: Option<u64>,
     pub files: Vec<StagedFile>,
 }
 
 impl StagingState {
-    pub fn new(path: &str) -> StagingState {
-        StagingState { version: VERSION, path: path.into(), files: Vec::new() }
+    pub fn new(path: &str, lineage: u64) -> StagingState {
+        StagingState { version: VERSION, path: path.into(), lineage: Some(lineage), files: Vec::new() }
+    }
+
+    pub fn find_lineage(&self) -> Option<u64> {
+        self.lineage.or(self.files.first().map(|file| file.id.sink))
     }
 
     pub fn encode(&self) -> Result<Vec<u8>> {

@@ -32,7 +32,7 @@ fn place(index: u32, parallelism: u32, incarnation: u64) -> SubtaskContext {
 
 fn options(directory: &Path, compression: FileCompression) -> FilesystemSinkOptions {
     let path = directory.to_str().expect("a test path is text").to_owned();
-    FilesystemSinkOptions { path, rolling_bytes: 64, rolling_interval_ms: 1_000, compression }
+    FilesystemSinkOptions { path, rolling_bytes: 64, rolling_interval_ms: 1_000, compression, allows_rewind: false }
 }
 
 fn format() -> TableFormat {
@@ -270,6 +270,40 @@ fn marker_of_older_run_does_not_cover_files_lost_since() {
     let opened = FileSink::open(&options, &format(), &schema(), false, &place(0, 1, 3), &[blob], Some(&at(2)), false);
     let message = opened.err().expect("does not open").message;
     assert!(message.contains("removed before they were published"), "{message}");
+}
+
+#[test]
+fn older_checkpoint_is_refused_in_any_later_job_unless_rewinding_is_allowed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = |epoch| CommitPermit::for_recorded(Epoch(epoch));
+    let start = |job: &str, blob: &[u8], epoch, allows_rewind| {
+        let options = FilesystemSinkOptions { allows_rewind, ..options(directory.path(), FileCompression::None) };
+        let place = SubtaskContext { job: job.into(), ..place(0, 1, 1) };
+        FileSink::open(&options, &format(), &schema(), false, &place, &[blob.to_vec()], Some(&at(epoch)), false)
+    };
+    let publish = |sink: &mut FileSink, ids, epoch| {
+        sink.write(&batch(ids)).expect("writes");
+        let blob = sink.prepare(Epoch(epoch)).expect("prepares");
+        sink.commit(&at(epoch)).expect("commits");
+        blob
+    };
+
+    let mut first = open(directory.path(), &[], 1).expect("opens");
+    let savepoint = publish(&mut first, 0..3, 2);
+    publish(&mut first, 0..0, 3);
+
+    // A checkpoint without rows is no reason to refuse.
+    let mut second = start("second", &savepoint, 2, false).expect("nothing was published since");
+    let newest = publish(&mut second, 3..6, 3);
+
+    let error = start("third", &savepoint, 2, false).err().expect("rows would be repeated");
+    assert!(error.message.contains("'sink.allow-output-rewind'"), "{error}");
+    assert_eq!(visible(directory.path()).len(), 6);
+
+    // The job that branches off does not disturb the restarts of the other.
+    let mut third = start("third", &savepoint, 2, true).expect("it is allowed");
+    publish(&mut third, 3..6, 9);
+    start("second", &newest, 3, false).expect("it is the job's newest checkpoint");
 }
 
 #[test]
