@@ -54,7 +54,7 @@ impl ModelChangeBuilder {
         let mut entry = match request.action.as_str() {
             "promote" => self.promote(alias, request.version),
             "rollout" => self.roll_out(request.version, rollout::plan(&request.options).map_err(Error::invalid)?),
-            "rollback" => self.roll_back(),
+            "rollback" => self.check_rollback_target(request.version).and_then(|()| self.roll_back()),
             other => Err(Error::invalid(format!("the action is `{other}`; accepted: promote, rollout, rollback"))),
         }?;
 
@@ -92,6 +92,7 @@ impl ModelChangeBuilder {
         message.extend(before.map(|before| format!(" instead of version {before}")));
         if alias == CHAMPION {
             state.learner_paused = false;
+            state.rolled_back = 0;
             state.held_back.clear();
             state.earlier.extend(before);
             state.earlier.drain(..state.earlier.len().saturating_sub(EARLIER_MAX));
@@ -101,10 +102,33 @@ impl ModelChangeBuilder {
         Ok(self.entry("PROMOTE", message))
     }
 
+    /// A rollback that comes after a guard's or another user's would withdraw a version that its sender has not meant.
+    fn check_rollback_target(&self, expected: u32) -> Result<()> {
+        let model = &self.model;
+        let rolled_back = self.state.rolled_back;
+        let candidate = self.state.rollout.as_ref().map(|rollout| rollout.candidate);
+        let target = candidate.or(champion(&self.state)).unwrap_or_default();
+        let has_nothing_to_undo = candidate.is_none() && self.state.earlier.is_empty();
+        if expected == target || expected == 0 && (rolled_back == 0 || has_nothing_to_undo) {
+            return Ok(());
+        }
+
+        let finding = if expected == 0 || expected == rolled_back {
+            format!("version {rolled_back} of `{model}` has been rolled back already")
+        } else {
+            format!("version {expected} of `{model}` is not the version that a rollback would withdraw")
+        };
+        let role = if candidate.is_some() { "candidate" } else { "champion" };
+        let message =
+            format!("{finding}. To withdraw the {role}, version {target}, run `efctl model rollback {model} {target}`");
+        Err(Error::new(ErrorCode::Conflict, message))
+    }
+
     /// Aborts the model's rollout. If there is none, restores the previous champion (the version that jobs use by default).
     pub fn roll_back(mut self) -> Result<ModelChange> {
         let champion = champion(&self.state).unwrap_or_default();
         if let Some(Rollout { candidate, .. }) = self.state.rollout.take() {
+            self.state.rolled_back = candidate;
             return Ok(self.entry("ROLLBACK", format!("version {candidate} is rolled back, version {champion} stays")));
         }
         let Some(earlier) = self.state.earlier.pop() else {
@@ -112,6 +136,7 @@ impl ModelChangeBuilder {
             return Err(Error::new(ErrorCode::Conflict, message));
         };
         self.state.aliases.insert(CHAMPION.into(), earlier);
+        self.state.rolled_back = champion;
         Ok(self.entry("ROLLBACK", format!("version {champion} is rolled back, version {earlier} is champion again")))
     }
 
@@ -142,6 +167,7 @@ impl ModelChangeBuilder {
         let started = Rollout { id, candidate, plan, since_ms, ..Rollout::default() };
         let message = rollout::shown(&started);
         self.state.rollout = Some(started);
+        self.state.rolled_back = 0;
         Ok(self.entry("ROLLOUT", message))
     }
 
@@ -236,6 +262,28 @@ mod tests {
             assert_eq!(champion_of(&entry), Some(champion));
         }
         assert_eq!(after(&entry).roll_back().unwrap_err().code, ErrorCode::Conflict);
+    }
+
+    #[test]
+    fn rollback_after_that_of_a_guard_does_not_demote_the_champion() {
+        let rollback = |version| ChangeModelRequest { action: "rollback".into(), version, ..Default::default() };
+        let first = after(&ModelChange::default()).promote(CHAMPION, 1).unwrap();
+        let second = after(&first).promote(CHAMPION, 2).unwrap();
+        let canary = after(&second).roll_out(3, rollout::plan(&Default::default()).unwrap()).unwrap();
+        for version in [0, 3] {
+            assert_eq!(champion_of(&after(&canary).requested(&rollback(version)).unwrap()), Some(2));
+        }
+        assert_eq!(after(&canary).requested(&rollback(2)).unwrap_err().code, ErrorCode::Conflict);
+
+        let aborted = after(&canary).roll_back().unwrap();
+        for version in [0, 3] {
+            let error = after(&aborted).requested(&rollback(version)).unwrap_err();
+            assert!(error.message.starts_with("version 3 of `m` has been rolled back already"), "{error}");
+        }
+        assert_eq!(champion_of(&after(&aborted).requested(&rollback(2)).unwrap()), Some(1));
+
+        let promoted = after(&aborted).promote(CHAMPION, 3).unwrap();
+        assert_eq!(champion_of(&after(&promoted).requested(&rollback(0)).unwrap()), Some(2));
     }
 
     #[test]

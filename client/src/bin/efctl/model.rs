@@ -66,7 +66,7 @@ enum ModelSubcommand {
     /// Roll out a version in steps; guards promote it or roll it back
     Rollout(Box<change::RolloutArgs>),
     /// Abort the rollout, or return to the previous champion
-    Rollback(change::ModelChangeArgs),
+    Rollback(change::RollbackArgs),
     /// Download the file of a version
     Pull {
         model: String,

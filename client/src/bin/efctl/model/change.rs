@@ -41,6 +41,15 @@ pub struct PromoteArgs {
 }
 
 #[derive(clap::Args)]
+pub struct RollbackArgs {
+    #[command(flatten)]
+    common: ModelChangeArgs,
+    /// The candidate or champion to withdraw; the command fails if that has changed. Required directly after another rollback
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
+}
+
+#[derive(clap::Args)]
 pub struct RolloutArgs {
     #[command(flatten)]
     common: ModelChangeArgs,
@@ -77,9 +86,11 @@ pub async fn promote(args: PromoteArgs, registry: &Models, session: &mut CliSess
     switched(&common, &alias, registry, session).await
 }
 
-pub async fn roll_back(args: ModelChangeArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
-    change(&args, ChangeModelRequest { action: "rollback".into(), ..Default::default() }, registry, session).await?;
-    switched(&args, CHAMPION, registry, session).await
+pub async fn roll_back(args: RollbackArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+    let RollbackArgs { common, version } = args;
+    let request = ChangeModelRequest { action: "rollback".into(), version: version.unwrap_or(0), ..Default::default() };
+    change(&common, request, registry, session).await?;
+    switched(&common, CHAMPION, registry, session).await
 }
 
 pub async fn roll_out(args: RolloutArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
