@@ -29,6 +29,7 @@ impl Site {
 /// buffer is full.
 pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAccuracy) {
     let mut known = if site.state == "UNKNOWN" { BacklogAccuracy::Nothing } else { BacklogAccuracy::Reported };
+    let mut has_idle_job = false;
     let hours = now_ms.saturating_sub(site.seen_at_ms) as f64 / HOUR_MS;
     let grown = jobs.iter().map(|job| {
         let Some(mut log) = job.backlog.filter(|_| site.state == "AWAY" && job.state == "RUNNING") else {
@@ -40,7 +41,7 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAc
         }
 
         match (log.rows_per_hour, log.bytes_per_hour) {
-            (0, _) | (_, 0) if log.rows == 0 => known = BacklogAccuracy::Nothing,
+            (0, _) | (_, 0) if log.rows == 0 => has_idle_job = true,
             (0, _) | (_, 0) => {}
             (rows, bytes) => {
                 let more = bytes as f64 * hours;
@@ -57,7 +58,14 @@ pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAc
     });
 
     let grown: Vec<SiteJob> = grown.collect();
-    (total(&grown), known)
+    let backlog = total(&grown);
+
+    // A job without a rate may have buffered any number of rows. That does not void what is known about the others.
+    if has_idle_job {
+        let has_counts = known == BacklogAccuracy::About || backlog.rows > 0;
+        known = if has_counts { BacklogAccuracy::About } else { BacklogAccuracy::Nothing };
+    }
+    (backlog, known)
 }
 
 fn total(jobs: &[SiteJob]) -> Backlog {
@@ -94,4 +102,23 @@ pub fn full_in_ms(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<u64> {
     let disk = (all > 0.0 && site.free_bytes > 0).then(|| site.free_bytes as f64 / all);
     let after_ms = full.chain(disk).min_by(f64::total_cmp)?;
     Some((after_ms as u64).saturating_sub(now_ms.saturating_sub(site.seen_at_ms)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_job_does_not_void_the_estimate_for_the_others() {
+        let site = Site { state: "AWAY".into(), ..Site::default() };
+        let job = |backlog| SiteJob { state: "RUNNING".into(), backlog: Some(backlog), ..SiteJob::default() };
+        let idle = job(Backlog::default());
+        let busy = job(Backlog { rows: 9, rows_per_hour: 490, bytes_per_hour: 4_900, ..Backlog::default() });
+
+        for jobs in [[idle.clone(), busy.clone()], [busy, idle.clone()]] {
+            let (backlog, known) = by_now(&site, &jobs, 3_600_000);
+            assert_eq!((backlog.rows, known), (499, BacklogAccuracy::About));
+        }
+        assert_eq!(by_now(&site, &[idle], 3_600_000).1, BacklogAccuracy::Nothing);
+    }
 }

@@ -64,7 +64,9 @@ fn sample_job_metrics(job: &JobRecord, execution: &JobExecution, load: &JobLoad<
 }
 
 fn sample_site_metrics(site: &Site, now: u64) -> ChartValues {
+    // A chart shows measurements, so it has a gap while the site cannot report.
     let (unsent, _accuracy) = estimate_current_backlog(site, &site.jobs, now);
+    let measure = |value: u64| site.is_connected().then_some(value as f64);
     let free_bytes = (site.free_bytes > 0).then_some(site.free_bytes as f64);
-    history::build_chart_values(&[Some(unsent.rows as f64), Some(unsent.bytes as f64), free_bytes])
+    history::build_chart_values(&[measure(unsent.rows), measure(unsent.bytes), free_bytes])
 }
