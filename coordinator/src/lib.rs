@@ -2,6 +2,7 @@
 //! processes no rows: workers run an `ef_proto::plan::Plan`.
 //!
 //! - Decisions: `leader` makes them with `scheduler` and `checkpoint_machine`, and `meta` is the resulting state.
+//!   `consent` decides whether a request may destroy state or repeat output.
 //! - Storage: `raft` is the log of decisions, or `file_log` on a device. `manifests` has checkpoints and savepoints.
 //! - Connections: `api` serves users, `workers` the workers, and `group` the other coordinators. `uplink` connects a site
 //!   to its parent, `fleet` manages child sites, and `models` follows the model registry.
@@ -16,6 +17,7 @@ pub mod autoscale;
 pub mod checkpoint_machine;
 #[cfg(feature = "cluster")]
 pub mod cli;
+pub mod consent;
 pub mod device;
 pub mod failure;
 pub mod file_log;

@@ -25,6 +25,7 @@ mod restore;
 pub mod resume;
 pub mod savepoint;
 mod shared;
+mod state_losses;
 mod state_mapping;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -38,7 +38,7 @@ pub enum ErrorKind {
     WorkerLost,
     /// A data channel between two workers broke. No operator caused that.
     BrokenChannel,
-    /// A change to a job would drop state, and the user has not permitted that with `--allow-non-restored-state`.
+    /// A request would destroy state or rows, or repeat output, and the user has not consented to that.
     StateLoss,
     CoordinatorUnreachable,
     /// The leader changed during a request, which may or may not have been carried out.

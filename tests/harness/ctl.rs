@@ -164,6 +164,15 @@ impl EfctlClient {
         submitted_job(&done.stdout).unwrap_or_else(|| panic!("no job in the answer to submit: {}", done.stdout))
     }
 
+    /// Runs a command that must be refused for its losses, and runs it again with consent to them.
+    #[track_caller]
+    pub fn efctl_accepting_losses(&self, args: &[&str]) -> FinishedRun {
+        let refused = self.efctl(args);
+        let (_, codes) =
+            refused.stderr.rsplit_once("--accept-loss ").unwrap_or_else(|| panic!("{args:?}: {refused:?}"));
+        self.efctl(&[args, &["--accept-loss", codes.trim()]].concat())
+    }
+
     /// Writes `<name>.sql` for a command that takes a file, and returns the file name.
     pub fn write_sql(&self, name: &str, sql: &str) -> String {
         let file = format!("{name}.sql");

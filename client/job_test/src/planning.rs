@@ -6,6 +6,7 @@ use crate::lookup::read_lookup_table;
 use crate::report::{TestError, TestResult};
 use crate::script::TestScript;
 use arrow_array::RecordBatch;
+use ef_coordinator::consent;
 use ef_coordinator::leader::site_checks;
 use ef_coordinator::planner::{self, CatalogTable, JobPartSpec, ModelInspector, PlanOptions, PlannedJob};
 use ef_proto::connector::{SITE, SinkConnector, SourceConnector};
@@ -73,12 +74,15 @@ impl JobRevision {
     pub fn check_replacement_at_sites(&self, previous: &JobRevision, may_drop_state: bool) -> Result<(), Error> {
         let (top, children) = self.planned.split_last().expect("the top site");
 
-        if !may_drop_state {
-            for (old, new) in previous.planned.iter().zip(children) {
-                site_checks::check_site_keeps_state(old, new)?;
-            }
-            site_checks::check_buffered_rows_reach_tables(&self.lineage.old_bridges, &top.bridges)?;
+        let mut losses = site_checks::list_stream_losses(&self.lineage.old_bridges, &top.bridges);
+        for (old, new) in previous.planned.iter().zip(children) {
+            losses.extend(site_checks::list_losses_at_site(old, new));
         }
+        if !losses.is_empty() && !may_drop_state {
+            let list = consent::describe_losses(losses.iter().map(|loss| &loss.text), &[]);
+            return Err(Error::invalid(format!("{list}\nTo accept this, set `allow-non-restored-state: true`")));
+        }
+
         site_checks::check_no_new_required_column(&self.lineage.old_bridges, &top.bridges)
     }
 

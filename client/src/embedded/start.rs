@@ -135,6 +135,7 @@ async fn import_savepoint(path: &str, manifests: &ManifestStore, options: &Store
 /// Prints what changed SQL does to the restored state.
 fn report_changes(manifest: &Manifest, plan: &Plan) {
     let StateLoss { lost, changed } = left(&savepoint::list_state_mappings(manifest, plan));
+    savepoint::list_state_losses(manifest, plan).iter().for_each(|loss| tell(&loss.text));
     savepoint::list_notices(manifest, plan).iter().chain(&changed).for_each(tell);
     if let Some(lost) = summary(lost) {
         tell(format_args!("this version of the job has no operator for part of the saved state: {lost}"));

@@ -65,7 +65,7 @@ async fn look(seen: &SharedTaskMetrics, grpc: SocketAddr, http: SocketAddr) -> [
     };
     let metrics_text = get(http, "/metrics").await;
     // Cancel, so that the operators do not update their counters again as they would when finishing.
-    client.cancel_job(CancelJobRequest { job: job.id.clone(), dry_run: false }).await.expect("it runs");
+    client.cancel_job(CancelJobRequest { job: job.id.clone(), ..CancelJobRequest::default() }).await.expect("it runs");
     [top::jobs(&[job], 0), describe::job(&description, 0), metrics_text]
 }
 

@@ -70,7 +70,7 @@ impl Version {
 /// Whether the plan is the one that took the checkpoint.
 fn fits(manifest: &Manifest, plan: &Plan) -> bool {
     match manifest.state_description.as_str() {
-        "" => savepoint::check_state_fits_plan(manifest, plan, false).is_ok(),
+        "" => savepoint::restores_all_state(manifest, plan),
         description => description == plan.state_description,
     }
 }

@@ -38,6 +38,7 @@ pub use logical::catalog::{
 pub use logical::nodes::{TimeAttribute, WindowTvf};
 pub use replace::bridges::{self, PlannedBridges};
 pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, inherit_state};
+pub use replace::origins::translate_bridge_origins;
 #[cfg(feature = "sql")]
 pub use run::{list_tables, plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]

@@ -8,12 +8,12 @@ use crate::contract::edition;
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::contract::planned::PlannedJob;
-use crate::logical::catalog::CatalogTable;
+use crate::logical::catalog::{CatalogTable, SqlCatalog};
 use crate::logical::opaque;
 use crate::lower::{self, LoweredPlan, config};
 use crate::text::error::PlannerError;
 use crate::text::limits;
-use ef_proto::plan::Plan;
+use ef_proto::plan::{OperatorKind, Plan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -66,6 +66,9 @@ pub fn plan_part(
 
         let LoweredPlan { plan, tiers, bridges, meanings, notices: plan_notices } =
             lower::lower_script(&bound, &options).map_err(|error| opaque::prepare_error_for_display(error, sql))?;
+        if options.refuses_unplaced_lookups {
+            check_lookups_are_placed(&plan, &bound.catalog)?;
+        }
         notices.extend(plan_notices);
         notices.extend(config::list_disabled_checkpoint_notices(&plan));
 
@@ -82,6 +85,26 @@ pub fn plan_part(
             meanings,
         })
     })
+}
+
+/// A table without a tier is in the cloud, but a lookup runs where its input is. For a site's plan, these two differ.
+fn check_lookups_are_placed(plan: &Plan, catalog: &SqlCatalog) -> Result<(), PlannerError> {
+    for operator in plan.operators.iter().filter(|_| !plan.config.contains_key("tier")) {
+        if let OperatorKind::LookupJoin(join) = &operator.kind
+            && let Some(table) = catalog.tables.get(&join.table)
+            && !table.options.contains_key("tier")
+        {
+            let message = format!(
+                "lookup table `{}` has no 'tier', and its rows come from sites: each site would query it, and stop \
+                 the job's local output whenever it is unreachable",
+                join.table
+            );
+            let hint = "accepted: 'tier' = 'cloud' to look rows up once they have arrived; the sites' tier, such as \
+                        'gateway', for a server that sites can always reach; or a broadcast join, which works offline";
+            return Err(PlannerError::new(message, table.option_span("tier")).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the tables of a SQL file with all their columns. A plan has only those that the job uses.

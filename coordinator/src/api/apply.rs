@@ -4,11 +4,11 @@
 use super::{guard, lock, now_ms};
 use crate::access::ApiCaller;
 use crate::apply::{self, ApplyOrder, ApplyStep};
+use crate::consent;
 use crate::leader::{ApplyDecision, LeaderHandle, limits};
 use crate::meta::{JobOwnership, OwnedSubmission};
-use ef_proto::error::{Error, ErrorCode, ErrorKind};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
-use ef_proto::state_loss::left;
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -154,12 +154,7 @@ impl Applier<'_> {
             Ok(outcome) => outcome,
             Err(error) if error.code == ErrorCode::NotLeader => return Err(error),
             Err(error) => {
-                result.message = match error.kind {
-                    Some(ErrorKind::StateLoss) if error.code == ErrorCode::Invalid => {
-                        format!("{}. To accept this, set `allowStateLoss: \"{}\"`", error.message, result.hash)
-                    }
-                    _ => error.message,
-                };
+                result.message = error.message;
                 for notice in result.notices.drain(..) {
                     result.message = format!("{}; {notice}", result.message);
                 }
@@ -212,17 +207,9 @@ impl Applier<'_> {
         result.action = action.into();
         let build_submission = |parallelism| {
             let JobSpec { name, sql, vars, models, allow_state_loss, .. } = spec.cloned().unwrap_or_default();
-            let allow_non_restored_state = allow_state_loss == result.hash;
-            let request = SubmitRequest {
-                sql,
-                name,
-                vars,
-                models,
-                parallelism,
-                allow_non_restored_state,
-                dry_run,
-                ..Default::default()
-            };
+            let accept_losses = allow_state_loss.split(',').map(|code| code.trim().to_owned()).collect();
+            let request =
+                SubmitRequest { sql, name, vars, models, parallelism, accept_losses, dry_run, ..Default::default() };
             limits::check_submission(&request).map(|()| request)
         };
         match step {
@@ -236,6 +223,7 @@ impl Applier<'_> {
 
                 let trial = SubmitRequest { dry_run: true, ..request.clone() };
                 let planned = self.handle.submit_owned(trial, submission.clone()).await?;
+                check_losses_allowed(&planned)?;
                 // The SQL may set another name, under which the next call would not find the job and submit it again.
                 if planned.name != result.name {
                     return Err(Error::invalid(format!(
@@ -250,10 +238,12 @@ impl Applier<'_> {
                 }
             }
             ApplyStep::Replace { job, parallelism, ownership } => {
-                let replaced = self
-                    .handle
-                    .submit(SubmitRequest { replace: job.0.clone(), ..build_submission(parallelism)? })
-                    .await?;
+                let request = SubmitRequest { replace: job.0.clone(), ..build_submission(parallelism)? };
+                let mut replaced = self.handle.submit(SubmitRequest { dry_run: true, ..request.clone() }).await?;
+                check_losses_allowed(&replaced)?;
+                if !dry_run {
+                    replaced = self.handle.submit(request).await?;
+                }
                 self.set_ownership(
                     job,
                     Some(JobOwnership { attempt: Some((result.hash.clone(), replaced.revision)), ..ownership }),
@@ -323,7 +313,21 @@ impl Applier<'_> {
     }
 }
 
+fn check_losses_allowed(planned: &SubmitResponse) -> Result<(), Error> {
+    if consent::are_all_accepted(&planned.losses) {
+        return Ok(());
+    }
+
+    let losses = planned.losses.iter().map(|loss| loss.text.clone());
+    let lines: Vec<String> = losses.chain(consent::count_losses(planned)).collect();
+    Err(Error::invalid(format!(
+        "this needs your consent: {}. To accept exactly this, set `allowStateLoss: \"{}\"`",
+        lines.join("; "),
+        consent::join_codes(&planned.losses)
+    )))
+}
+
 fn collect_notices(response: SubmitResponse) -> Vec<String> {
-    let loss = left(&[response.mapping, response.at_sites].concat());
-    [response.notices, loss.lost, loss.changed].concat()
+    let counts = consent::count_losses(&response);
+    response.notices.into_iter().chain(response.losses.into_iter().map(|loss| loss.text)).chain(counts).collect()
 }

@@ -186,7 +186,7 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     maps!(describe_job(job()) => LeaderRequest::DescribeJob(job()), a if a.job.as_ref().is_some_and(|job| job.id == "j"));
     let r = StopJobRequest { job: "j".into(), savepoint: Some("/d".into()), drain: true, dry_run: false, force: false };
     maps!(stop_job(r.clone()) => LeaderRequest::StopJob(r), a if a.job == "j" && a.savepoint == "s");
-    let r = CancelJobRequest { job: "j".into(), dry_run: true };
+    let r = CancelJobRequest { job: "j".into(), dry_run: true, ..CancelJobRequest::default() };
     maps!(cancel_job(r.clone()) => LeaderRequest::CancelJob(r), a if a.job == "j");
     let operators = BTreeMap::from([("o".into(), 2)]);
     let r = RescaleJobRequest { job: "j".into(), parallelism: Some(3), operators, dry_run: false };
@@ -202,7 +202,7 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     let r = ListSavepointsRequest { job: "j".into() };
     maps!(list_savepoints(r.clone()) => LeaderRequest::ListSavepoints(r), a if a.savepoints[0].job == "j");
     maps!(describe_savepoint(savepoint()) => LeaderRequest::DescribeSavepoint(savepoint()), a if a.path == "/p");
-    let r = DisposeSavepointRequest { savepoint: "/p".into(), dry_run: true };
+    let r = DisposeSavepointRequest { savepoint: "/p".into(), dry_run: true, accept_losses: Vec::new() };
     maps!(dispose_savepoint(r.clone()) => LeaderRequest::DisposeSavepoint(r), a if a.id == "/p");
     maps!(list_workers(ListWorkersRequest {}) => LeaderRequest::ListWorkers, a if a.workers[0].id == "w");
     let r = WorkerRequest { worker: "w".into() };

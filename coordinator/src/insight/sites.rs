@@ -112,8 +112,9 @@ pub fn diagnose_worst_site_problem(site: &Site, jobs: &[SiteJob], now_ms: u64) -
     };
     if let Some(job) = jobs.iter().find(fails) {
         let text = format!("Job `{}` fails at site `{name}`: {}", job.name, job.reason);
-        let remedy = "Correct the rule, the site's labels or the job's SQL; the site then resumes automatically. With \
-                      'error.expressions', rows whose expressions fail go to the error table instead.";
+        let remedy = "The site retries, and resumes once the cause is gone. A server or file that it cannot reach may need \
+                      other labels, or another 'tier'. With 'error.expressions', rows whose expressions fail, for example \
+                      on a bad rule, go to the error table instead.";
         return Some(subject.build_finding(FindingSeverity::Critical, "site_job", text, remedy, &[describe()]));
     }
 

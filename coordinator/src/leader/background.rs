@@ -10,6 +10,7 @@ mod preview;
 mod replace;
 mod rescale;
 mod site_labels;
+mod site_lookups;
 mod site_state;
 mod site_streams;
 mod state_loss;
@@ -23,8 +24,8 @@ pub use describe::describe_stored_state;
 pub use explain::explain;
 pub use replace::plan_replacement;
 pub use rescale::plan_rescale;
-pub use site_state::check_site_keeps_state;
-pub use site_streams::{check_buffered_rows_reach_tables, check_no_new_required_column};
+pub use site_state::list_losses_at_site;
+pub use site_streams::{check_no_new_required_column, list_stream_losses};
 pub use submit::plan_submission;
 pub use tier_split::TierSplitContext;
 

@@ -38,9 +38,7 @@ pub mod texts {
 
 /// The checks of new SQL for a job with sites, exported for job tests.
 pub mod site_checks {
-    pub use super::background::{
-        check_buffered_rows_reach_tables, check_no_new_required_column, check_site_keeps_state,
-    };
+    pub use super::background::{check_no_new_required_column, list_losses_at_site, list_stream_losses};
 }
 
 // Released names that applications reach through `ef_client`.

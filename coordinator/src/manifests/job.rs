@@ -1,12 +1,12 @@
 //! Checks whether a checkpoint is compatible with the job that resumes from it.
 
-use super::{ManifestStore, Result, state_mapping};
+use super::{ManifestStore, Result, replacement, state_mapping};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::plan::Plan;
 use serde_json::json;
 
-/// Rejects a checkpoint with a different number of key groups, or with state for which the plan has no operator.
+/// Rejects a checkpoint with a different number of key groups, or with state that the plan loses or spoils.
 pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let was = manifest.max_parallelism;
@@ -15,18 +15,9 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
             "the checkpoint was taken with a maximum parallelism of {was}, and the job now has {is}; it cannot change"
         )));
     }
-    if state_mapping::has_consent(plan) {
-        return Ok(());
-    }
 
-    state_mapping::check_consistency(manifest, plan, "start without any state with --fresh")?;
-    let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
-    Err(Error::invalid(format!(
-        "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken \
-         with, leave that state behind with --allow-non-restored-state, or start without the checkpoint by \
-         passing --fresh",
-        manifest.epoch, lost
-    )))
+    replacement::check_state(manifest, plan, false)
+        .map_err(|error| error.with_message(format!("{error}. To start without any state, pass --fresh")))
 }
 
 /// If only a plan made with an earlier version of the planning rules can restore all of the checkpoint's state,

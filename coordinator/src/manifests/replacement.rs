@@ -2,25 +2,25 @@
 //! sink stores data in files and at brokers under the job's id and the table's name, so a table that now refers to
 //! something else would take over data that is not its own. No I/O.
 
-use super::{Result, state_mapping};
+use super::{Result, state_losses, state_mapping};
+use crate::consent::describe_losses;
 use ef_connectors::find_rules;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::state_loss::{StateLoss, left as count_affected_state};
 
-/// Rejects a plan that has no operator for some of the state, unless dropping state is allowed.
+/// Rejects a plan that loses or spoils state, unless any such loss is allowed.
 pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Result<()> {
-    if lets_state_go || state_mapping::has_consent(plan) {
+    let losses = state_losses::list_state_losses(manifest, plan);
+    if losses.is_empty() || lets_state_go || state_losses::has_consent(plan) {
         return Ok(());
     }
-    state_mapping::check_consistency(manifest, plan, state_mapping::FRESH_START_HINT)?;
-    let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
-    Err(Error::invalid(format!(
-        "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
-         the SQL as it was, or leave that state behind with --allow-non-restored-state",
-        manifest.epoch, lost
-    ))
-    .or_kind(ErrorKind::StateLoss))
+
+    let StateLoss { lost, changed } = count_affected_state(&state_mapping::list_state_mappings(manifest, plan));
+    let list = describe_losses(losses.iter().map(|loss| &loss.text), &[lost, changed].concat());
+    Err(Error::invalid(format!("{list}\nTo accept this, pass --allow-non-restored-state"))
+        .or_kind(ErrorKind::StateLoss))
 }
 
 /// Rejects changes that a job cannot make while keeping its state. Otherwise returns one notice per change that

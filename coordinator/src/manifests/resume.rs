@@ -4,7 +4,7 @@
 //! committed, deleted older checkpoints, and used more epochs and incarnations.
 
 use crate::failure::JobFailure;
-use crate::manifests::replacement;
+use crate::manifests::savepoint::restores_all_state;
 use crate::meta::{CheckpointRecord, ClusterMetadata, JobState, MetaCommand};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::ErrorKind;
@@ -49,8 +49,7 @@ fn resume(meta: &mut ClusterMetadata, id: &JobId, stored: StoredCheckpoints, now
 
     let Some(manifest) = newer else { return };
     job.checkpoints.retain(|record| stored.epochs.contains(&record.epoch));
-    let fits =
-        |plan: &[u8]| Plan::decode(plan).and_then(|plan| replacement::check_state(&manifest, &plan, false)).is_ok();
+    let fits = |plan: &[u8]| Plan::decode(plan).is_ok_and(|plan| restores_all_state(&manifest, &plan));
     let pending = job.pending.as_ref().and_then(|pending| pending.rescale.as_ref());
     let mut mismatch = None;
 

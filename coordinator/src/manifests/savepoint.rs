@@ -6,7 +6,10 @@
 //! job's root.
 
 pub use super::restore::split_checkpoint_path;
-pub use super::state_mapping::{check_state_fits_plan, has_guards, list_notices, list_state_mappings};
+pub use super::state_losses::{
+    describe_changed_aggregates, describe_reset_aggregates, has_consent, list_state_losses, restores_all_state,
+};
+pub use super::state_mapping::{check_key_groups, has_guards, list_notices, list_state_mappings};
 
 use super::{ManifestStore, Result, decode, describe_manifest};
 use ef_proto::checkpoint::{Manifest, path};

@@ -1,16 +1,12 @@
-//! Maps a savepoint's state to the operators of a plan, and checks that all of it is restored. No I/O.
+//! Maps a savepoint's state to the operators of a plan. `state_losses` lists what needs consent. No I/O.
 
 use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
-use ef_proto::error::{Error, ErrorKind};
+use ef_proto::error::Error;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
 use ef_proto::plan::{OperatorKind, Plan, StateInheritance};
-use ef_proto::state_transfer::{StateTransfer, plan_state_transfer};
+use ef_proto::state_transfer::plan_state_transfer;
 use ef_proto::wire::generated::control::StateMapping;
-
-/// The advice, appended to error messages, on how to start operators without state in a resumed job.
-pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with --allow-non-restored-state";
 
 /// Lists how a savepoint's state maps to a plan: one entry for each of the plan's stateful operators, in order, then
 /// one for each operator whose state is not restored.
@@ -52,9 +48,8 @@ pub fn list_state_mappings(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping
     mapping
 }
 
-/// Rejects a savepoint with a different number of key groups. Unless `allow_non_restored` is set, also rejects one with
-/// state for which the plan has no operator.
-pub fn check_state_fits_plan(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Result<()> {
+/// Rejects a savepoint with a different number of key groups.
+pub fn check_key_groups(manifest: &Manifest, plan: &Plan) -> Result<()> {
     if manifest.max_parallelism != plan.max_parallelism {
         let was = manifest.max_parallelism;
         let is = plan.max_parallelism;
@@ -63,19 +58,7 @@ pub fn check_state_fits_plan(manifest: &Manifest, plan: &Plan, allow_non_restore
              'pipeline.max-parallelism' = '{was}'"
         )));
     }
-
-    if allow_non_restored || has_consent(plan) {
-        return Ok(());
-    }
-
-    check_consistency(manifest, plan, FRESH_START_HINT)?;
-    let Some(lost) = lost_names(manifest, plan) else { return Ok(()) };
-    Err(Error::invalid(format!(
-        "the savepoint of epoch {} holds state of operators that the job does not have: {}; submit the SQL it was \
-         taken with, or leave that state behind with --allow-non-restored-state",
-        manifest.epoch, lost
-    ))
-    .or_kind(ErrorKind::StateLoss))
+    Ok(())
 }
 
 /// Whether the manifest has all model guards of the plan. A guard has no state to lose, but its id shows which edition
@@ -85,68 +68,11 @@ pub fn has_guards(manifest: &Manifest, plan: &Plan) -> bool {
     guards.all(|guard| manifest.operators.iter().any(|old| old.id == guard.id))
 }
 
-/// Whether the SQL itself consents to a loss of state.
-pub(super) fn has_consent(plan: &Plan) -> bool {
-    plan.config.get(IGNORE_UNCLAIMED_STATE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-}
-
-fn name_operator(plan: &Plan, id: OperatorId) -> &str {
-    plan.operator(id).map_or("", |operator| &operator.name)
-}
-
-/// Rejects a plan whose results would be wrong although its operators find their state. `fresh_start_hint` is the hint on how
-/// to start without state.
-pub(super) fn check_consistency(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
-    let transfer = plan_state_transfer(manifest, plan);
-    let name = |id: &OperatorId| name_operator(plan, *id);
-    let mut inheritances = transfer.origins.iter().map(|origin| &origin.inheritance);
-
-    let message = if let Some((from, new)) = transfer.unprepared.first() {
-        format!(
-            "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; \
-             submit the new statements as a separate job, or {fresh_start_hint}",
-            name(new),
-            name(from)
-        )
-    } else if let Some((source, was, is)) = transfer.moved_sources.first() {
-        format!(
-            "`{}` has a read position in {was}, but the table now names {is}; give the changed table another name, \
-             or keep the old position and rows with --allow-non-restored-state",
-            name(source)
-        )
-    } else if let Some(table) = transfer.rebuild.incomplete.first() {
-        format!(
-            "a new or changed join or final answer needs all rows of `{}`, which the job cannot read again; \
-             let it read the table under another name, or start without its earlier rows with --allow-non-restored-state",
-            name(table)
-        )
-    } else if let Some(loss) = describe_abandoned(manifest, &transfer).next() {
-        format!("{loss}; keep that part of the SQL as it was, or accept the loss with --allow-non-restored-state")
-    } else if let Some((heir, aggregate)) = inheritances.find_map(|heir| Some((heir, heir.list_redefined().next()?))) {
-        format!(
-            "`{aggregate}` in `{}` cannot continue, because its argument has another type or definition; keep that \
-             as it was, or reset the aggregate with --allow-non-restored-state",
-            name(&heir.new)
-        )
-    } else {
-        return Ok(());
-    };
-    Err(Error::invalid(message).or_kind(ErrorKind::StateLoss))
-}
-
-/// Describes the state that a changed query loses, although another query keeps it.
-fn describe_abandoned(manifest: &Manifest, transfer: &StateTransfer) -> impl Iterator<Item = String> {
-    transfer.abandoned.iter().filter_map(|(id, sink)| {
-        let old = manifest.operators.iter().find(|old| old.id == *id && has_state(old))?;
-        Some(format!("the query for table `{sink}` loses the state of `{}`, which only other queries keep", old.name))
-    })
-}
-
-/// Notices about tables that are read again, and about results that lack earlier rows or keep outdated ones.
+/// Notices about tables that are read again, or that resume although a new operator lacks their earlier rows.
 pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     let transfer = plan_state_transfer(manifest, plan);
-    let name = |id: &OperatorId| name_operator(plan, *id);
-    let mut notices: Vec<String> = describe_abandoned(manifest, &transfer).collect();
+    let name = |id: &OperatorId| plan.operator(*id).map_or("", |operator| &operator.name);
+    let mut notices = Vec::new();
 
     for (from, new) in &transfer.unprepared {
         if let Some(OperatorKind::Source(source)) = plan.operator(*from).map(|from| &from.kind) {
@@ -161,27 +87,6 @@ pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     for source in &transfer.rebuild.sources {
         notices.push(format!("`{}` reads its table again, for a new or changed join or final answer", name(source)));
     }
-    for table in &transfer.rebuild.incomplete {
-        notices.push(format!("a new or changed join or final answer lacks the earlier rows of `{}`", name(table)));
-    }
-    for materializer in plan.operators.iter().filter(|operator| operator.kind.is_materializer()) {
-        let continues = |id| transfer.find_origin(id).is_some() && !transfer.stale_sinks.contains(&id);
-        if !continues(materializer.id) && plan.outputs_of(materializer.id).any(|edge| continues(edge.to)) {
-            notices.push(format!(
-                "`{}` is new and lacks the rows that its sink already has: missing rows stay missing until they change, \
-                 and a row's first update may still be applied out of order; to repair the table, run the job from the \
-                 beginning of its input",
-                materializer.name
-            ));
-        }
-    }
-    for sink in &transfer.stale_sinks {
-        notices.push(format!(
-            "`{}` gets only the rows that change from now on: earlier results are neither rewritten nor removed, and \
-             a retraction may not match them",
-            name(sink)
-        ));
-    }
     notices
 }
 
@@ -195,14 +100,7 @@ pub(super) fn list_unrestored_states<'a>(
     manifest.operators.iter().filter(move |old| has_state(old) && is_dropped(old.id))
 }
 
-/// The names of the operators whose state is not restored, for a message. None if there are none.
-pub(super) fn lost_names(manifest: &Manifest, plan: &Plan) -> Option<String> {
-    let names: Vec<String> =
-        list_unrestored_states(manifest, plan).map(|old| format!("`{}` ({})", old.name, old.id)).collect();
-    (!names.is_empty()).then(|| names.join(", "))
-}
-
-fn has_state(operator: &OperatorState) -> bool {
+pub(super) fn has_state(operator: &OperatorState) -> bool {
     let is_kept = |blob: &[u8]| !blob.is_empty() && !blob.starts_with(ef_proto::model::TALLIES);
     operator.subtasks.iter().any(|subtask| !subtask.keyed.is_empty() || is_kept(&subtask.blob))
 }
@@ -210,6 +108,7 @@ fn has_state(operator: &OperatorState) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::manifests::state_losses::list_state_losses;
     use crate::manifests::tests::{file, manifest};
     use ef_proto::checkpoint::{StateSummary, SubtaskState};
     use ef_proto::plan::{Calc, GroupAggregate, PlanOperator};
@@ -259,21 +158,19 @@ mod tests {
         let line = of(8).expect("it may have state");
         assert_eq!((line.old_parallelism, line.new_parallelism, line.bytes, line.starts_empty), (0, 2, 0, true));
         assert!(of(1).is_none(), "a filter has no state");
-        assert_eq!(check_state_fits_plan(&held, &plan, false), Ok(()));
+        assert_eq!(list_state_losses(&held, &plan), []);
     }
 
     #[test]
-    fn state_without_an_operator_is_refused_by_name_or_left_behind() {
+    fn state_without_an_operator_is_listed_by_name() {
         let held = manifest(5, 1, [file(1, 5, "a")]);
         let plan = plan(&[(8, aggregate(), 2)]);
         assert_eq!(list_state_mappings(&held, &plan).last().map(|m| (m.new_parallelism, m.bytes)), Some((0, 3)));
-        let error = check_state_fits_plan(&held, &plan, false).expect_err("it would be lost");
-        assert!(error.message.contains("WindowAggregate(by key)"), "{error}");
-        assert!(error.message.contains("--allow-non-restored-state"), "{error}");
-        assert_eq!(check_state_fits_plan(&held, &plan, true), Ok(()));
-        assert_eq!(check_state_fits_plan(&manifest(5, 1, []), &plan, false), Ok(()), "nothing would be lost");
+        let [loss] = &list_state_losses(&held, &plan)[..] else { panic!("one operator loses its state") };
+        assert!(loss.text.contains("WindowAggregate(by key)"), "{loss:?}");
+        assert_eq!(list_state_losses(&manifest(5, 1, []), &plan), [], "nothing would be lost");
         let other = Plan { max_parallelism: 64, ..plan };
-        assert!(check_state_fits_plan(&held, &other, true).expect_err("other key groups").message.contains("128"));
+        assert!(check_key_groups(&held, &other).expect_err("other key groups").message.contains("128"));
     }
 
     #[test]

@@ -149,7 +149,7 @@ impl ClusterMetadata {
                 }
 
                 job.checkpoints.push(checkpoint);
-                if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
+                if job.parts == SitePartsMode::Claimed && (job.stopping.is_none() || job.is_suspending()) {
                     job.append_event(
                         at_ms,
                         "SITE",
@@ -367,7 +367,7 @@ impl ClusterMetadata {
             job.regions.clear();
             job.end_changes(at_ms, &format!("the job is {}", state.name()));
             job.abandoned = state == JobState::Cancelled && !is_saved;
-            let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
+            let is_continued = state == JobState::Finished && job.is_suspending();
 
             // A failed job's state at sites is retained, so that another job can take it over by starting from the last
             // checkpoint.

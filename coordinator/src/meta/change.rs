@@ -35,6 +35,9 @@ pub struct JobRevision {
     /// Whether state for which the plan has no operator may be dropped.
     #[serde(default)]
     pub lets_state_go: bool,
+    /// The keys of the losses that were listed and accepted. Without `lets_state_go`, any other aborts the replacement.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted_losses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<TierSplit>,
 }
@@ -215,6 +218,7 @@ impl JobRecord {
             vars: replace(&mut self.vars, text.vars),
             models: replace(&mut self.models, text.models),
             lets_state_go: true,
+            accepted_losses: Vec::new(),
             part: replace(&mut self.part, text.part),
         };
 
@@ -230,7 +234,7 @@ impl JobRecord {
         let sql = self.sql.clone();
         let vars = self.vars.clone();
         let models = self.models.clone();
-        JobRevision { revision: self.revision, sql, vars, models, lets_state_go: false, part: self.part.clone() }
+        JobRevision { revision: self.revision, sql, vars, models, part: self.part.clone(), ..JobRevision::default() }
     }
 }
 

@@ -154,6 +154,10 @@ pub struct StopParameters {
     /// Whether the job stops without waiting for any edge site, even a connected one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
+    /// Whether a suspended job's sites first send the rows that they have read. A leader that ignores this loses nothing,
+    /// because the sites then keep those rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub flushes: bool,
 }
 
 /// A change to a running job, such as a rescale or new SQL, that takes effect after the next checkpoint.

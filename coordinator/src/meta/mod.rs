@@ -158,7 +158,7 @@ impl ClusterMetadata {
     pub fn is_saved(&self, job: &JobId) -> bool {
         self.has_savepoint(job)
             || self.jobs.get(job).is_some_and(|job| {
-                let is_suspended = job.state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
+                let is_suspended = job.state == JobState::Finished && job.is_suspending();
                 is_suspended || job.completed == 0 && !job.restored_from.is_empty()
             })
     }

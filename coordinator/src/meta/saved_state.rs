@@ -3,7 +3,7 @@
 use super::{ClusterMetadata, JobRecord, JobState, SavepointRecord, SavepointState, SitePartsMode};
 use ef_proto::compact::CompactSort;
 use ef_proto::connector::{SinkConnector, SourceConnector};
-use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan, SinkGuarantee};
 use std::collections::BTreeSet;
 
 /// The external data that a job reads and writes. Two jobs that share both may write the same rows.
@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 pub struct JobEndpoints {
     inputs: BTreeSet<String>,
     outputs: BTreeSet<String>,
+    /// The outputs that neither overwrite nor refuse a repeated row, each with its table's name.
+    appended: Vec<(String, String)>,
 }
 
 impl JobEndpoints {
@@ -19,7 +21,13 @@ impl JobEndpoints {
         for operator in Plan::decode(plan).iter().flat_map(|plan| &plan.operators) {
             match &operator.kind {
                 OperatorKind::Source(source) => endpoints.inputs.extend([describe_input(&source.connector)]),
-                OperatorKind::Sink(sink) => endpoints.outputs.extend(describe_output(&sink.connector)),
+                OperatorKind::Sink(sink) => {
+                    let Some(output) = describe_output(&sink.connector) else { continue };
+                    if matches!(sink.connector.guarantee(), SinkGuarantee::AtLeastOnce | SinkGuarantee::None) {
+                        endpoints.appended.push((output.clone(), sink.table.clone()));
+                    }
+                    endpoints.outputs.insert(output);
+                }
                 _ => {}
             }
         }
@@ -29,6 +37,12 @@ impl JobEndpoints {
     pub fn overlaps(&self, job: &JobRecord) -> bool {
         let other = JobEndpoints::from_plan(&job.plan);
         !self.inputs.is_disjoint(&other.inputs) && !self.outputs.is_disjoint(&other.outputs)
+    }
+
+    /// The name of a table that `job` writes too, and that would get a repeated row twice.
+    pub fn find_shared_appended_output(&self, job: &JobRecord) -> Option<&str> {
+        let other = JobEndpoints::from_plan(&job.plan);
+        self.appended.iter().find(|(output, _)| other.outputs.contains(output)).map(|(_, table)| table.as_str())
     }
 }
 

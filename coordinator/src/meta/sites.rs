@@ -192,7 +192,12 @@ impl JobRecord {
     /// Whether the stopping job must first receive all rows that its edge sites have read. With a savepoint it need
     /// not: the job that resumes from the savepoint receives them.
     pub fn awaits_sites(&self) -> bool {
-        self.stopping.as_ref().is_some_and(|stopping| stopping.drain || stopping.savepoint.is_none())
+        self.stopping.as_ref().is_some_and(|stopping| stopping.flushes || !self.is_suspending())
+    }
+
+    /// Whether the job was stopped so that another job can continue with its state, here and at its sites.
+    pub fn is_suspending(&self) -> bool {
+        self.stopping.as_ref().is_some_and(|stopping| !stopping.drain && stopping.savepoint.is_some())
     }
 
     /// If this edge site runs the job for its parent coordinator, the job's id at the parent.

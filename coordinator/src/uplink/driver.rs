@@ -162,7 +162,7 @@ async fn ask(
         }
         SiteReconcilerAction::Cancel(job) => {
             tracing::info!(job, "cancelling the job: the parent coordinator no longer assigns it to this site");
-            let request = CancelJobRequest { job, dry_run: false };
+            let request = CancelJobRequest { job, ..CancelJobRequest::default() };
             handle.cancel_job(request).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Stop { job, drain } => {

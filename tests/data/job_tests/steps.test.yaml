@@ -163,7 +163,7 @@ tests:
     variables: {sql: "SELECT total FROM minutes", next: "SELECT v AS total FROM readings"}
     steps:
       - send: {table: readings, rows: [{pump: a, ts: "2026-01-01 00:00:10", v: 1}]}
-      - restart: {job: next.sql, refused: holds state}
+      - restart: {job: next.sql, refused: is dropped}
       - restart: {job: next.sql, allow-non-restored-state: true}
       - send: {table: readings, rows: [v: 2]}
       - end

@@ -49,7 +49,7 @@ fn job_is_scaled_stopped_and_restored_with_every_row_once() {
     run(ctl, "delete job counts").success();
 
     assert_reports(run(ctl, "submit counts.sql --replace counts"), 1, "`efctl resume counts-");
-    follow_advice(ctl, &assert_reports(run(ctl, "submit counts.sql --dry-run"), 0, "starts from scratch"), "resume");
+    follow_advice(ctl, &assert_reports(run(ctl, "submit counts.sql --dry-run"), 2, "starts from scratch"), "resume");
     assert_eq!(ctl.job("counts").expect("it is listed")["parallelism"], 2);
 
     let stopped = ctl.json(&["delete", "job", "counts"]);
@@ -61,7 +61,7 @@ fn job_is_scaled_stopped_and_restored_with_every_row_once() {
 }
 
 #[test]
-fn second_submission_is_reported_and_not_resumed_in_place_of_the_first() {
+fn second_submission_is_refused_and_not_resumed_in_place_of_the_first() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let serve = ServeProcess::start(work.path(), &[]);
     let ctl = &serve.ctl;
@@ -78,12 +78,13 @@ fn second_submission_is_reported_and_not_resumed_in_place_of_the_first() {
     }
     assert_reports(run(ctl, "stop tanks"), 3, "`efctl get jobs`");
 
-    let warning = assert_reports(run(ctl, "submit ticks.sql --until running"), 0, &format!("--replace {first}"));
+    assert_reports(run(ctl, "submit ticks.sql --until running"), 2, &format!("--replace {first}"));
+    ctl.efctl_accepting_losses(&["submit", "ticks.sql", "--until", "running"]).success();
     for command in ["cancel", "stop", "checkpoint", "savepoint", "rescale -p 2", "submit ticks.sql --replace"] {
         assert_reports(run(ctl, &format!("{command} ticks --dry-run")), 0, &format!("{first} has the same name"));
     }
     assert_reports(run(ctl, "delete job ticks"), 2, &first);
-    follow_advice(ctl, &warning, "cancel");
+    run(ctl, "cancel ticks --wait").success();
 
     run(ctl, "stop ticks --wait").success();
     run(ctl, "resume ticks --wait").success();
@@ -102,10 +103,10 @@ fn name_of_two_stopped_jobs_means_the_newer_one() {
     ctl.write_sql("ticks", TICKS);
 
     run(ctl, "submit ticks.sql --until running").success();
-    let newer = ctl.json(&["submit", "ticks.sql", "--until", "running"]);
+    let newer = ctl.efctl_accepting_losses(&["submit", "ticks.sql", "--until", "running"]).success();
     run(ctl, "stop ticks --wait").success();
     run(ctl, "stop ticks --wait").success();
-    assert_eq!(ctl.json(&["get", "job", "ticks"])["id"], newer["job"]);
+    assert_eq!(ctl.json(&["get", "job", "ticks"])["id"], submitted_job(&newer.stdout).expect("an id"));
 }
 
 #[test]

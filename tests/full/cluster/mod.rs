@@ -14,6 +14,7 @@ pub mod planned_moves;
 pub mod preview;
 pub mod priorities;
 pub mod raft_simulator;
+pub mod repeated_output;
 pub mod serve;
 pub mod state_location;
 pub mod tail;

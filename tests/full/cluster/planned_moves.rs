@@ -76,8 +76,12 @@ fn repeated_start_from_a_savepoint_is_refused() {
     let file = job.cluster.write_sql("again", &job.job.sql());
     let repeated = job.cluster.efctl(&["submit", &file, "--from-savepoint", &savepoint]);
     assert!(repeated.code == Some(1) && repeated.stderr.contains(&job.id), "{}", repeated.stderr);
-    let namesake = job.cluster.efctl(&["submit", &file, "--dry-run"]).success();
-    assert!(namesake.stderr.contains(&format!("--replace {}", job.id)), "{}", namesake.stderr);
+    let namesake = job.cluster.efctl(&["submit", &file, "--dry-run"]);
+    assert!(
+        namesake.code == Some(2) && namesake.stderr.contains(&format!("--replace {}", job.id)),
+        "{}",
+        namesake.stderr
+    );
     job.feed(2);
     job.finish();
 }

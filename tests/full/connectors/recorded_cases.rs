@@ -84,7 +84,10 @@ fn totals_after_a_broadcast_join_continue_when_a_column_is_added() {
 
         postgres.ask("ALTER TABLE totals ADD discount bigint");
         let file = service.ctl.write_sql("job", &case.read_sql("job.sql"));
-        service.ctl.efctl(&[&["submit", &file, "--replace", "sales"], &flags[..]].concat()).success();
+        service
+            .ctl
+            .efctl(&[&["submit", &file, "--replace", "sales", "--allow-non-restored-state"], &flags[..]].concat())
+            .success();
 
         let mut appended = fs::OpenOptions::new().append(true).open(&sales).expect("writable");
         std::io::Write::write_all(&mut appended, case.read("later.ndjson").as_bytes()).expect("writable");

@@ -18,7 +18,11 @@ fn windows_do_not_wait_for_site_that_new_revision_excludes() {
     let job = submit(&mut fleet, &totals(FOLLOW));
     let one = totals(&format!("{FOLLOW} 'site.selector' = 'site=plant-b',"));
     let file = fleet.cloud.ctl.write_sql("second", &one);
-    fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job, "--allow-non-restored-state"]).success();
+    fleet
+        .cloud
+        .ctl
+        .efctl_accepting_losses(&["submit", &file, "--replace", &job, "--allow-non-restored-state"])
+        .success();
     await_sites(&fleet, &job, 1);
     fleet.feed(12);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 6000)), "{what}: event time does not go on");

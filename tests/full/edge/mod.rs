@@ -8,6 +8,7 @@ pub mod fleet;
 pub mod grouped_syncs;
 pub mod job_ends;
 pub mod regions;
+pub mod reset_operators;
 pub mod restored_disks;
 pub mod site_values;
 pub mod stop;

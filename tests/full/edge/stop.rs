@@ -1,9 +1,10 @@
-//! Ending a job that spans a cloud and its sites loses no row silently: with a savepoint, sites retain their rows for
-//! the next job; without one they send the rows that they have read; and the rows that a cancelled job loses are
-//! counted.
+//! Ending a job that spans a cloud and its sites loses no row silently: after a stop, sites keep their state and rows for the
+//! next job, and a cancellation that deletes rows needs consent, and counts them.
 
 use ef_tests::EfctlRun;
-use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_kept, await_rows, await_site, input, sorted, submit, totals};
+use ef_tests::fleet::jobs::{
+    FOLLOW, assert_same, await_kept, await_rows, await_site, await_sites, input, sorted, submit, totals,
+};
 use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -105,6 +106,38 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
 }
 
 #[test]
+fn job_resumes_after_plain_stops_with_each_row_once() {
+    let seed = seed();
+    let what = format!("EDGEFLOW_SEED={seed}");
+    let mut fleet = TestFleet::start(seed, &["plant-a", "plant-b"]);
+    submit(&mut fleet, &totals(FOLLOW));
+
+    for is_offline in [false, true] {
+        if is_offline {
+            fleet.sites[0].link.cut();
+            await_site(&fleet.cloud, "plant-a", "AWAY", |site| site["state"] == "AWAY");
+        }
+        fleet.feed(2);
+        let force: &[&str] = if is_offline { &["--force"] } else { &[] };
+        fleet.cloud.ctl.efctl(&[&["stop", "fleet", "--wait"], force].concat()).success();
+
+        fleet.feed(2);
+        fleet.sites[1].place.restart();
+        fleet.sites[0].link.heal();
+        fleet.cloud.ctl.efctl(&["resume", "fleet"]).success();
+        await_kept(&what, &fleet);
+        await_sites(&fleet, "fleet", 2);
+    }
+
+    fleet.cloud.ctl.drain("fleet");
+    let one = tempfile::tempdir().expect("a temporary directory");
+    fleet.collect(one.path());
+    EfctlRun::sql(one.path(), &totals("")).done().success();
+    let found = sorted(&fleet.cloud.ctl.directory().join("sums"));
+    assert_same(&what, &found, &sorted(&one.path().join("sums")));
+}
+
+#[test]
 fn cancelled_job_reports_lost_rows() {
     let mut fleet = TestFleet::start(seed(), &["plant-a"]);
     // Rows stay in the site's backlog until the cloud has completed two checkpoints.
@@ -126,7 +159,7 @@ fn cancelled_job_reports_lost_rows() {
         Some(rows(&fleet.cloud.ctl.json(&["get", "sites", "plant-a"]))).filter(|rows| *rows > 0)
     });
     let lost = format!("{} rows at 1 site had not been sent: deleted with the job", waits.expect("rows wait"));
-    let cancelled = fleet.cloud.ctl.efctl(&["cancel", &job, "--wait"]).success();
+    let cancelled = fleet.cloud.ctl.efctl_accepting_losses(&["cancel", &job, "--wait"]).success();
     assert!(cancelled.stderr.contains(&lost), "{}", cancelled.stderr);
     let events = fleet.cloud.ctl.efctl(&["events", &job]).success().stdout;
     assert!(events.contains(&lost), "{events}");

@@ -2,7 +2,7 @@
 
 use ef_tests::EfctlRun;
 use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
-use ef_tests::ctl::newest_savepoint;
+use ef_tests::ctl::{newest_savepoint, submitted_job};
 use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::factories::put;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_rows, await_sites, input, sorted, submit, totals};
@@ -72,13 +72,13 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     assert!(refused.code == Some(1) && refused.stderr.contains("offline: plant-a"), "{}", refused.stderr);
     fleet.cloud.ctl.efctl(&["savepoint", "create", &job, "--wait"]).success();
     let savepoint = newest_savepoint(&fleet.cloud.ctl.savepoints(&job).expect("it answers")).expect("it is complete");
-    fleet.cloud.ctl.efctl(&["cancel", &job, "--wait"]).success();
+    fleet.cloud.ctl.efctl(&["cancel", &job, "--force", "--wait"]).success();
     fleet.sites[0].link.heal();
-    let file = fleet.cloud.ctl.write_sql("again", &rows_up());
-    let shown = fleet.cloud.ctl.efctl(&["submit", &file, "--from-savepoint", &savepoint, "--dry-run"]).success();
-    assert!((shown.stdout + &shown.stderr).contains("the sites starts from scratch"));
+    let again = rows_up().replace("'path' = 'kept',", "'path' = 'kept', 'sink.allow-output-rewind' = 'true',");
+    let submission = ["submit", &fleet.cloud.ctl.write_sql("again", &again), "--from-savepoint", &savepoint];
+    assert!(fleet.cloud.ctl.efctl(&submission).stderr.contains("the sites starts from scratch"));
     let before = kept(&fleet);
-    let job = fleet.cloud.ctl.submit("again", &rows_up(), &["--from-savepoint", &savepoint]);
+    let job = submitted_job(&fleet.cloud.ctl.efctl_accepting_losses(&submission).success().stdout).expect("an id");
     await_sites(&fleet, &job, 2);
     fleet.feed(1);
     // Expect all rows fed so far: at the edge sites the job starts from scratch, and reads its input again.

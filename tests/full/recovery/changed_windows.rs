@@ -81,7 +81,7 @@ fn survives_three_revisions(backend: &str) {
 
     let replace = |cluster: &TestCluster, sql: String| {
         let file = cluster.write_sql(NAME, &sql);
-        cluster.efctl(&["submit", &file, "--replace", &job]).success();
+        cluster.efctl(&["submit", &file, "--replace", &job, "--allow-non-restored-state"]).success();
     };
     // The second SQL revision changes an aggregate.
     replace(&cluster, text(backend, &["a", "b"], "v > 0", "MAX(v) + COUNT(v)"));
@@ -211,7 +211,7 @@ fn fleet_windows_survive_sql_change_while_a_site_is_offline() {
     feed(&mut fleet);
     for (revision, more) in [(2, "MAX(amount)"), (3, "MIN(amount) + COUNT(amount)")] {
         let file = fleet.cloud.ctl.write_sql("new", &text(more));
-        fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job]).success();
+        fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job, "--allow-non-restored-state"]).success();
         await_site(&fleet.cloud, "plant-b", "the new text", |site| {
             site["jobs"][0]["revision"] == revision && site["jobs"][0]["state"] == "RUNNING"
         });

@@ -231,7 +231,7 @@ fn new_version_keeps_open_windows_or_reports_state_loss() {
     // In the job's new SQL version, COUNT keeps its state; the added SUM and filter apply only to later rows.
     let select = format!("k, SUM(v), COUNT(*) {} WHERE v < 100", windows("HOUR"));
     build(work, &version("k STRING, total INT, n BIGINT", &select), &[]);
-    read(start(), "a,4,2026-03-14 06:02:00\na,100,2026-03-14 06:03:00\n");
+    read(start().arg("--allow-non-restored-state"), "a,4,2026-03-14 06:02:00\na,100,2026-03-14 06:03:00\n");
     read(start(), "a,8,2026-03-14 06:04:00\na,16,2026-03-14 08:00:00\n");
     assert_eq!(sorted(&work.join("hours")), ["a,12,4"]);
 

@@ -224,7 +224,7 @@ impl ColdStoreChain {
     #[track_caller]
     pub fn add_aggregate(&self) {
         let file = self.cloud.ctl.write_sql("next", &sql(&self.postgres, &self.postgres_link, "MAX(celsius)"));
-        self.cloud.ctl.efctl(&["submit", &file, "--replace", JOB]).success();
+        self.cloud.ctl.efctl(&["submit", &file, "--replace", JOB, "--allow-non-restored-state"]).success();
     }
 
     #[track_caller]

@@ -139,7 +139,7 @@ fn new_and_reconnected_sites_converge_to_desired_state() {
         }
     }
 
-    fleet.cloud.ctl.efctl(&["cancel", &job]).success();
+    fleet.cloud.ctl.efctl(&["cancel", &job, "--force"]).success();
     for site in &fleet.sites {
         let runs = |row: &Value| !["CANCELLED", "FINISHED"].contains(&row["state"].as_str().unwrap_or_default());
         let ended = || site.place.ctl.jobs().is_some_and(|jobs| !jobs.iter().any(runs));

@@ -41,7 +41,7 @@ fn regions_merge_partial_aggregates_across_kills_and_a_new_revision() {
     // The new aggregate is NULL in every window, so that it does not matter which rows it covers.
     let more = (", never BIGINT", ", MIN(amount) FILTER (WHERE seq < 0)");
     let file = cloud.ctl.write_sql("next", &sql(FOLLOW, more));
-    cloud.ctl.efctl(&["submit", &file, "--replace", &job]).success();
+    cloud.ctl.efctl(&["submit", &file, "--replace", &job, "--allow-non-restored-state"]).success();
     all_run(&cloud, 2);
     feed();
     // A stop does not wait for files that a site has not found yet.

@@ -269,7 +269,7 @@ fn gateway_below_a_region_gets_releases_and_settings_and_sends_its_log() {
     cloud
         .until("the label", || cloud.those(|site| site["labels"] == serde_json::json!({ "line": "3" })) == ["north/a"]);
     cloud.until("the refusal", || cloud.logs("north/a").contains("the disk budget from the parent is not used"));
-    cloud.serve.ctl.efctl(&["cancel", &job]).success();
+    cloud.serve.ctl.efctl(&["cancel", &job, "--force"]).success();
     cloud.until("a line of the level info", || cloud.logs("north/a").contains("INFO   cancelling the job"));
     let page = ef_tests::web::page(&cloud.serve.http(), "/api/v1/sites/north%2F*/logs").expect("a page").body;
     assert!(page.contains("cancelling the job"), "{page}");

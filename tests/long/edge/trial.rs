@@ -34,7 +34,7 @@ fn await_reason(fleet: &FactoryFleet, place: &ServeProcess, words: &[&str]) {
 #[track_caller]
 fn replace(fleet: &FactoryFleet, sql: &str) {
     let file = fleet.cloud.ctl.write_sql("next", sql);
-    fleet.cloud.ctl.efctl(&["submit", &file, "--replace", "fleet"]).success();
+    fleet.cloud.ctl.efctl(&["submit", &file, "--replace", "fleet", "--allow-non-restored-state"]).success();
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn three_sites_reach_the_central_weights_despite_a_cut_link_and_kills() {
     assert!(!heard_input());
 
     // The wiretap does find the rows of a learner that is not federated.
-    cloud.ctl.efctl(&["cancel", &id]).success();
+    cloud.ctl.efctl(&["cancel", &id, "--force"]).success();
     cloud.ctl.submit("central", &job("", "", "cloud"), &[]);
     assert!(wait::until(PATIENCE, heard_input));
 }

@@ -106,7 +106,11 @@ impl SoakRun {
                 let (columns, values) =
                     if self.texts % 2 == 1 { (", least BIGINT", ", MIN(temperature)") } else { ("", "") };
                 let file = self.fleet.cloud.ctl.write_sql("next", &text("", "", columns, values));
-                self.fleet.cloud.ctl.efctl(&["submit", &file, "--replace", "fleet"]).success();
+                self.fleet
+                    .cloud
+                    .ctl
+                    .efctl(&["submit", &file, "--replace", "fleet", "--allow-non-restored-state"])
+                    .success();
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::scenario::{Edit, Insert, Job};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::state_transfer::StateTransfer;
 
-pub use refusals::{discards_groups, must_refuse};
+pub use refusals::{changes_aggregates, discards_groups, keeps_results, must_refuse};
 
 /// What a sink must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -149,7 +149,7 @@ fn find_filter_limit(query: &Query) -> Option<i64> {
     limits.filter_map(|step| if let Step::Filter(limit) = step { Some(limit) } else { None }).max()
 }
 
-/// Whether docs/operate/state.md allows this edit without consent to a loss.
+/// Whether docs/operate/state.md promises that all state continues after this edit.
 pub fn must_accept(old: &Job, edit: &Edit) -> bool {
     let stores_no_rows = Query::aggregates_rows;
     let is_unshared = old.inserts.iter().all(|insert| !has_updating_input(&insert.query));

@@ -13,6 +13,8 @@ CREATE TABLE results (line STRING) WITH ('connector' = 'filesystem', 'path' = 'o
 CREATE TABLE others LIKE results;
 ";
 
+const CONSENT: &[&str] = &["--allow-non-restored-state"];
+
 struct ResumedJob(TempDir);
 
 impl ResumedJob {
@@ -65,7 +67,7 @@ fn sums_survive_a_filter_and_a_wider_type_but_not_another_key() {
     job.assert_refused(&sql.replace("v BIGINT", "v DOUBLE"), "`SUM(v)`");
     let sql = sql.replace("k || '$1'", "LOWER(k) || '$1'");
     job.assert_refused(&sql, "GroupAggregate");
-    job.run_until(&sql, &["--allow-non-restored-state"], "a,40,1", "41");
+    job.run_until(&sql, CONSENT, "a,40,1", "41");
 }
 
 #[test]
@@ -91,7 +93,9 @@ fn join_and_top_n_keep_their_rows_when_a_column_is_removed() {
     );
     job.run_until(&sql, &[], "a,1,1", "barpump11");
 
-    let done = job.run_until(&sql.replace("unit || ", ""), &[], "a,5,1", "pump12");
+    let sql = sql.replace("unit || ", "");
+    job.assert_refused(&sql, "earlier results are neither rewritten nor removed");
+    let done = job.run_until(&sql, CONSENT, "a,5,1", "pump12");
     assert!(done.stderr.contains("earlier results are neither rewritten nor removed"), "{}", done.stderr);
 }
 
@@ -138,7 +142,7 @@ fn join_with_a_file_reads_it_again_for_another_filter_column_or_table() {
     job.run_until(&sql, &[], "a,4,1", "pumpbar4");
 
     let sql = sql.replace("'bar')", "'bar' UNION ALL SELECT room, k, k FROM t)");
-    job.run_until(&sql, &[], "a,5,1", "pumpbar5");
+    job.run_until(&sql, CONSENT, "a,5,1", "pumpbar5");
 }
 
 #[test]
@@ -154,12 +158,13 @@ fn counters_and_ordinary_aggregates_are_added_beside_each_other() {
 
     job.run_until(&select("100 * COUNT(*)"), &[], "a,10,1", "100");
     let with_counter = select("100 * COUNT(*) + COALESCE(COUNTER_INCREASE(v, ts), 0)");
-    job.run_until(&with_counter, &[], "a,12,2", "200");
+    job.assert_refused(&with_counter, "lacks the earlier rows");
+    job.run_until(&with_counter, CONSENT, "a,12,2", "200");
     job.run_until(&with_counter, &[], "a,15,3", "303");
 
     let with_maximum = select("1000 * MAX(w) + 100 * COUNT(*) + COALESCE(COUNTER_INCREASE(v, ts), 0)");
-    job.run_until(&with_maximum, &[], "a,19,4", "4407");
-    job.run_until(&select("100 * COUNT(*)"), &[], "a,20,5", "500");
+    job.run_until(&with_maximum, CONSENT, "a,19,4", "4407");
+    job.run_until(&select("100 * COUNT(*)"), CONSENT, "a,20,5", "500");
 }
 
 #[test]
@@ -191,5 +196,5 @@ fn learner_keeps_its_model_when_its_sort_is_reset() {
     job.run_until(&sql, &[], "a,1,100", "guess0");
 
     // One step of the gradient descent has set the weight and the intercept to 2.
-    job.run_until(&sql.replace("'guess'", "k"), &["--allow-non-restored-state"], "a,2,100", "a6");
+    job.run_until(&sql.replace("'guess'", "k"), CONSENT, "a,2,100", "a6");
 }

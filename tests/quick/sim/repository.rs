@@ -71,7 +71,7 @@ impl SimCluster {
             7 => {
                 let job = latest.map(|job| job.id.0.clone()).unwrap_or_default();
                 note!(self, "people cancel {job}");
-                self.ask(LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false }));
+                self.ask(LeaderRequest::CancelJob(CancelJobRequest { job, ..CancelJobRequest::default() }));
             }
             _ => return,
         }

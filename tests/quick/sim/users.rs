@@ -44,6 +44,8 @@ pub struct SimJobLineage {
     from: String,
     /// The job submission in flight: which start of the coordinator process it was sent to, and its request id.
     asked: Option<(u64, RequestId)>,
+    /// The codes of the losses that the last refusal has listed.
+    accepted_losses: Vec<String>,
     to_cancel: bool,
     pub end: Option<SimJobOutcome>,
 }
@@ -77,6 +79,7 @@ impl SimUsers {
                 generation: 0,
                 from: String::new(),
                 asked: None,
+                accepted_losses: Vec::new(),
                 to_cancel: number > 0 && chance.random_bool(0.5),
                 end: None,
             }
@@ -196,9 +199,11 @@ impl SimCluster {
         }
         let (most, sql, from) =
             (lineage.parallelism_max, scored(&lineage.sql, self.options.models), lineage.from.clone());
+        let accept_losses = lineage.accepted_losses.clone();
         let parallelism = Some(self.between(1, u64::from(most)) as u32);
         let name = self.name(number);
-        let request = SubmitRequest { sql, name, parallelism, from_savepoint: from, ..SubmitRequest::default() };
+        let request =
+            SubmitRequest { sql, name, parallelism, from_savepoint: from, accept_losses, ..SubmitRequest::default() };
         note!(self, "people submit {} at {parallelism:?} from `{}`", request.name, request.from_savepoint);
         let id = self.ask(LeaderRequest::Submit(request));
         self.users.lineages[number].asked = Some((life, id));
@@ -246,7 +251,7 @@ impl SimCluster {
             5 => LeaderRequest::DrainWorker(DrainWorkerRequest { worker: worker.0, dry_run }),
             6 => return self.cordon(worker, false),
             7 if self.users.lineages[number].to_cancel => {
-                LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run })
+                LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run, ..CancelJobRequest::default() })
             }
             8 => LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
             9..=11 => {
@@ -308,6 +313,10 @@ impl SimCluster {
                 for lineage in &mut self.users.lineages {
                     if lineage.asked.is_some_and(|(_, asked)| asked == id) {
                         lineage.asked = None; // Let the user submit the job again.
+                        // Lineages share their SQL, and their users want both.
+                        if let Some((_, codes)) = error.message.rsplit_once("--accept-loss ") {
+                            lineage.accepted_losses = codes.split(',').map(String::from).collect();
+                        }
                     }
                 }
             }

@@ -8,6 +8,7 @@ use super::store::{
 };
 use super::world::SimCluster;
 use crate::note;
+use ef_coordinator::consent::Consent;
 use ef_coordinator::leader::LeaderResponse;
 use ef_coordinator::leader::rules::{self, LeaderEffect, RequestId};
 use ef_coordinator::manifests::{gc, replacement};
@@ -337,6 +338,7 @@ impl SimCluster {
         restore: Option<(String, CheckpointRecord)>,
     ) -> rules::LeaderEvent {
         let response = SubmitResponse { job: job.0.clone(), name: request.name.clone(), ..SubmitResponse::default() };
+        let consent = Consent::from_submission(&request, &request.from_savepoint);
         let submitted = SubmittedJob {
             job,
             at_ms: self.now,
@@ -352,7 +354,7 @@ impl SimCluster {
             owned: self.coordinator.owners.remove(&id),
         };
         let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
-        rules::LeaderEvent::Planned { id, dry_run: false, submitted, response }
+        rules::LeaderEvent::Planned { id, dry_run: false, consent, submitted, response }
     }
 
     fn replan(&mut self, id: RequestId, job: JobId, request: RescaleJobRequest) {

@@ -17,7 +17,8 @@ impl StreamLineage {
     /// Lets the streams of `new` continue those of `old`. Both are the top tier's part, planned with this lineage.
     pub fn continue_streams(&mut self, old: &PlannedJob, new: &PlannedJob) {
         let (successors, columns) = planner::inherit_state(&old.meanings, &new.meanings, &self.columns);
-        let old_bridges = bridges::replace_inherited_operator_ids(old.bridges.clone(), &successors);
+        let old_bridges =
+            planner::translate_bridge_origins(old.bridges.clone(), &new.bridges, &successors, &new.meanings);
 
         self.continued.extend(bridges::map_new_bridge_ids_to_old(&old_bridges, &new.bridges));
         self.columns = columns;

@@ -1,6 +1,7 @@
 //! `efctl cancel JOB`: ends all tasks immediately. Output covered by the last checkpoint stays published; later rows
-//! are lost unless the job is resubmitted from that checkpoint. Rows that sites have not sent yet are lost and counted.
+//! are lost unless the job is resubmitted from that checkpoint. Deleting rows that sites have not sent needs consent.
 
+use super::consent::{self, ConsentArgs};
 use super::exit::Exit;
 use super::format::OutputArgs;
 use super::namesakes::warn_of_namesakes;
@@ -18,18 +19,25 @@ pub struct CancelArgs {
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
+    consent: ConsentArgs,
+    /// Cancel even if sites are offline or have unsent rows; all those rows are lost
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CancelArgs { job: named, dry_run, wait, output } = args;
+    let CancelArgs { job: named, dry_run, consent, force, wait, output } = args;
     session.format = output.format;
 
     let events = if wait.is_wanted() { Some(wait::future_events(session, &named).await?) } else { None };
-    let response = session.client.cancel_job(CancelJobRequest { job: named.clone(), dry_run }).await?;
-    let CancelJobResponse { job, lost } = &response;
+    let request = CancelJobRequest { job: named.clone(), dry_run, accept_losses: consent.codes, force };
+    let response = session.client.cancel_job(request).await?;
+    let CancelJobResponse { job, lost, losses } = &response;
+    consent::check_dry_run_accepted(losses, Exit::Failed)?;
     warn_of_namesakes(&named, job, session).await;
     if !lost.is_empty() {
         session.tell(human::line(lost));

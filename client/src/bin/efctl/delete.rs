@@ -1,5 +1,6 @@
 //! `efctl delete RESOURCE NAME`: ends a job, removes a machine or stored data, or revokes access.
 
+use super::consent::ConsentArgs;
 use super::context;
 use super::exit::Exit;
 use super::format::DescribeFormat;
@@ -42,6 +43,8 @@ enum DeleteCommand {
     Savepoint {
         #[arg(value_name = "ID|PATH")]
         savepoint: String,
+        #[command(flatten)]
+        consent: ConsentArgs,
     },
     /// Delete a lost worker, and revoke its certificate
     #[command(visible_aliases = ["workers", "w"])]
@@ -83,7 +86,9 @@ pub async fn run(args: DeleteArgs, session: &mut CliSession) -> Result<(), Exit>
 
     match what {
         DeleteCommand::Job { job, wait } => delete_job(&job, dry_run, wait, session).await,
-        DeleteCommand::Savepoint { savepoint } => delete_savepoint(&savepoint, dry_run, session).await,
+        DeleteCommand::Savepoint { savepoint, consent } => {
+            delete_savepoint(&savepoint, dry_run, consent.codes, session).await
+        }
         DeleteCommand::Worker { name } => {
             let deleted = session.client.delete_worker(DeleteWorkerRequest { worker: name, dry_run }).await?;
             session.report(&deleted, describe_deletion("worker", &deleted.id, dry_run))

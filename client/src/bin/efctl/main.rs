@@ -18,6 +18,7 @@ mod completion;
 mod connection;
 #[cfg(feature = "small")]
 mod connectors;
+mod consent;
 mod context;
 mod corrections;
 mod delete;

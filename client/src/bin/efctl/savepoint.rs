@@ -95,7 +95,9 @@ pub async fn run(args: SavepointArgs, session: &mut CliSession) -> Result<(), Ex
             get::print_resources(&ResourceQuery::Savepoints { job }, output, session).await
         }
         SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
-        SavepointCommand::Dispose { savepoint, dry_run } => delete_savepoint(&savepoint, dry_run, session).await,
+        SavepointCommand::Dispose { savepoint, dry_run } => {
+            delete_savepoint(&savepoint, dry_run, Vec::new(), session).await
+        }
     }
 }
 
@@ -141,8 +143,13 @@ pub async fn complete(id: &str, wait: WaitArgs, session: &mut CliSession) -> Res
     }
 }
 
-pub async fn delete_savepoint(id_or_path: &str, dry_run: bool, session: &mut CliSession) -> Result<(), Exit> {
-    let request = DisposeSavepointRequest { savepoint: absolute(id_or_path), dry_run };
+pub async fn delete_savepoint(
+    id_or_path: &str,
+    dry_run: bool,
+    accept_losses: Vec<String>,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
+    let request = DisposeSavepointRequest { savepoint: absolute(id_or_path), dry_run, accept_losses };
     let disposed = session.client.dispose_savepoint(request).await?;
 
     let name = if disposed.id.is_empty() { id_or_path } else { &disposed.id };

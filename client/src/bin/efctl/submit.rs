@@ -1,6 +1,7 @@
 //! `efctl submit FILE`: plans the file locally first, so that errors have a line and column and model files can be
 //! inspected. The coordinator then plans it again and runs it.
 
+use super::consent::{self, ConsentArgs};
 use super::exit::Exit;
 use super::format::OutputArgs;
 use super::job::{JobArgs, SqlFile};
@@ -33,9 +34,17 @@ pub struct SubmitArgs {
     /// a job with the same name
     #[arg(long, value_name = "ID|PATH")]
     from_savepoint: Option<String>,
-    /// Discard state that no operator of the new job can restore
+    /// Fail unless the job that is replaced runs this revision
+    #[arg(long, value_name = "N", requires = "replace", value_parser = clap::value_parser!(u32).range(1..))]
+    if_revision: Option<u32>,
+    #[command(flatten)]
+    consent: ConsentArgs,
+    /// Accept any loss of operator state, but no loss of rows that wait at sites
     #[arg(long, requires = "state")]
     allow_non_restored_state: bool,
+    /// Start from scratch, even if an ended job has written the same rows
+    #[arg(long, conflicts_with = "state")]
+    fresh: bool,
     /// Show the plan, which state would be restored and which would be lost, without running the job
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
@@ -73,7 +82,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     warn_of_unused_variables(&sql, &args.job.vars(), session);
     let from_savepoint = resolve_savepoint(args.from_savepoint.as_deref(), &name, session).await?;
 
-    let request = SubmitRequest {
+    let mut request = SubmitRequest {
         sql,
         name,
         vars: args.job.vars(),
@@ -82,6 +91,9 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         allow_non_restored_state: args.allow_non_restored_state,
         dry_run: args.dry_run,
         models,
+        accept_losses: args.consent.codes.clone(),
+        fresh: args.fresh,
+        expected_revision: args.if_revision.or(replaced.as_ref().map(|job| job.revision)).unwrap_or_default(),
         // Identify the job to replace by its id, because its name may belong to another job by now.
         replace: replaced.map(|job| job.id).unwrap_or_default(),
         part: None,
@@ -93,10 +105,16 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     let asks = restores_state && !args.dry_run && !args.yes && session.person.is_some();
     if asks {
         let planned = submit(SubmitRequest { dry_run: true, ..request.clone() }, session).await?;
-        let StateLoss { lost, changed } = state_loss_of(&planned);
-        lost.iter().chain(&changed).for_each(|line| session.tell(line));
-        if !lost.is_empty() && !session.agrees("Continue?") {
+        list_consequences(&planned).iter().for_each(|line| session.tell(line));
+
+        let loses_state = !planned.losses.is_empty() || !state_loss_of(&planned).lost.is_empty();
+        if loses_state && !session.agrees("Continue?") {
             return Err(Exit::Failed("nothing has changed".into()));
+        }
+        // The answer covers what was shown, and nothing else.
+        if !planned.losses.is_empty() {
+            request.accept_losses = consent::list_codes(&planned.losses);
+            request.allow_non_restored_state = false;
         }
     }
 
@@ -115,11 +133,11 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
 
     session.print_result(&response)?;
     if args.dry_run && !response.unchanged {
-        return session.print(&dry_run(&response, args.from_savepoint.as_deref()));
+        session.print(&dry_run(&response, args.from_savepoint.as_deref()))?;
+        return consent::check_dry_run_accepted(&response.losses, Exit::Usage);
     }
     if !asks {
-        let StateLoss { lost, changed } = state_loss_of(&response);
-        lost.iter().chain(&changed).for_each(|line| session.tell(line));
+        list_consequences(&response).iter().for_each(|line| session.tell(line));
     }
     if replaces {
         let wait = Some(args.wait.or_unlimited()).filter(|wait| wait.is_wanted() && !args.detach && !args.dry_run);
@@ -313,6 +331,12 @@ fn state_loss_of(response: &SubmitResponse) -> StateLoss {
     left(&[&response.mapping[..], &response.at_sites].concat())
 }
 
+/// The losses of a submission, and how much state they affect.
+fn list_consequences(response: &SubmitResponse) -> Vec<String> {
+    let StateLoss { lost, changed } = state_loss_of(response);
+    response.losses.iter().map(|loss| human::line(&loss.text)).chain(lost).chain(changed).collect()
+}
+
 fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
     let mut text = format!("{}\n", response.plan.trim_end());
     let replaced = format!("job {}", response.job);
@@ -326,9 +350,8 @@ fn dry_run(response: &SubmitResponse, savepoint: Option<&str>) -> String {
         let empty = count(|operator| operator.starts_empty);
         let restored = response.mapping.len() - left - empty;
         text.push_str(&format!("{restored} restored, {left} left behind, {empty} start empty\n"));
-        let StateLoss { lost, changed } = state_loss_of(response);
-        lost.iter().chain(&changed).for_each(|line| text.push_str(&format!("{line}\n")));
     }
+    list_consequences(response).iter().for_each(|line| text.push_str(&format!("{line}\n")));
 
     let name = &response.name;
     text + &if replaces {

@@ -138,7 +138,7 @@ impl Control for Service {
     async fn cancel_job(&self, request: Request<CancelJobRequest>) -> Answer<CancelJobResponse> {
         let mut world = self.shared.called("cancel_job", request.get_ref())?;
         let job = world.find(&request.get_ref().job)?.job.clone().unwrap_or_default();
-        Ok(Response::new(CancelJobResponse { job: job.id, lost: world.lost.clone() }))
+        Ok(Response::new(CancelJobResponse { job: job.id, lost: world.lost.clone(), losses: Vec::new() }))
     }
 
     async fn rescale_job(&self, request: Request<RescaleJobRequest>) -> Answer<RescaleJobResponse> {

@@ -26,6 +26,10 @@ pub struct PlanOptions {
     /// The version of the planner's translation rules. A job that resumes from state is planned with the version that
     /// wrote the state, so that its operator ids stay the same.
     pub edition: PlannerEdition,
+    /// Whether to refuse a lookup that runs at this site although no option places its table there. It is off for jobs that
+    /// have been accepted already.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_unplaced_lookups: bool,
     /// Whether a coordinator plans the job for its workers. Otherwise it runs in one process, or is only checked.
     #[serde(skip)]
     pub is_for_cluster: bool,

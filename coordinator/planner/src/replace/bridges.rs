@@ -11,12 +11,13 @@
 //! 1. They are the only vanished and the only added bridge with the same ends.
 //! 2. Their sink tables differ, but they overlap each other and no other bridge.
 //! 3. Among several overlapping bridges, they have the same columns, or are the last pair left.
+//!
+//! Before that, `origins` translates the old bridges' origins into those of the new revision.
 
 use ef_proto::connector::crossing;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::StateInheritance;
 use ef_proto::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,10 @@ pub struct PlannedBridge {
     pub columns: Schema,
     /// Descriptions of where the rows originate, each with the target tier. They may contain operator ids.
     pub from: BTreeSet<String>,
+    /// Like `from`, but an operator that emits finished rows is described only by its kind and its tables. This stays the
+    /// same if the operator is reset. Empty if an earlier release has planned the bridge.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub producers: BTreeSet<String>,
     /// The sink tables that the rows of this stream between tiers reach.
     pub tables: BTreeSet<String>,
     /// The sites that send rows over the bridge (stream between tiers). A new revision of the job may change them
@@ -81,22 +86,6 @@ fn are_overlapping(bridge: &PlannedBridge, other: &PlannedBridge) -> bool {
 
 fn count_overlapping_bridges(bridges: &PlannedBridges, bridge: &PlannedBridge) -> usize {
     bridges.values().filter(|other| are_overlapping(other, bridge)).count()
-}
-
-/// The bridges (streams between tiers) of the job's old revision, with operator ids replaced by those of the new
-/// operators that inherit their state.
-pub fn replace_inherited_operator_ids(mut old: PlannedBridges, inheritances: &[StateInheritance]) -> PlannedBridges {
-    for bridge in old.values_mut() {
-        bridge.from = bridge.from.iter().map(|origin| replace_ids_in_origin(origin.clone(), inheritances)).collect();
-    }
-    old
-}
-
-fn replace_ids_in_origin(mut origin: String, inheritances: &[StateInheritance]) -> String {
-    for inheritance in inheritances {
-        origin = origin.replace(&inheritance.old.to_string(), &inheritance.new.to_string());
-    }
-    origin
 }
 
 /// Finds the bridges (streams between tiers) of a job's new revision that take over an old bridge's buffered rows but
@@ -226,16 +215,17 @@ fn keeps_origins_and_tables(old: &PlannedBridge, new: &PlannedBridge) -> bool {
     old.from == new.from && old.tables.is_subset(&new.tables)
 }
 
-/// Finds an old bridge whose buffered rows would reach only some of their tables through the new bridge with its id.
-pub fn find_split_bridge<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Option<&'a PlannedBridge> {
+/// Lists the old bridges whose buffered rows would reach only some of their tables through the new bridge with their id.
+pub fn list_split_bridges<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Vec<&'a PlannedBridge> {
+    let mut split = Vec::new();
     for (id, old_bridge) in old {
         let Some(new_bridge) = new.get(id) else { continue };
 
         let reaches_all_tables = is_continued_by(old, old_bridge, new, new_bridge)
             || (overlaps_another_bridge(old, old_bridge) && keeps_origins_and_tables(old_bridge, new_bridge));
         if !reaches_all_tables {
-            return Some(old_bridge);
+            split.push(old_bridge);
         }
     }
-    None
+    split
 }

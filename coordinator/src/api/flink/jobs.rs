@@ -243,6 +243,6 @@ pub async fn cancel(
     if asked.mode.is_some_and(|mode| !mode.eq_ignore_ascii_case("cancel")) {
         return Err(Error::invalid("`mode` may only be `cancel`; POST /jobs/ID/stop stops a job").into());
     }
-    handle.cancel_job(CancelJobRequest { job: row.id, dry_run: false }).await?;
+    handle.cancel_job(CancelJobRequest { job: row.id, ..CancelJobRequest::default() }).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({}))))
 }

@@ -4,8 +4,10 @@
 use crate::api::http_route::{ApiResult, CallerHandle, JsonBody, respond_with_json, with_timeout};
 use crate::leader::{LeaderHandle, PendingResponse};
 use axum::Json;
+use axum::body::Bytes;
 use axum::extract::Path;
 use axum::routing::{MethodRouter, get, post};
+use ef_proto::error::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -48,6 +50,19 @@ pub fn post_json_by_path<B: DeserializeOwned + Send + 'static, T: Serialize + 's
 ) -> Handler {
     post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>, JsonBody(body): JsonBody<B>| {
         respond_within(timeout, call(&handle, name, body))
+    })
+}
+
+/// A POST route that passes the name in its path and its JSON body to `call`. The body may be empty.
+pub fn post_optional_json_by_path<B: DeserializeOwned + Default + 'static, T: Serialize + Send + 'static>(
+    call: fn(&LeaderHandle, String, B) -> PendingResponse<T>,
+) -> Handler {
+    post(move |CallerHandle(handle): CallerHandle, Path(name): Path<String>, body: Bytes| {
+        let body = if body.is_empty() { Ok(B::default()) } else { serde_json::from_slice(&body) };
+        let response = body
+            .map(|body| call(&handle, name, body))
+            .map_err(|error| Error::invalid(format!("the request's body cannot be parsed: {error}")));
+        async move { respond_with_json(response?).await }
     })
 }
 

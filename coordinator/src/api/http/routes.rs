@@ -1,6 +1,8 @@
 //! The routes under `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the two.
 
-use super::leader_routes::{get_all, get_by_path, post_by_path, post_json, post_json_by_path};
+use super::leader_routes::{
+    get_all, get_by_path, post_by_path, post_json, post_json_by_path, post_optional_json_by_path,
+};
 use super::{control, insight_routes, stream, web_ui};
 use crate::access::RequiredPermission;
 use crate::api::http_route::{HttpRoute, OPERATOR, PLANNING_TIMEOUT, QUICK_TIMEOUT, VIEWER};
@@ -63,7 +65,7 @@ pub fn all() -> Vec<HttpRoute> {
         (
             "/jobs/{job}/cancel",
             OPERATOR,
-            post_by_path(|leader, job| leader.cancel_job(CancelJobRequest { job, dry_run: false })),
+            post_optional_json_by_path(|leader, job, body| leader.cancel_job(CancelJobRequest { job, ..body })),
         ),
         (
             "/jobs/{job}/stop",

@@ -135,10 +135,7 @@ impl PlanInput {
 
         // Next best is one that restores all state and has the same guards (quality checks of ML models). The last
         // resort is one that only restores all state.
-        const ALLOW_NON_RESTORED_STATE: bool = false;
-        let restores_all = |planned: &PlannedJob| {
-            savepoint::check_state_fits_plan(manifest, &planned.plan, ALLOW_NON_RESTORED_STATE).is_ok()
-        };
+        let restores_all = |planned: &PlannedJob| savepoint::restores_all_state(manifest, &planned.plan);
         if self
             .select_newest_edition(options, |planned| {
                 restores_all(planned) && savepoint::has_guards(manifest, &planned.plan)

@@ -8,7 +8,8 @@ use super::explain::render_job_plans;
 use super::plan_input::{PlanInput, hex_encode_models};
 use super::state_loss::StateLossReport;
 use super::tier_split::{TierSplitContext, select_planner};
-use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, site_streams, state_transfer, tier_split};
+use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, site_lookups, site_streams, state_transfer, tier_split};
+use crate::consent::{self, Consent};
 use crate::leader::core::{LeaderEvent, RequestId};
 use crate::leader::limits::check_size;
 use crate::leader::planning::PlannerBackend;
@@ -34,6 +35,7 @@ pub async fn plan_replacement(
     mut manifest: Option<Arc<Manifest>>,
     mut split_context: Option<TierSplitContext>,
 ) -> Result<LeaderEvent> {
+    let consent = Consent::from_submission(&request, &format!("{} {}", job.id, job.revision));
     let SubmitRequest { sql, vars, allow_non_restored_state, dry_run, models, .. } = request;
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
 
@@ -62,6 +64,10 @@ pub async fn plan_replacement(
     }
 
     let split = tier_split::build_tier_split(&input, split_context, request.part.as_ref(), &mut planned).await?;
+    if CLUSTER && (input.sql != job.sql || input.vars != job.vars) {
+        site_lookups::check_lookups_name_their_tier(&input, split.as_ref(), split_context).await?;
+    }
+
     let old_plan = Plan::decode(&job.plan)?;
     // A changed operator has a new id. Record in the plan whose state it takes over.
     let successors = state_transfer::find_state_successors(&old_input, Some(&old_plan), &options, &planned).await;
@@ -87,23 +93,18 @@ pub async fn plan_replacement(
         manifest = Some(Arc::new(stores.read_manifest_or_later(&job.id, location, latest_checkpoint.epoch).await?));
     }
 
-    // Refuse the new SQL if it would lose state, unless the user allows that.
-    let mut losses = StateLossReport::default();
-    if let Some(manifest) = &manifest {
-        losses.mapping = savepoint::list_state_mappings(manifest, &plan);
-    }
-    if let (Some(old_split), Some(context)) = (&job.part, split_context) {
-        losses.record_losses_at_sites(&old_input, &input, old_split, split.as_ref(), context).await?;
-        if !allow_non_restored_state {
-            losses.check_nothing_lost_at_sites(&old_bridges, &bridges)?;
-        }
-    }
     site_streams::check_no_new_required_column(&old_bridges, &bridges)?;
+    let mut report = StateLossReport::default();
     if let Some(manifest) = &manifest {
-        replacement::check_state(manifest, &plan, allow_non_restored_state)
-            .map_err(|error| losses.with_loss_details(error))?;
+        report.record_local_losses(manifest, &plan);
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
+    if let (Some(old_split), Some(context)) = (&job.part, split_context) {
+        report
+            .record_losses_at_sites(&old_input, &input, old_split, split.as_ref(), context, (&old_bridges, &bridges))
+            .await?;
+    }
+    let accepted_losses = report.losses.iter().map(|loss| loss.key.clone()).collect();
 
     let encoded_plan = plan.encode();
     check_size("plan", encoded_plan.len(), "bytes", PLAN_BYTES_MAX)?;
@@ -114,11 +115,12 @@ pub async fn plan_replacement(
         plan: render_job_plans(&input, &options, &plan, split_to_render, split_context, "text").await?,
         job: job.id.0.clone(),
         name: job.name,
-        mapping: losses.mapping,
-        at_sites: losses.at_sites,
         notices,
-        ..SubmitResponse::default()
+        ..report.into_response(&consent, &plan)
     };
+    if !dry_run {
+        consent::check_submission_accepted(&response)?;
+    }
 
     let revision = JobRevision {
         // The leader assigns the number when it accepts the revision.
@@ -127,6 +129,7 @@ pub async fn plan_replacement(
         sql: input.sql,
         vars: input.vars,
         lets_state_go: allow_non_restored_state,
+        accepted_losses,
         part: split,
     };
     let change =

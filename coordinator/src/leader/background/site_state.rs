@@ -7,11 +7,12 @@
 use super::Result;
 use super::plan_input::PlanInput;
 use super::tier_split::{TierSplitContext, plan_for_location};
+use crate::consent::{ExpectedLoss, LossKind};
+use crate::manifests::savepoint::{describe_changed_aggregates, describe_reset_aggregates};
 use crate::meta::{SiteRecord, TierSplit};
-use crate::planner::{self, JobPartSpec, PlanOptions, PlannedJob};
+use crate::planner::{self, JobPartSpec, PlanOptions, PlannedBridges, PlannedJob};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::SinkConnector;
-use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance};
@@ -120,33 +121,35 @@ fn is_sink_to_parent(operator: &PlanOperator) -> bool {
     matches!(&operator.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
 }
 
-/// Rejects new SQL for a job if it would drop operator state at edge sites.
-pub fn check_no_site_state_lost(changes: &ChangedSiteOperators) -> Result<()> {
-    let mut lost = BTreeSet::new();
-    for ChangedOperator { operator, successor } in changes.iter().flat_map(|(_, operators)| operators) {
-        // Even a successor loses the values of an aggregate whose type or definition has changed.
-        let loses_state = successor.as_ref().is_none_or(|successor| successor.list_redefined().next().is_some());
-        // Skip the sinks that send rows to the parent: `site_streams` checks their buffered rows.
-        if loses_state && !is_sink_to_parent(operator) {
-            lost.insert(format!("`{}` ({})", operator.name, operator.id));
+/// Lists the state that a job's new SQL drops or spoils at edge sites. `new_bridges` are the streams of that SQL.
+pub fn list_site_losses(changes: &ChangedSiteOperators, new_bridges: &PlannedBridges) -> Vec<ExpectedLoss> {
+    let mut losses = Vec::new();
+    for (location, operators) in changes {
+        for ChangedOperator { operator, successor } in operators {
+            let name = format!("`{}` ({})", operator.name, operator.id);
+            let state_loss = |text| ExpectedLoss::new(LossKind::OperatorState, text);
+
+            if let Some(successor) = successor {
+                let name = format!("{name} at sites");
+                losses.extend(describe_reset_aggregates(successor, &name).into_iter().map(state_loss));
+                losses.extend(describe_changed_aggregates(successor, &name).into_iter().map(state_loss));
+            } else if !is_sink_to_parent(operator) {
+                losses.push(state_loss(format!(
+                    "the state of {name} at sites is dropped: the new SQL has no such operator there"
+                )));
+            } else if new_bridges.contains_key(&operator.id) {
+                // `site_streams` lists the streams that end at all sites.
+                let text = format!("the rows that wait in {name} are deleted at the sites that leave {location}");
+                losses.push(ExpectedLoss::new(LossKind::UnsentRows, text));
+            }
         }
     }
-    if lost.is_empty() {
-        return Ok(());
-    }
-
-    Err(Error::invalid(format!(
-        "sites hold state of operators that the new revision does not have there: {}; keep that part of the \
-         SQL as it was, or leave that state behind with --allow-non-restored-state",
-        lost.into_iter().collect::<Vec<_>>().join(", ")
-    ))
-    .or_kind(ErrorKind::StateLoss))
+    losses
 }
 
-/// Rejects the new plan of one edge site if it would drop operator state there.
-pub fn check_site_keeps_state(old: &PlannedJob, new: &PlannedJob) -> Result<()> {
-    let changes = vec![(PlacementConstraint::default(), list_changed_operators(old, new))];
-    check_no_site_state_lost(&changes)
+/// Lists the operator state that the new plan of one edge site drops or spoils there.
+pub fn list_losses_at_site(old: &PlannedJob, new: &PlannedJob) -> Vec<ExpectedLoss> {
+    list_site_losses(&vec![(PlacementConstraint::default(), list_changed_operators(old, new))], &new.bridges)
 }
 
 /// Lists the state that each edge site would lose, or pass to another operator, if the job's SQL were replaced. Based

@@ -7,11 +7,12 @@
 
 use super::Result;
 use super::plan_input::{PlanInput, UNKNOWN_FINGERPRINT, matches_stream_fingerprint};
+use crate::consent::{ExpectedLoss, LossKind};
 use crate::meta::TierSplit;
 use crate::planner::bridges::{self, PlannedBridges};
 use crate::planner::{self, JobPartSpec, PlanOptions};
 use ef_proto::connector::{crossing, sent_as};
-use ef_proto::error::{Error, ErrorKind};
+use ef_proto::error::Error;
 use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control;
 
@@ -29,7 +30,12 @@ pub async fn continue_old_streams(
     // Operators are matched by their meanings: descriptions of what their state holds.
     let (successors, column_names) =
         planner::inherit_state(&old_planned.meanings, &new_planned.meanings, &part_spec.columns);
-    let old_bridges = bridges::replace_inherited_operator_ids(old_planned.bridges, &successors);
+    let old_bridges = planner::translate_bridge_origins(
+        old_planned.bridges,
+        &new_planned.bridges,
+        &successors,
+        &new_planned.meanings,
+    );
     let old_ids_by_new_id = bridges::map_new_bridge_ids_to_old(&old_bridges, &new_planned.bridges);
     part_spec.continued.extend(old_ids_by_new_id);
     part_spec.columns = column_names;
@@ -92,16 +98,18 @@ fn provides_column(sent: &Schema, column: &Field) -> bool {
     sent_as(column, sent).is_some()
 }
 
-/// Rejects new SQL for a job if rows still buffered at edge sites would reach only some of their target tables.
-pub fn check_buffered_rows_reach_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-    let Some(split) = bridges::find_split_bridge(old, new) else { return Ok(()) };
-    let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
-    Err(Error::invalid(format!(
-        "rows that wait at sites are for {tables}, and would not reach all of those tables in the new \
-         revision; submit the new statements as a separate job, or leave the rows behind with \
-         --allow-non-restored-state"
-    ))
-    .or_kind(ErrorKind::StateLoss))
+/// Lists the streams whose buffered rows would not reach all of their tables with a job's new SQL.
+pub fn list_stream_losses(old: &PlannedBridges, new: &PlannedBridges) -> Vec<ExpectedLoss> {
+    let removed = old.iter().filter(|(id, _)| !new.contains_key(id)).map(|(_, bridge)| (bridge, "are deleted"));
+    let split = bridges::list_split_bridges(old, new).into_iter().map(|it| (it, "would not reach all of those tables"));
+
+    let mut losses = Vec::new();
+    for (bridge, fate) in removed.chain(split) {
+        let tables = bridge.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
+        let text = format!("the rows that wait in {} for {tables} {fate}", bridge.place);
+        losses.push(ExpectedLoss::new(LossKind::UnsentRows, text));
+    }
+    losses
 }
 
 /// Rejects new SQL for a job if it adds a NOT NULL column that rows from the old SQL lack, because the rows still

@@ -1,4 +1,4 @@
-//! Collects the state that a new revision of a job's SQL would lose, here and at sites, and refuses the revision.
+//! Collects the state that a new revision of a job's SQL would lose, here and at sites.
 //!
 //! Sites are edge installations that run parts of the job. Besides operator state, they hold the rows that they have
 //! not sent yet over their streams to this cluster ([`PlannedBridges`]).
@@ -6,11 +6,13 @@
 use super::plan_input::PlanInput;
 use super::tier_split::TierSplitContext;
 use super::{Result, site_state, site_streams};
+use crate::consent::{Consent, ExpectedLoss, LossKind};
+use crate::manifests::savepoint;
 use crate::meta::TierSplit;
 use crate::planner::PlannedBridges;
-use ef_proto::error::{Error, ErrorKind};
+use ef_proto::checkpoint::Manifest;
 use ef_proto::features::CLUSTER;
-use ef_proto::state_loss::{left as describe_unrestored_state, summary as summarize_losses};
+use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
 
 /// The state that a job would lose by switching to a new revision of its SQL.
@@ -20,11 +22,16 @@ pub struct StateLossReport {
     pub mapping: Vec<StateMapping>,
     /// The same for the changed operators at each site.
     pub at_sites: Vec<StateMapping>,
-    /// The operators behind `at_sites`. Both are empty until [`Self::record_losses_at_sites`] is called.
-    changes_at_sites: site_state::ChangedSiteOperators,
+    pub losses: Vec<ExpectedLoss>,
 }
 
 impl StateLossReport {
+    pub fn record_local_losses(&mut self, manifest: &Manifest, plan: &Plan) {
+        self.mapping = savepoint::list_state_mappings(manifest, plan);
+        self.add_losses(savepoint::list_state_losses(manifest, plan));
+    }
+
+    /// `bridges` are the old and the new streams.
     pub async fn record_losses_at_sites(
         &mut self,
         old: &PlanInput,
@@ -32,10 +39,13 @@ impl StateLossReport {
         old_split: &TierSplit,
         new_split: Option<&TierSplit>,
         split_context: &TierSplitContext,
+        (old_bridges, new_bridges): (&PlannedBridges, &PlannedBridges),
     ) -> Result<()> {
         let local_part = &split_context.cut;
-        self.changes_at_sites = site_state::find_changed_site_operators(old, new, old_split, local_part).await?;
-        self.at_sites = site_state::list_state_mappings_at_sites(&self.changes_at_sites, split_context);
+        let changes = site_state::find_changed_site_operators(old, new, old_split, local_part).await?;
+        self.at_sites = site_state::list_state_mappings_at_sites(&changes, split_context);
+        self.add_losses(site_state::list_site_losses(&changes, new_bridges));
+        self.add_losses(site_streams::list_stream_losses(old_bridges, new_bridges));
 
         if CLUSTER
             && let Some(new_split) = new_split
@@ -49,24 +59,19 @@ impl StateLossReport {
         Ok(())
     }
 
-    /// Rejects new SQL for a job if it would drop operator state, or rows still buffered at edge sites.
-    pub fn check_nothing_lost_at_sites(&self, old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-        site_state::check_no_site_state_lost(&self.changes_at_sites)
-            .and_then(|()| site_streams::check_buffered_rows_reach_tables(old, new))
-            .map_err(|error| self.with_loss_details(error))
+    /// An operator may run in several locations, and is listed once.
+    fn add_losses(&mut self, losses: Vec<ExpectedLoss>) {
+        for loss in losses {
+            if !self.losses.contains(&loss) {
+                self.losses.push(loss);
+            }
+        }
     }
 
-    /// Extends an error about unrestorable state with a list of what `--allow-non-restored-state` would drop.
-    pub fn with_loss_details(&self, error: Error) -> Error {
-        if error.kind != Some(ErrorKind::StateLoss) {
-            return error;
-        }
-
-        let mappings = [&self.mapping[..], &self.at_sites].concat();
-        let lost_state = describe_unrestored_state(&mappings).lost;
-        match summarize_losses(lost_state) {
-            Some(lost) => error.with_message(format!("{}: then {lost}", error.message)),
-            None => error,
-        }
+    /// The part of a response that describes the losses.
+    pub fn into_response(self, consent: &Consent, plan: &Plan) -> SubmitResponse {
+        let consent = consent.clone().with_kind_if(savepoint::has_consent(plan), LossKind::OperatorState);
+        let losses = consent.list_losses(&self.losses);
+        SubmitResponse { mapping: self.mapping, at_sites: self.at_sites, losses, ..SubmitResponse::default() }
     }
 }

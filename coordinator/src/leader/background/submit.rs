@@ -12,8 +12,9 @@ use super::explain::render_job_plans;
 use super::plan_input::{PlanInput, UNKNOWN_FINGERPRINT, hex_encode_models, matches_stream_fingerprint};
 use super::state_loss::StateLossReport;
 use super::tier_split::{TierSplitContext, select_planner};
-use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, preview, site_streams, state_transfer, tier_split};
+use super::{PLAN_BYTES_MAX, Result, SQL_BYTES_MAX, preview, site_lookups, site_streams, state_transfer, tier_split};
 use crate::access::ApiCaller;
+use crate::consent::{self, Consent, ExpectedLoss, LossKind};
 use crate::leader::core::{LeaderEvent, RequestId};
 use crate::leader::limits::check_size;
 use crate::leader::mailbox::LeaderResponse;
@@ -33,7 +34,7 @@ use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
 const SITES_START_FROM_SCRATCH: &str = "the job's part at the sites starts from scratch, and reads its tables from \
-    their beginning: sites resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. \
+    their beginning: sites resume only in the first job that starts from the final state of a stopped job. \
     To change a running job, use --replace";
 
 /// The job whose state and buffered rows at sites a new job takes over.
@@ -56,7 +57,8 @@ pub async fn plan_submission(
     caller: Arc<ApiCaller>,
     (mut split_context, savepoint_job): (Option<TierSplitContext>, Option<JobRecord>),
 ) -> Result<LeaderEvent> {
-    let SubmitRequest { sql, name, vars, parallelism, allow_non_restored_state, dry_run, models, .. } = request;
+    let consent = Consent::from_submission(&request, &request.from_savepoint);
+    let SubmitRequest { sql, name, vars, parallelism, dry_run, models, .. } = request;
     check_size("SQL", sql.len(), "bytes", SQL_BYTES_MAX)?;
 
     let name = if name.is_empty() { "job".to_string() } else { name };
@@ -108,6 +110,11 @@ pub async fn plan_submission(
         return Err(preview::tables_at_sites_error());
     }
 
+    let keeps_sql = predecessor.as_ref().is_some_and(|predecessor| predecessor.input.sql == input.sql);
+    if CLUSTER && !keeps_sql {
+        site_lookups::check_lookups_name_their_tier(&input, split.as_ref(), split_context).await?;
+    }
+
     if savepoint_manifest.is_some() {
         let old_input = predecessor.as_ref().map(|predecessor| &predecessor.input);
         record_state_successors(&mut planned, old_input, savepoint_job.as_ref(), &input.planner, &options).await;
@@ -117,42 +124,39 @@ pub async fn plan_submission(
     let encoded_plan = plan.encode();
     check_size("plan", encoded_plan.len(), "bytes", PLAN_BYTES_MAX)?;
 
-    // Refuse the job if it would lose state, unless the user allows that.
-    let mut losses = StateLossReport::default();
-    let old_split = split_context.and_then(|context| context.predecessor.as_ref()?.part.as_ref());
-    if let (Some(predecessor), Some(old_split), Some(context)) = (&predecessor, old_split, split_context) {
-        losses.record_losses_at_sites(&predecessor.input, &input, old_split, split.as_ref(), context).await?;
-    }
+    let mut report = StateLossReport::default();
     if let Some(manifest) = savepoint_manifest {
-        check_savepoint_fits_plan(manifest, &plan, allow_non_restored_state, &mut losses)?;
+        savepoint::check_key_groups(manifest, &plan)?;
+        report.record_local_losses(manifest, &plan);
         notices.extend(savepoint::list_notices(manifest, &plan));
     }
+    let old_split = split_context.and_then(|context| context.predecessor.as_ref()?.part.as_ref());
+    if let (Some(predecessor), Some(old_split), Some(context)) = (&predecessor, old_split, split_context) {
+        let streams = (&predecessor.bridges, &bridges);
+        report.record_losses_at_sites(&predecessor.input, &input, old_split, split.as_ref(), context, streams).await?;
+    }
     if let Some(predecessor) = &predecessor {
-        if old_split.is_some() && !allow_non_restored_state {
-            losses.check_nothing_lost_at_sites(&predecessor.bridges, &bridges)?;
-        }
         site_streams::check_no_new_required_column(&predecessor.bridges, &bridges)?;
     } else if savepoint_manifest.is_some() && split.is_some() {
-        notices.push(SITES_START_FROM_SCRATCH.into());
+        report.losses.push(ExpectedLoss::new(LossKind::DoubledOutput, SITES_START_FROM_SCRATCH.into()));
     }
 
     // Only a dry run also shows the plans of the sites.
     let split_to_render = if dry_run { split.as_ref() } else { None };
-    let response = LeaderResponse::Submit(SubmitResponse {
+    let response = SubmitResponse {
         job: if dry_run { String::new() } else { job.0.clone() },
         name: plan.name.clone(),
         plan: render_job_plans(&input, &options, &plan, split_to_render, split_context, "text").await?,
-        mapping: losses.mapping,
-        at_sites: losses.at_sites,
         notices,
-        ..SubmitResponse::default()
-    });
+        ..report.into_response(&consent, &plan)
+    };
 
-    // The savepoint becomes the job's first checkpoint.
+    // The savepoint becomes the job's first checkpoint. If consent is missing, the leader refuses the job, once it has added
+    // the losses that depend on other jobs.
     let mut restore = None;
     if let Some((savepoint_root, savepoint_manifest)) = &loaded_savepoint {
         let manifest = build_first_manifest(savepoint_manifest, &plan);
-        if !dry_run {
+        if !dry_run && consent::are_all_accepted(&response.losses) {
             let manifests = stores.open_job_store(&job, location).await?;
             manifests.import_savepoint_files(savepoint_root, savepoint_manifest).await?;
             manifests.write_manifest(&manifest).await?;
@@ -174,7 +178,8 @@ pub async fn plan_submission(
         part: split,
         owned: None,
     };
-    Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
+    let response = LeaderResponse::Submit(response);
+    Ok(LeaderEvent::Planned { id, dry_run, consent, submitted: Box::new(submitted), response })
 }
 
 /// The checkpoint directory or URL that the job's SQL sets, if any.
@@ -231,19 +236,6 @@ async fn record_state_successors(
 
     let running_plan = None;
     planned.plan.heirs = state_transfer::find_state_successors(old_input, running_plan, options, planned).await;
-}
-
-/// Also records in `losses` what becomes of each operator's state.
-fn check_savepoint_fits_plan(
-    manifest: &Manifest,
-    plan: &Plan,
-    allow_non_restored_state: bool,
-    losses: &mut StateLossReport,
-) -> Result<()> {
-    losses.mapping = savepoint::list_state_mappings(manifest, plan);
-    savepoint::check_state_fits_plan(manifest, plan, allow_non_restored_state)
-        .map_err(|error| losses.with_loss_details(error))?;
-    Ok(())
 }
 
 /// The manifest of a new job's first checkpoint: the part of the savepoint that `plan` restores.

@@ -1,6 +1,7 @@
 //! Tests of replacing a job's SQL: what the job keeps, and what is rejected before anything stops.
 
 mod editions;
+mod losses;
 mod state_at_sites;
 
 use super::plan_input::PlanInput;
@@ -125,10 +126,7 @@ async fn immutable_settings_are_refused_with_their_current_value() {
     let refused = [
         (format!("SET 'pipeline.max-parallelism' = '64'; {SQL}"), "SET 'pipeline.max-parallelism' = '128'"),
         (format!("SET 'execution.checkpointing.dir' = '/elsewhere'; {SQL}"), "keeps its checkpoints in `/state`"),
-        (
-            SQL.replace("COUNT(*)", "SUM(v)"),
-            "holds state of operators that the new revision does not have: `GroupAggregate(by k)`",
-        ),
+        (SQL.replace("COUNT(*)", "SUM(v)"), "the state of `GroupAggregate(by k)`"),
         (SQL.replace("SELECT k", "SELECT nothing"), "nothing"),
     ];
     for (sql, expected) in refused {
@@ -386,6 +384,7 @@ async fn compatible_state_carries_over_to_a_new_revision() {
             .replace("COUNT(*)", select)
             .replace("FROM a", "FROM a WHERE v > 1")
     };
+    let text = |sql| SubmitRequest { allow_non_restored_state: true, ..text(sql) };
     let first = text(more("COUNT(*), SUM(v)"));
     let (change, response) = replaced(first.clone()).await.expect("it fits");
     assert!(response.mapping.iter().all(|operator| !operator.starts_empty && operator.new_parallelism > 0));
@@ -410,8 +409,8 @@ async fn new_count_of_updated_rows_is_refused_unless_its_input_is_reset() {
     let nested = "SELECT n AS k, COUNT(*) FROM (SELECT k, COUNT(*) AS n FROM a GROUP BY k) GROUP BY n";
     let nested = text(SQL.replace("SELECT k, COUNT(*) FROM a GROUP BY k", nested));
     let error = replaced(nested.clone()).await.expect_err("rows would be taken back that were never counted");
-    assert!(error.message.starts_with("`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would"), "{error}");
-    assert!(error.message.ends_with("let the job start from scratch with --allow-non-restored-state"), "{error}");
+    assert!(error.message.contains("`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would"), "{error}");
+    assert!(error.message.contains("the state of `GroupAggregate(by k)`"), "{error}");
     let request = SubmitRequest { allow_non_restored_state: true, ..nested };
     let (_, response) = replaced(request).await.expect("both begin anew");
     let count = |is: &dyn Fn(&control::StateMapping) -> bool| {
@@ -434,7 +433,7 @@ async fn new_count_of_an_updating_table_gets_a_notice_of_missing_rows() {
     let job = JobRecord { sql: copy, plan: plan.encode(), overrides: BTreeMap::new(), ..job().await };
     let counts = text(sql("SELECT k, COUNT(*) FROM a GROUP BY k"));
     let error = replaced_in(job.clone(), counts.clone(), None).await.expect_err("it would count what is taken back");
-    assert!(error.message.starts_with("`GroupAggregate(by k)` is new, and `Source(a)` would retract"), "{error}");
+    assert!(error.message.contains("`GroupAggregate(by k)` is new, and `Source(a)` would retract"), "{error}");
     let request = SubmitRequest { allow_non_restored_state: true, ..counts };
     let (_, response) = replaced_in(job, request, None).await.expect("it is allowed");
     let [notice] = &response.notices[..] else { panic!("{:?}", response.notices) };

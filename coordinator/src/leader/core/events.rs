@@ -1,6 +1,7 @@
 //! The inputs of the leader's state machine.
 
 use super::effects::{ProposalId, RequestId};
+use crate::consent::Consent;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse, SessionId};
 use crate::meta::{ClusterMetadata, MetaCommand, PlanBasis, PlanChange, SubmittedJob};
 use ef_proto::checkpoint::Manifest;
@@ -66,6 +67,7 @@ pub enum LeaderEvent {
     Planned {
         id: RequestId,
         dry_run: bool,
+        consent: Consent,
         submitted: Box<SubmittedJob>,
         response: LeaderResponse,
     },

@@ -102,6 +102,13 @@ impl Outbox {
         self.pending_responses.get(&proposal).map(|(_, response)| response)
     }
 
+    /// Whether a new job with this name is proposed, but not committed yet.
+    pub fn has_pending_job_named(&self, name: &str) -> bool {
+        self.pending_responses.values().any(|(_, response)| {
+            matches!(response, LeaderResponse::Submit(it) if it.revision == 0 && it.name == name && !JobId(it.job.clone()).is_preview())
+        })
+    }
+
     /// Emits what has waited for this proposal. If the command had no effect, the caller gets the error in `outcome`.
     pub fn emit_effects_waiting_for(&mut self, proposal: ProposalId, outcome: Result<(), Error>) {
         if CLUSTER {

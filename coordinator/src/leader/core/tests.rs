@@ -1,6 +1,7 @@
 //! Tests of the leader's state machine on a scripted cluster, one guarantee per test.
 
 mod checkpoints;
+mod consent;
 mod drain;
 mod idle_jobs;
 mod parts;

@@ -93,8 +93,8 @@ fn stopped_job_continues_by_resume_or_by_the_recovery_path() {
     assert!(ctl.efctl(&["resume", "counts"]).stderr.contains("it is RUNNING"));
 
     let savepoint = ctl.stop_with_savepoint("counts");
-    let notice = ctl.efctl(&["submit", &ctl.write_sql("other", &sql), "--dry-run"]).success().stderr;
-    assert!(notice.contains(&format!("does not use savepoint {savepoint}")), "{notice}");
+    let notice = ctl.efctl(&["submit", &ctl.write_sql("other", &sql), "--dry-run"]).stderr;
+    assert!(notice.contains(&format!("--from-savepoint {savepoint}")), "{notice}");
 
     ctl.efctl(&["resume", "counts"]).success();
     assert_eq!(ctl.wait_state("counts", "RUNNING", PATIENCE)["parallelism"], 2);
@@ -116,6 +116,6 @@ fn stopped_job_continues_by_resume_or_by_the_recovery_path() {
 fn cancel_by_an_ambiguous_name_names_the_other_job() {
     let jobs = Jobs::start();
     let older = jobs.serve.ctl.submit("ticks", TICKS, &[]);
-    jobs.serve.ctl.submit("ticks", TICKS, &[]);
+    jobs.serve.ctl.efctl_accepting_losses(&["submit", "ticks.sql"]).success();
     assert!(jobs.serve.ctl.efctl(&["cancel", "ticks"]).success().stderr.contains(&older));
 }

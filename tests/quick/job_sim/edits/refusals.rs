@@ -14,6 +14,16 @@ pub fn must_refuse(old: &Job, edit: &Edit) -> bool {
     }
 }
 
+/// Whether a job's only aggregation gains or loses an aggregate, which needs consent although it keeps its state.
+pub fn changes_aggregates(old: &Job, edit: &Edit) -> bool {
+    *edit == Edit::ToggleExtraAggregate && matches!(&old.inserts[..], [only] if only.query.aggregates_rows())
+}
+
+/// Whether the edit changes no result, so that asking for consent would be wrong.
+pub fn keeps_results(edit: &Edit) -> bool {
+    matches!(edit, Edit::Reverse | Edit::ToggleOptions)
+}
+
 /// Whether a query loses the groups or the ranking that it has of an append-only table, whatever other queries keep.
 pub fn discards_groups(old_job: &Job, new_job: &Job, old: &Insert) -> bool {
     let isolate = |job: &Job, insert: &Insert| Job { inserts: vec![insert.clone()], ..job.clone() };

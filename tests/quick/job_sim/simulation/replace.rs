@@ -4,14 +4,14 @@ use super::Simulation;
 use crate::checks::{Checked, Violation, require};
 use crate::cluster::Cluster;
 use crate::edits::{
-    AcceptedEdit, Expectation, discards_groups, find_refiltered_rows, must_accept, must_refuse, needs_no_description,
-    resets_state,
+    AcceptedEdit, Expectation, changes_aggregates, discards_groups, find_refiltered_rows, keeps_results, must_accept,
+    must_refuse, needs_no_description, resets_state,
 };
 use crate::planning::Revision;
 use crate::query::{Step, Table};
 use crate::scenario::{Edit, Feature};
 use crate::{allowances, files};
-use ef_coordinator::manifests::{replacement, savepoint};
+use ef_coordinator::manifests::savepoint;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::plan::Plan;
 use ef_proto::state_transfer::plan_state_transfer;
@@ -38,6 +38,7 @@ impl Simulation<'_> {
         let mut has_stale_sink = false;
         let mut needs_consent = false;
         let mut changes_slices = false;
+        let mut losses = Vec::new();
         for cluster in &mut self.clusters {
             let mut plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if self.scenario.has(Feature::Upgrades) && needs_no_description(&old_job, edit) {
@@ -49,18 +50,24 @@ impl Simulation<'_> {
             changes_slices |=
                 job.omits_x != old_job.omits_x && allowances::changes_slices(&cluster.stepped.plan, &plan);
             if let Some(manifest) = &cluster.stepped.manifest {
-                if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
+                // Users accept results that mix two revisions, but a loss of state only if they expect one.
+                losses.extend(savepoint::list_state_losses(manifest, &plan).into_iter().map(|loss| loss.text));
+                let keeps_state = savepoint::restores_all_state(manifest, &plan);
+                if !keeps_state && !consents_to_loss {
                     let may_refuse =
                         !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, &old_job, edit);
                     return require(may_refuse || interrupts_file || changes_slices, Violation::Edit, || {
-                        refusal.message
+                        losses.join("; ")
                     });
                 }
-                has_warning |=
-                    !savepoint::list_notices(manifest, &plan).is_empty() || reports_missing_rows(manifest, &plan);
-                needs_consent |= consents_to_loss && replacement::check_state(manifest, &plan, false).is_err();
+                needs_consent |= !keeps_state;
 
                 let transfer = plan_state_transfer(manifest, &plan);
+                has_warning |= !savepoint::list_notices(manifest, &plan).is_empty()
+                    || reports_missing_rows(manifest, &plan)
+                    || !(transfer.stale_sinks.is_empty()
+                        && transfer.abandoned.is_empty()
+                        && transfer.rebuild.incomplete.is_empty());
                 has_stale_sink |= !transfer.stale_sinks.is_empty();
                 self.has_reset_reader |= !transfer.unprepared.is_empty() && old_job.any(Step::reads_changelog);
                 let refiltered = find_refiltered_rows(&plan, &transfer);
@@ -72,6 +79,11 @@ impl Simulation<'_> {
             has_warning |= cluster.stepped.manifest.is_none() && !plan.operators.is_empty();
             plans.push(plan);
         }
+
+        let has_checkpoints = self.clusters.iter().all(|cluster| cluster.stepped.manifest.is_some());
+        let is_listed = !losses.is_empty() || !has_checkpoints || !changes_aggregates(&old_job, edit);
+        require(is_listed, Violation::Edit, || "aggregates were changed without consent".into())?;
+        require(losses.is_empty() || !keeps_results(edit), Violation::Edit, || losses.join("; "))?;
 
         let is_allowed = consents_to_loss || has_stale_sink || !must_refuse(&old_job, edit);
         require(is_allowed, Violation::Edit, || "an edit that spoils results was accepted".into())?;

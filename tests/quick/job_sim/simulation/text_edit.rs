@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::planning::Revision;
 use crate::query::Step;
 use crate::scenario::{Event, Feature, Insert, Job, Scenario, Write};
-use ef_coordinator::manifests::replacement;
+use ef_coordinator::manifests::savepoint;
 use ef_proto::counters::Counter;
 use ef_proto::plan::Plan;
 use ef_worker::connector::sync::lock;
@@ -56,7 +56,7 @@ pub fn check_text_edit(scenario: &Scenario) -> Checked {
 
 fn keeps_all_state(cluster: &Cluster, plan: &Plan) -> bool {
     cluster.stepped.manifest.as_ref().map_or(plan.operators.is_empty(), |manifest| {
-        replacement::check_state(manifest, plan, false).is_ok() && !reports_missing_rows(manifest, plan)
+        savepoint::restores_all_state(manifest, plan) && !reports_missing_rows(manifest, plan)
     })
 }
 

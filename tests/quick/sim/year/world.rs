@@ -441,7 +441,17 @@ impl SimFleet {
         let (windows, rows) = self.totals.held();
         let sql = revisions::sql(text, self.holds);
         let request = SubmitRequest { sql, replace: job, allow_non_restored_state: true, ..Default::default() };
-        match self.cloud.ask(LeaderRequest::Submit(request), self.now) {
+        let mut answer = self.cloud.ask(LeaderRequest::Submit(request.clone()), self.now);
+
+        // Only the revision that no longer reads a region deletes the rows that wait there.
+        if text == 0
+            && let Err(refusal) = &answer
+            && let Some((_, codes)) = refusal.message.rsplit_once("--accept-loss ")
+        {
+            let accept_losses = codes.split(',').map(String::from).collect();
+            answer = self.cloud.ask(LeaderRequest::Submit(SubmitRequest { accept_losses, ..request }), self.now);
+        }
+        match answer {
             Ok(_) => {
                 self.note(
                     None,

@@ -27,6 +27,8 @@ pub struct BridgeIdentity {
     pub id: OperatorId,
     /// The tables or operators that the bridge's rows come from, each with the target tier.
     pub origins: BTreeSet<String>,
+    /// See [`PlannedBridge::producers`](crate::bridges::PlannedBridge::producers).
+    pub producers: BTreeSet<String>,
 }
 
 /// `crossings` maps each output that crosses tiers to the sink tables that its rows reach.
@@ -38,6 +40,7 @@ pub fn identify_bridges(
     // changes with every filter and column before it. `origins` looks through the UNNEST, and so stays stable.
     let producers_by_node = trace_row_origins(namer, UnnestTracing::Stop);
     let origins_by_node = trace_row_origins(namer, UnnestTracing::LookThrough);
+    let kinds_by_node = describe_producer_kinds(namer);
 
     let mut routes = Vec::with_capacity(crossings.len());
     for ((port, tier), tables) in crossings {
@@ -57,7 +60,9 @@ pub fn identify_bridges(
             .iter()
             .map(|origin| format!("{origin} to {tier}"))
             .collect();
-        identities.insert((port, tier), BridgeIdentity { id, origins });
+        let producers =
+            list_port_kinds(port, &kinds_by_node).iter().map(|producer| format!("{producer} to {tier}")).collect();
+        identities.insert((port, tier), BridgeIdentity { id, origins, producers });
     }
     identities
 }
@@ -94,6 +99,37 @@ fn list_port_origins(port: OutputPort, origins_by_node: &[BTreeSet<String>], ids
     match port.output {
         EdgeOutput::Main => origins_by_node[port.node.0].clone(),
         EdgeOutput::Late | EdgeOutput::Errors => BTreeSet::from([format_port(port, ids)]),
+    }
+}
+
+/// For each operator, the kinds of the operators that create its rows, each with the tables that it reads.
+fn describe_producer_kinds(namer: &BridgeColumnNamer) -> Vec<BTreeSet<String>> {
+    let mut kinds_by_node = Vec::new();
+
+    for (node, id) in namer.graph.nodes.iter().zip(namer.ids) {
+        let inputs = node.inputs.iter().flatten().flat_map(|port| list_port_kinds(*port, &kinds_by_node));
+        let inputs: BTreeSet<String> = inputs.collect();
+
+        // Partial results are not finished: they only fit the very operator that merges them.
+        let is_partial = node.kind.is_partial_window() || matches!(node.kind, OperatorKind::Learn(_));
+        kinds_by_node.push(if is_partial || node.inputs.is_empty() {
+            BTreeSet::from([id.to_string()])
+        } else if forwards_rows_without_state(node) {
+            inputs
+        } else {
+            BTreeSet::from([hash_to_name(&format!("{:?} of {inputs:?}", std::mem::discriminant(&node.kind)))])
+        });
+    }
+    kinds_by_node
+}
+
+fn list_port_kinds(port: OutputPort, kinds_by_node: &[BTreeSet<String>]) -> BTreeSet<String> {
+    let kinds = &kinds_by_node[port.node.0];
+    match port.output {
+        EdgeOutput::Main => kinds.clone(),
+        EdgeOutput::Late | EdgeOutput::Errors => {
+            kinds.iter().map(|kind| format!("{:?} of {kind}", port.output)).collect()
+        }
     }
 }
 

@@ -151,6 +151,7 @@ fn describe_bridges(
         let bridge = PlannedBridge {
             columns: namer.bridge_schema(port),
             from: identity.origins,
+            producers: identity.producers,
             tables: crossings[&crossing].iter().map(|table| table.to_string()).collect(),
             place: PlacementConstraint { tier: Some(spec.tiers[sender.level]), selector: sender.sites.clone() },
             ends_at: (target_tier != spec.tiers[top_level]).then_some(target_tier),

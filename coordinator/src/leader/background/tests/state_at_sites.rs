@@ -16,6 +16,10 @@ async fn plan_tier_split(input: &PlanInput, context: &TierSplitContext) -> TierS
     split.expect("the job runs at sites")
 }
 
+fn describe_losses(changes: &site_state::ChangedSiteOperators) -> String {
+    site_state::list_site_losses(changes, &Default::default()).into_iter().map(|loss| loss.text).collect()
+}
+
 #[tokio::test]
 async fn revision_that_drops_site_state_is_refused() {
     let old = build_input(DIVIDED);
@@ -24,16 +28,16 @@ async fn revision_that_drops_site_state_is_refused() {
     let cut = context.cut;
 
     let check = async |sql: String| {
-        site_state::check_no_site_state_lost(
+        describe_losses(
             &site_state::find_changed_site_operators(&old, &build_input(&sql), &split, &cut).await.expect("it plans"),
         )
     };
-    assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, Ok(()));
+    assert_eq!(check(DIVIDED.replace("v > 3", "v > 4")).await, "");
     let without_b = DIVIDED.replace(" UNION ALL SELECT k FROM b", "");
     let moved = DIVIDED.replace(", 'tier' = 'gateway', 'site.selector' = 'plant=b'", "");
     for sql in [without_b, moved] {
-        let error = check(sql).await.expect_err("the position of b");
-        assert!(error.message.contains("`Source(b)`") && error.message.contains("--allow-non"), "{error}");
+        let losses = check(sql).await;
+        assert!(losses.contains("`Source(b)`"), "{losses}");
     }
 }
 
@@ -46,7 +50,7 @@ async fn narrower_selector_drops_state_at_the_sites_that_it_leaves_out() {
 
     for (pattern, keeps_state) in [("plant=b*", true), ("plant=b", false), ("plant=b1", false)] {
         let changes = site_state::find_changed_site_operators(&old, &select(pattern), &split, &context.cut).await;
-        assert_eq!(site_state::check_no_site_state_lost(&changes.expect("it plans")).is_ok(), keeps_state, "{pattern}");
+        assert_eq!(describe_losses(&changes.expect("it plans")).is_empty(), keeps_state, "{pattern}");
     }
 }
 
@@ -100,8 +104,8 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
     let cut = context.cut;
 
     let changes = site_state::find_changed_site_operators(&slices, &rows, &split, &cut).await.expect("it plans");
-    let error = site_state::check_no_site_state_lost(&changes).expect_err("slices of the sites");
-    assert!(error.message.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{error}");
+    let losses = describe_losses(&changes);
+    assert!(losses.contains("`SliceWindowAggregate(TUMBLE(1 min) by k)`"), "{losses}");
     // Replace the SQL at the parent coordinator, where the state at risk is the read position in the streams from edge sites.
     let above = async |text: &PlanInput| {
         let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
@@ -133,7 +137,8 @@ async fn narrower_selector_lists_only_the_sites_that_it_leaves_out() {
     }
 
     let mut losses = state_loss::StateLossReport::default();
-    losses.record_losses_at_sites(&old, &new, &old_split, Some(&new_split), &context).await.expect("it plans");
+    let streams = (&Default::default(), &Default::default());
+    losses.record_losses_at_sites(&old, &new, &old_split, Some(&new_split), &context, streams).await.expect("it plans");
 
     let mut sites: Vec<&str> = losses.at_sites.iter().map(|mapping| mapping.site.as_str()).collect();
     sites.dedup();

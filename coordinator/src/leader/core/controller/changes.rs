@@ -14,8 +14,8 @@ use crate::leader::core::job::notices::report_unrestored_state;
 use crate::leader::core::job::plans::is_sink;
 use crate::leader::core::job::prefetch::{PrefetchBudget, PrefetchOutcome, PrefetchTarget};
 use crate::leader::core::job::{JobContext, JobExecution};
-use crate::manifests::{replacement, savepoint};
-use crate::meta::{JobState, MetaCommand, PendingJobChange, PlanChange, SitePartsMode};
+use crate::manifests::savepoint;
+use crate::meta::{JobRevision, JobState, MetaCommand, PendingJobChange, PlanChange, SitePartsMode};
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::plan::Plan;
@@ -101,14 +101,13 @@ impl JobController<'_> {
             return true;
         };
 
-        let may_drop_state = revision.lets_state_go;
-        self.continue_sql_replacement(epoch, encoded_plan, may_drop_state)
+        self.continue_sql_replacement(epoch, encoded_plan, revision)
     }
 
     /// Returns false if the replacement is abandoned.
-    fn continue_sql_replacement(&mut self, epoch: Epoch, encoded_plan: &[u8], may_drop_state: bool) -> bool {
+    fn continue_sql_replacement(&mut self, epoch: Epoch, encoded_plan: &[u8], revision: &JobRevision) -> bool {
         // Check new SQL again, because the job may meanwhile have gained state that it cannot restore.
-        let new_plan = match self.decode_plan_and_check_state(encoded_plan, may_drop_state) {
+        let new_plan = match self.decode_plan_and_check_state(encoded_plan, revision) {
             Ok(plan) => plan,
             Err(error) => {
                 self.abandon_change(error.message);
@@ -128,12 +127,24 @@ impl JobController<'_> {
         true
     }
 
-    fn decode_plan_and_check_state(&self, encoded_plan: &[u8], may_drop_state: bool) -> Result<Plan, Error> {
+    fn decode_plan_and_check_state(&self, encoded_plan: &[u8], revision: &JobRevision) -> Result<Plan, Error> {
         let plan = Plan::decode(encoded_plan)?;
-        if let Some(manifest) = self.execution.checkpoints.latest_manifest() {
-            replacement::check_state(manifest, &plan, may_drop_state)?;
+        let accepts_any = revision.lets_state_go || savepoint::has_consent(&plan);
+        let Some(manifest) = self.execution.checkpoints.latest_manifest().filter(|_| !accepts_any) else {
+            return Ok(plan);
+        };
+
+        let losses = savepoint::list_state_losses(manifest, &plan).into_iter();
+        let unlisted: Vec<String> =
+            losses.filter(|loss| !revision.accepted_losses.contains(&loss.key)).map(|loss| loss.text).collect();
+        if unlisted.is_empty() {
+            return Ok(plan);
         }
-        Ok(plan)
+        Err(Error::invalid(format!(
+            "checkpoint {} shows losses that were not accepted: {}",
+            manifest.epoch,
+            unlisted.join("; ")
+        )))
     }
 
     /// Records job events about the state in the latest checkpoint that `plan` does not restore.

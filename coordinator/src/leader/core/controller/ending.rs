@@ -59,7 +59,7 @@ impl JobController<'_> {
     /// Finishes a job whose sources have all ended and whose sinks have committed the last checkpoint.
     pub(super) fn finish_after_final_checkpoint(&mut self, epoch: Epoch) {
         let stopping = self.context.job.stopping.as_ref();
-        if let Some(id) = stopping.and_then(|stopping| stopping.savepoint.clone()) {
+        if let Some(id) = stopping.and_then(|stopping| stopping.savepoint.clone()).filter(|id| !id.is_empty()) {
             self.context.propose(MetaCommand::SavepointEpoch { id, epoch });
         }
 
@@ -185,7 +185,7 @@ impl JobController<'_> {
         self.execution.end = JobEndPhase::SitesAreDone;
         self.context.propose_job_event(event_kind::SITE, "the inputs of all sites have ended".to_string());
         // An orderly stop, which waits for connected sites (not `alone`) and for offline ones (`waits`).
-        let stopping = StopParameters { drain: true, savepoint: None, waits: true, alone: false };
+        let stopping = StopParameters { drain: true, savepoint: None, waits: true, alone: false, flushes: false };
         self.context.propose(MetaCommand::Stop { job: job.id.clone(), at_ms: now, stopping, path: None });
     }
 

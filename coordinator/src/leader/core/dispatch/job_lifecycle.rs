@@ -93,7 +93,8 @@ impl LeaderCore {
         now: u64,
     ) {
         // The empty savepoint id marks the job as resumable, although no savepoint is written.
-        let stopping = StopParameters { drain: false, savepoint: Some(String::new()), waits: false, alone: false };
+        let stopping =
+            StopParameters { drain: false, savepoint: Some(String::new()), waits: false, alone: false, flushes: false };
         let stop = MetaCommand::Stop { job: job_id.clone(), at_ms: now, stopping, path: None };
         self.outbox.propose_then_reply(stop, request_id, response);
 

@@ -67,8 +67,8 @@ impl LeaderCore {
             {
                 unreachable!("this build has no site support, so no request can cause this event")
             }
-            LeaderEvent::Planned { id, dry_run, submitted, response } => {
-                let result = self.request_handler(id, now).propose_planned_job(*submitted, response, dry_run);
+            LeaderEvent::Planned { id, dry_run, consent, submitted, response } => {
+                let result = self.request_handler(id, now).propose_planned_job(*submitted, response, &consent, dry_run);
                 self.outbox.reply_if_error(id, result);
             }
             LeaderEvent::Replanned { id, job, basis, dry_run, change, response } => {

@@ -5,6 +5,7 @@
 
 mod access;
 mod cluster;
+mod repeated_output;
 mod replacement;
 mod rescale;
 mod resumption;

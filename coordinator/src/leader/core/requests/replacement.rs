@@ -43,6 +43,7 @@ impl<'a> RequestHandler<'a> {
             return Ok(());
         }
         self.view.check_no_plan_change_pending(job)?;
+        check_expected_revision(job, request.expected_revision)?;
 
         let last_completed = job.latest_checkpoint().map(|checkpoint| checkpoint.epoch);
         let loaded = self.view.executions.get(&job.id).and_then(|execution| execution.checkpoints.latest_manifest());
@@ -105,6 +106,20 @@ impl<'a> RequestHandler<'a> {
         }
         Ok(job)
     }
+}
+
+/// New SQL that is based on another revision would silently undo the changes since.
+fn check_expected_revision(job: &JobRecord, expected: u32) -> Result<(), Error> {
+    const ANY_REVISION: u32 = 0;
+    if expected == ANY_REVISION || expected == job.revision {
+        return Ok(());
+    }
+
+    let message = format!(
+        "job `{}` runs revision {}, but this change was made for revision {expected}; compare it with the job's current SQL",
+        job.name, job.revision
+    );
+    Err(Error::new(ErrorCode::Conflict, message))
 }
 
 fn is_autoscaling_enabled(plan: &Plan) -> bool {

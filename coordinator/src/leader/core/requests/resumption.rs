@@ -4,6 +4,7 @@
 //! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use crate::apply::describe_choices;
+use crate::consent::Consent;
 use crate::leader::core::views::{ClusterView, check_job_not_owned_by_parent};
 use crate::meta::{ClusterMetadata, JobEndpoints, JobRecord, SitePartsMode, SubmittedJob, hex};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
@@ -52,7 +53,7 @@ fn has_completed_checkpoint(job: &JobRecord) -> bool {
     job.completed > 0
 }
 
-fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMetadata) -> Option<String> {
+pub(super) fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMetadata) -> Option<String> {
     let had_site_state = job.part.is_some() && has_completed_checkpoint(job);
     let is_site_state_retained = job.parts == SitePartsMode::Held;
     let has_lost_site_state = had_site_state && !is_site_state_retained;
@@ -75,7 +76,11 @@ fn explain_why_not_resumable(job: &JobRecord, keeps_sql: bool, meta: &ClusterMet
 }
 
 /// If a job without state names a savepoint in its SQL, returns the request to plan it again from there.
-pub(super) fn build_request_from_recovery_path(submitted: &SubmittedJob, dry_run: bool) -> Option<SubmitRequest> {
+pub(super) fn build_request_from_recovery_path(
+    submitted: &SubmittedJob,
+    consent: &Consent,
+    dry_run: bool,
+) -> Option<SubmitRequest> {
     if !is_new_job_without_state(submitted) {
         return None;
     }
@@ -88,13 +93,14 @@ pub(super) fn build_request_from_recovery_path(submitted: &SubmittedJob, dry_run
         vars: submitted.vars.clone(),
         models: decode_hex_models(&submitted.models),
         parallelism: submitted.parallelism,
+        accept_losses: consent.codes().to_vec(),
         dry_run,
         ..SubmitRequest::default()
     })
 }
 
-/// A job that ignores the state of an earlier job with the same input and output writes its rows again. If
-/// `efctl apply` manages (owns) the new job, that is an error. Otherwise this returns a notice.
+/// Refuses a job of `efctl apply` that ignores the state of an earlier job with the same input and output. For other
+/// jobs, this returns a notice about unused state, and `repeated_output` decides whether they need consent.
 pub(super) fn check_for_unused_saved_state(
     submitted: &SubmittedJob,
     view: &ClusterView<'_>,
@@ -141,13 +147,13 @@ fn describe_unused_saved_state(
 
     let state = view.meta.describe_saved_state(job);
     Some(format!(
-        "warning: the job starts from scratch, and does not use {state}, so it may write rows again. To continue from \
-         that state, cancel the new job, and run `efctl resume {}`",
+        "warning: the job starts from scratch, and does not use {state}. To continue from that state, \
+         cancel the new job, and run `efctl resume {}`",
         job.id
     ))
 }
 
-fn is_new_job_without_state(submitted: &SubmittedJob) -> bool {
+pub(super) fn is_new_job_without_state(submitted: &SubmittedJob) -> bool {
     let continues_other_job = submitted.part.as_ref().is_some_and(|split| split.job != submitted.job);
     submitted.restore.is_none() && !submitted.job.is_preview() && !continues_other_job
 }

@@ -1,6 +1,7 @@
 //! Requests that create and dispose of savepoints, and that read the contents of a savepoint or checkpoint.
 
 use super::RequestHandler;
+use crate::consent::{self, Consent};
 use crate::leader::core::effects::{DescribeTarget, LeaderEffect};
 use crate::leader::core::leadership::is_feature_level_supported;
 use crate::leader::core::savepoints::build_savepoint_path;
@@ -48,6 +49,14 @@ impl RequestHandler<'_> {
             Err(_) if self.view.may_caller_use_unknown_path(&request.savepoint) => None,
             Err(error) => return Err(error),
         };
+        // Sites may keep unsent rows for a job that would start from this savepoint.
+        if let Some(record) = record.filter(|record| record.state == SavepointState::Completed)
+            && let Some(job) = self.view.meta.jobs.get(&record.job).filter(|job| job.is_held_for(&record.id))
+        {
+            let losses = self.view.sites.list_losses_of_deleting_parts(job);
+            let losses = Consent::new(&record.id, &request.accept_losses).list_losses(&losses);
+            consent::check_losses_accepted(&losses, &[], ErrorCode::Conflict)?;
+        }
         if request.dry_run {
             self.reply(LeaderResponse::Savepoint(record.map(savepoint_to_wire).unwrap_or_default()));
             return Ok(());

@@ -1,9 +1,11 @@
-//! Requests that stop, cancel or pause a job. If edge sites lose unsent rows by it, the job's events record that.
+//! Requests that stop, cancel or pause a job. If edge sites lose unsent rows by it, that needs consent, and the
+//! job's events record it.
 //!
 //! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use super::RequestHandler;
 use crate::access::PARENT;
+use crate::consent::{self, Consent, LossKind};
 use crate::leader::core::outbox::event_kind;
 use crate::leader::core::savepoints::build_savepoint_path;
 use crate::leader::core::sites::SiteSelection;
@@ -42,9 +44,13 @@ impl<'a> RequestHandler<'a> {
         }
 
         let path = request.savepoint.map(|directory| build_savepoint_path(job, &directory, &response.savepoint));
+        // A job with sites is suspended even without a savepoint, so that they keep their state for its successor.
+        let is_suspended_in_place = savepoint_id.is_none() && !request.drain && job.part.is_some();
         let stopping = StopParameters {
             drain: request.drain,
-            savepoint: savepoint_id,
+            savepoint: savepoint_id.or(is_suspended_in_place.then(String::new)),
+            // Sites that are still paused for the job's predecessor have read nothing for this job.
+            flushes: is_suspended_in_place && job.parts != SitePartsMode::Claimed,
             waits: waits_for_offline_sites,
             alone: skips_all_sites,
         };
@@ -66,7 +72,12 @@ impl<'a> RequestHandler<'a> {
             return Ok(None); // the sites need not be online, because they retain their unsent rows
         }
         if !request.force {
-            self.view.sites.check_all_sites_online(job)?;
+            self.view.sites.check_all_sites_online(job, request.drain)?;
+        }
+
+        // A repeated request does not change how the job stops.
+        let keeps_rows = if job.stopping.is_some() { job.is_suspending() } else { !request.drain };
+        if !request.force || keeps_rows {
             return Ok(None);
         }
 
@@ -102,9 +113,12 @@ impl<'a> RequestHandler<'a> {
         };
         self.check_caller_may_end_job(job, "cancel")?;
 
+        let consent = Consent::new(&job.id.0, &request.accept_losses).with_kind_if(request.force, LossKind::UnsentRows);
+        let losses = consent.list_losses(&self.view.sites.list_losses_of_deleting_parts(job));
         let lost_rows = self.view.sites.describe_unsent_rows(job, SiteSelection::All);
-        let response = CancelJobResponse { job: job.id.0.clone(), lost: lost_rows.clone().unwrap_or_default() };
+        let response = CancelJobResponse { job: job.id.0.clone(), lost: lost_rows.clone().unwrap_or_default(), losses };
         if !request.dry_run {
+            consent::check_losses_accepted(&response.losses, &[], ErrorCode::Conflict)?;
             self.report_rows_lost_at_sites(&job.id, lost_rows);
         }
 

@@ -6,10 +6,12 @@
 //! for a single device; testing it leaves the cluster's code out of them.
 
 use super::RequestHandler;
+use super::repeated_output::{check_not_started_twice, list_repeated_output};
 use super::resumption::{
     build_request_from_recovery_path, check_for_unused_saved_state, decode_hex_models, fill_in_resume_request,
 };
 use crate::access::{CallerRole, PARENT};
+use crate::consent::{self, Consent};
 use crate::leader::core::controller::PREVIEW_TIMEOUT_MS;
 use crate::leader::core::effects::LeaderEffect;
 use crate::leader::core::job::notices::report_unrestored_state;
@@ -178,20 +180,23 @@ impl RequestHandler<'_> {
         &mut self,
         submitted: SubmittedJob,
         mut response: LeaderResponse,
+        consent: &Consent,
         dry_run: bool,
     ) -> Result<(), Error> {
         // Only planning reveals that the SQL names a savepoint. The job is then planned again, with that state.
-        if CLUSTER && let Some(request) = build_request_from_recovery_path(&submitted, dry_run) {
+        if CLUSTER && let Some(request) = build_request_from_recovery_path(&submitted, consent, dry_run) {
             return self.start_planning_job(request, submitted.job, submitted.owned);
         }
 
         let mut state_mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
             if CLUSTER {
-                response.notices.extend(self.check_for_job_with_same_name(&submitted, dry_run)?);
-                response.notices.extend(check_for_unused_saved_state(&submitted, &self.view)?);
+                self.compare_with_other_jobs(&submitted, response, consent)?;
             }
             self.add_site_warnings(response, submitted.part.as_ref());
+            if !dry_run {
+                consent::check_submission_accepted(response)?;
+            }
             state_mapping.clone_from(&response.mapping);
         }
         if dry_run {
@@ -211,40 +216,31 @@ impl RequestHandler<'_> {
         Ok(())
     }
 
-    /// Returns a notice if an active job has the submitted job's name. If that job has also started from the same
-    /// savepoint, with the same SQL, this is a repeated request, and would write every row a second time.
-    fn check_for_job_with_same_name(&self, submitted: &SubmittedJob, dry_run: bool) -> Result<Option<String>, Error> {
+    /// Adds the output that the job would repeat to the response's losses.
+    fn compare_with_other_jobs(
+        &self,
+        submitted: &SubmittedJob,
+        response: &mut SubmitResponse,
+        consent: &Consent,
+    ) -> Result<(), Error> {
         if self.view.caller.name == PARENT || submitted.job.is_preview() {
-            return Ok(None);
+            return Ok(());
         }
+        check_not_started_twice(submitted, self.view.meta)?;
 
-        let namesakes: Vec<&JobRecord> = self
-            .view
-            .meta
-            .jobs
-            .values()
-            .filter(|job| !job.state.has_ended() && !job.id.is_preview())
-            .filter(|job| job.name == submitted.name && job.id != submitted.job)
-            .collect();
-
-        let restore_path = submitted.restore.as_ref().map(|(path, _)| path);
-        for job in &namesakes {
-            if restore_path == Some(&job.restored_from) && job.sql == submitted.sql && job.vars == submitted.vars {
-                let message = format!(
-                    "job `{}` has already started from this savepoint with this SQL; to run a second one, give it \
-                     another --name",
-                    job.id
-                );
+        // `efctl apply` has its own rules, which the log enforces.
+        if submitted.owned.is_none() {
+            if self.outbox.has_pending_job_named(&submitted.name) {
+                let message =
+                    format!("another job named `{}` is being submitted; see `efctl get jobs`", submitted.name);
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
+            response.losses.extend(consent.list_losses(&list_repeated_output(submitted, &self.view)));
         }
 
-        let Some(JobRecord { id, name, .. }) = namesakes.first() else { return Ok(None) };
-        let undo = if dry_run { String::new() } else { format!("run `efctl cancel {}`, and ", submitted.job) };
-        Ok(Some(format!(
-            "warning: job `{id}` is also named `{name}`, so both will run and write their rows. To change its SQL \
-             instead, {undo}submit with --replace {id}"
-        )))
+        let notice = check_for_unused_saved_state(submitted, &self.view)?;
+        response.notices.extend(notice.filter(|_| response.losses.is_empty()));
+        Ok(())
     }
 
     /// Marks the offline sites in a response, and warns about the workers that sites take the place of.

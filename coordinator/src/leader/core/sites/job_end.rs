@@ -1,13 +1,16 @@
 //! Ending a job that runs partly at sites: which sites to wait for, and which rows are lost without them.
 //!
-//! A site buffers rows on its disk until this cluster has checkpointed them, and deletes that buffer when the job ends.
+//! A site buffers rows on its disk until this cluster has checkpointed them, and deletes that buffer when the job is
+//! cancelled or drained.
 //!
 //! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
 use super::directory::{JobAtSite, SiteDirectory};
 use super::states::SiteJobState;
+use crate::consent::{ExpectedLoss, LossKind};
 use crate::meta::{JobRecord, StopParameters};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::wire::generated::control::SiteJob;
 
 /// When a job is stopped, how long the leader waits for a connected site to begin stopping its part of the job. The
 /// wait is limited because older versions cannot send their remaining rows and then stop.
@@ -33,7 +36,7 @@ pub struct AwaitedSites<'a> {
 
 impl<'a> SiteDirectory<'a> {
     /// Refuses to stop a job while sites that may hold its rows are offline.
-    pub fn check_all_sites_online(&self, job: &JobRecord) -> Result<(), Error> {
+    pub fn check_all_sites_online(&self, job: &JobRecord, drains: bool) -> Result<(), Error> {
         let offline: Vec<&str> = self
             .list_sites_of_locally_submitted_job(job)
             .iter()
@@ -45,13 +48,72 @@ impl<'a> SiteDirectory<'a> {
         }
 
         let names = format_site_names(&offline);
+        let loss = if drains { ", or with --force to drop those rows" } else { "" };
         let message = format!(
-            "job `{}` has parts at sites that are offline: {names}; rows that wait there would be lost. Stop \
-             it when they are back, with --savepoint to resume with those rows later, or with --force to \
-             drop those rows",
+            "job `{}` has parts at sites that are offline: {names}; the rows that wait there cannot be processed. Stop \
+             it when they are back, or with --savepoint alone to resume with those rows later{loss}",
             job.name
         );
         Err(Error::new(ErrorCode::Conflict, message))
+    }
+
+    /// Lists the rows that sites lose by deleting their parts of the job now.
+    pub fn list_losses_of_deleting_parts(&self, job: &JobRecord) -> Vec<ExpectedLoss> {
+        let mut offline = Vec::new();
+        let mut offline_rows = 0;
+        let mut connected_rows = None;
+        for part in self.list_sites_of_locally_submitted_job(job) {
+            // A part that has finished with its job has sent all its rows.
+            if part.reported_state() == Some(SiteJobState::Finished) && job.state.has_ended() {
+                continue;
+            }
+
+            for (site, is_offline, report) in self.list_site_and_descendants(&part, job) {
+                let rows = report.and_then(|report| report.backlog).map_or(0, |backlog| backlog.rows);
+                if is_offline {
+                    offline.push(site);
+                    offline_rows += rows;
+                } else {
+                    *connected_rows.get_or_insert(0) += rows;
+                }
+            }
+        }
+
+        let mut losses = Vec::new();
+        if !offline.is_empty() {
+            let text = format!(
+                "the rows that wait at offline sites are deleted: {}. They had reported {}, and may have many more by \
+                 now; `efctl stop --savepoint` keeps them",
+                format_site_names(&offline),
+                format_count(offline_rows, "row")
+            );
+            losses.push(ExpectedLoss { kind: LossKind::UnsentRows, key: format!("offline {offline:?}"), text });
+        }
+        // A connected site's count changes all the time, so it is part of any list, and the list's codes stay valid.
+        if let Some(rows) = connected_rows.filter(|rows| *rows > 0 || !losses.is_empty()) {
+            let text = format!(
+                "the rows that connected sites have not sent are deleted, now {rows}; `efctl stop` delivers them first"
+            );
+            losses.push(ExpectedLoss { kind: LossKind::UnsentRows, key: "connected".into(), text });
+        }
+        losses
+    }
+
+    /// A child site and those of its descendants that run the job, each with whether it is offline, and its last report.
+    fn list_site_and_descendants(
+        &self,
+        part: &JobAtSite<'a>,
+        job: &JobRecord,
+    ) -> Vec<(&'a str, bool, Option<&'a SiteJob>)> {
+        let mut sites = vec![(part.site, part.is_offline, part.report)];
+        let (Some(child), Some(split)) = (self.find_registered_site(part.site), &job.part) else { return sites };
+
+        for descendant in child.descendants.values() {
+            if let Some(report) = descendant.jobs.iter().find(|report| report.job == split.job.0) {
+                sites.push((descendant.name.as_str(), part.is_offline || !descendant.is_connected(), Some(report)));
+            }
+        }
+        sites
     }
 
     /// Describes the rows that are lost if the selected sites end their parts of the job now. None if there are none.

@@ -194,7 +194,7 @@ fn savepoint_fails_with_its_checkpoint_and_with_its_job() {
     assert_eq!(failed.state, SavepointState::Failed);
     assert!(failed.reason.contains("checkpoint 1 has failed"), "{}", failed.reason);
     let id = savepoint(&mut cluster);
-    let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), dry_run: false };
+    let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), ..Default::default() };
     cluster.ask(LeaderRequest::CancelJob(cancel));
     assert_eq!(cluster.core.meta().savepoints[&id].state, SavepointState::Failed);
 }
@@ -384,7 +384,7 @@ fn sweep_deletes_retired_checkpoints_but_not_a_savepoint_source() {
 fn ended_job_is_swept_until_empty_even_after_a_store_outage() {
     let mut cluster = two_workers();
     cluster.pass(1_000);
-    let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), dry_run: false };
+    let cancel = ef_proto::wire::generated::control::CancelJobRequest { job: "j".into(), ..Default::default() };
     cluster.ask(LeaderRequest::CancelJob(cancel));
     cluster.forget();
     cluster.sweeps = [None, Some(3), Some(0)].into();

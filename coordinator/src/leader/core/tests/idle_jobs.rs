@@ -104,7 +104,9 @@ fn run_random_events(seed: u64, visits_all_jobs: bool) -> Vec<String> {
             20..24 => {
                 _ = cluster.ask(LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job, dry_run: false }))
             }
-            24..26 => _ = cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false })),
+            24..26 => {
+                _ = cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job, ..CancelJobRequest::default() }))
+            }
             26..28 => cluster.fails("w1", COUNTS, "broken"),
             28..30 => cluster.stop_log(),
             30..50 => cluster.start_log(),

@@ -1,5 +1,6 @@
 //! Tests of what happens to a job's operators at sites when the job is stopped, cancelled, or resumed from its savepoint.
 
+use super::consent::list_offered_codes;
 use super::script::{COPIES, SQL, ScriptedCluster, plan};
 use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, divided, from_above, nothing, submit, text};
 use crate::access::{ApiCaller, PARENT};
@@ -94,11 +95,14 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     let first = submit(&mut cluster, again()).expect("it starts").job;
     assert_eq!(cluster.cut.take().expect("divided").job, job, "its streams keep their names");
     assert_eq!(cluster.job(&first).job_id_at_parent(), None);
-    submit(&mut cluster, again()).expect("it starts beside the other");
+    submit(&mut cluster, SubmitRequest { name: "copy".into(), sql: "a copy".into(), ..again() })
+        .expect("it starts beside it");
     let own = cluster.cut.take().expect("divided").job;
     assert!(own != job && own != first, "{own} begins anew at the sites");
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: own, dry_run: false })).expect("cancelled");
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: own, ..CancelJobRequest::default() }))
+        .expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, ..CancelJobRequest::default() }))
+        .expect("cancelled");
     assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
 
     // Starting from an earlier job's last checkpoint, instead of its savepoint, also takes over that job's operators at
@@ -117,7 +121,8 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     assert_eq!(held(&gateway), [(job.clone(), 2, false)], "{:#?}", cluster.transcript);
     cluster.restart_leader();
     assert_eq!(cluster.job(&second).job_id_at_parent(), None);
-    submit(&mut cluster, again()).expect("it starts");
+    submit(&mut cluster, SubmitRequest { name: "copy".into(), sql: "a copy".into(), dry_run: true, ..again() })
+        .expect("it starts");
     assert_ne!(cluster.cut.take().expect("divided").job, job, "another job has the parts");
 }
 
@@ -127,7 +132,11 @@ fn held_parts_end_when_their_savepoint_is_disposed() {
     let backlog = Some(Backlog { rows: 7, ..Backlog::default() });
     let said = SiteJob { job: job.clone(), revision: 1, state: "STOPPED".into(), backlog, ..SiteJob::default() };
     gateway.reports_event(&mut cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
-    let dispose = DisposeSavepointRequest { savepoint, dry_run: false };
+    let dispose = DisposeSavepointRequest { savepoint, ..DisposeSavepointRequest::default() };
+    let refusal = answer(&mut cluster, LeaderRequest::DisposeSavepoint(dispose.clone())).expect_err("rows wait");
+    assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
+
+    let dispose = DisposeSavepointRequest { accept_losses: list_offered_codes(&refusal), ..dispose };
     answer(&mut cluster, LeaderRequest::DisposeSavepoint(dispose)).expect("it has gone");
     let told = gateway.told.borrow().clone().expect("the stream goes on");
     assert_eq!((told.jobs, told.ended), (Vec::new(), vec![job.clone()]));
@@ -138,7 +147,14 @@ fn held_parts_end_when_their_savepoint_is_disposed() {
 #[test]
 fn cancel_reports_unsent_rows_of_sites() {
     let (mut cluster, gateway, job) = divided();
-    let cancel = |dry_run| LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run });
+    let cancel = |dry_run| {
+        LeaderRequest::CancelJob(CancelJobRequest {
+            job: job.clone(),
+            dry_run,
+            force: true,
+            ..CancelJobRequest::default()
+        })
+    };
     let lost = |cluster: &mut ScriptedCluster, dry_run| match answer(cluster, cancel(dry_run)) {
         Ok(LeaderResponse::CancelJob(response)) => response.lost,
         other => panic!("{other:?}"),
@@ -194,8 +210,11 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     cluster.pass(20);
     cluster.core.caller = Arc::new(ApiCaller::local(PARENT));
     cluster.forget();
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false }))
-        .expect("ended");
+    answer(
+        &mut cluster,
+        LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), ..CancelJobRequest::default() }),
+    )
+    .expect("ended");
     assert_eq!(cluster.lines("welcome"), [format!("w1: welcome, without {job}")]);
 }
 
@@ -203,7 +222,7 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
 fn reconnected_worker_learns_of_jobs_cancelled_without_a_savepoint() {
     let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
     cluster.kill("w1");
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }))
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }))
         .expect("cancelled");
     cluster.forget();
     cluster.dial("w1");
@@ -242,7 +261,8 @@ fn finished_part_does_not_reread_its_inputs_for_a_new_revision() {
 #[test]
 fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     let (mut cluster, gateway, first) = divided();
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, ..CancelJobRequest::default() }))
+        .expect("cancelled");
     let settings = format!("{EVERY_SECOND} SET 'restart-strategy.type' = 'none';");
     cluster.replan = Some(plan(&settings, 1, &[]));
     let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
@@ -254,10 +274,13 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
     // Cancelling the failed job deletes the state that the site retains for it.
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false }))
-        .expect("ended");
+    answer(
+        &mut cluster,
+        LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), ..CancelJobRequest::default() }),
+    )
+    .expect("ended");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![]));
-    let again = CancelJobRequest { job, dry_run: false };
+    let again = CancelJobRequest { job, ..CancelJobRequest::default() };
     assert!(
         answer(&mut cluster, LeaderRequest::CancelJob(again)).expect_err("again").message.contains("FAILED already")
     );

@@ -483,7 +483,7 @@ fn stop_and_cancel_overtake_a_replacement() {
         replace(&mut cluster, OTHER);
         cluster.ask(match stops {
             true => LeaderRequest::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }),
-            false => LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }),
+            false => LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }),
         });
         assert_eq!(given_up(&cluster), if stops { "the job is being stopped" } else { "the job is CANCELLED" });
         let id = ask(&mut cluster, request(LESS));

@@ -285,10 +285,11 @@ fn cancelled_job_ends_immediately_and_frees_its_slots() {
     assert_eq!(cluster.job("k").state, JobState::Pending);
     cluster.worker("w1").acks = false;
     cluster.pass(1_000);
-    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }));
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
     assert_eq!(cluster.job("k").state, JobState::Running, "{:#?}", cluster.transcript);
-    let again = cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    let again =
+        cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }));
     assert_eq!(cluster.replies[&again].as_ref().expect_err("ended").code, ErrorCode::Conflict);
 }
 
@@ -299,7 +300,7 @@ fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
     cluster.stop_store();
     cluster.ask(rescale(2));
     cluster.stop_log();
-    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }));
     cluster.start_store(Ok(()));
     cluster.start_log();
     assert_eq!(cluster.job("j").state, JobState::Cancelled);
@@ -314,7 +315,7 @@ fn rescale_whose_checkpoint_comes_after_the_cancel_is_forgotten() {
 fn reconnected_worker_learns_that_its_job_was_cancelled() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
     cluster.hang_up("w2");
-    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }));
+    cluster.ask(LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), ..CancelJobRequest::default() }));
     assert_eq!(cluster.worker("w2").held.len(), 2);
     cluster.restart_leader();
     cluster.dial("w2");

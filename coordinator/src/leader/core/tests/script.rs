@@ -7,6 +7,7 @@ mod worker;
 pub use worker::{ScriptedWorker, commits};
 
 use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
+use crate::consent::Consent;
 use crate::leader::SessionId;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanBasis, PlanChange, SubmittedJob, TierSplit};
@@ -238,9 +239,10 @@ impl ScriptedCluster {
                 let Some(plan) = &self.replan else { return };
                 let part = cut.as_ref().map(part);
                 self.cut = cut;
+                let consent = Consent::from_submission(&request, &request.from_savepoint);
                 let (name, sql, vars) = (request.name, request.sql, request.vars);
                 let (models, parallelism, restore, at_ms) = (BTreeMap::new(), request.parallelism, None, self.now);
-                let response = SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() };
+                let response = SubmitResponse { job: job.0.clone(), name: name.clone(), ..SubmitResponse::default() };
                 let plan = plan.encode();
                 let submitted = SubmittedJob {
                     job,
@@ -257,7 +259,7 @@ impl ScriptedCluster {
                     owned: None,
                 };
                 let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
-                events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
+                events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, consent, submitted, response });
             }
             LeaderEffect::SendToSite { channel: link, update: told } => link.send_job_list(told),
             LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } => {}
@@ -510,7 +512,7 @@ impl ScriptedCluster {
         self.requests += 1;
         let (id, submitted) = (RequestId(self.requests), Box::new(submitted));
         let response = LeaderResponse::Submit(SubmitResponse::default());
-        self.step(LeaderEvent::Planned { id, dry_run: false, submitted, response });
+        self.step(LeaderEvent::Planned { id, dry_run: false, consent: Consent::default(), submitted, response });
     }
 
     pub fn ask(&mut self, request: LeaderRequest) -> RequestId {

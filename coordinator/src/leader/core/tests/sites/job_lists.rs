@@ -38,7 +38,8 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     cluster.pass(2_000);
     assert_eq!((cluster.job(&job).state, cluster.job(&job).restarts), (JobState::Running, 2));
     assert!(!told.has_changed().expect("the stream goes on"));
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job, dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job, ..CancelJobRequest::default() }))
+        .expect("cancelled");
     assert_eq!(gateway.wanted(), []);
     assert_eq!(answer(&mut cluster, LeaderRequest::SiteText(wanted)).expect_err("gone").code, ErrorCode::NotFound);
 }

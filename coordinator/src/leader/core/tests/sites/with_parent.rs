@@ -30,7 +30,7 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     // A user cannot change the parent's job at the site.
     let by_hand = SubmitRequest { replace: job.clone(), ..text(SQL) };
     let rescale = RescaleJobRequest { job: job.clone(), parallelism: Some(2), ..RescaleJobRequest::default() };
-    let cancel = CancelJobRequest { job: job.clone(), dry_run: false };
+    let cancel = CancelJobRequest { job: job.clone(), ..CancelJobRequest::default() };
     for request in
         [LeaderRequest::Submit(by_hand), LeaderRequest::RescaleJob(rescale), LeaderRequest::CancelJob(cancel.clone())]
     {
