@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { JobGraph, Overview } from "../src/api/types";
+import { openDialog, replacesOnlyWhatItHasShown, warnsOfSecondJob } from "./consent";
 import type { Stage } from "./stage";
 import { keepsVariables, marksEventsInItsRange } from "./views";
 
@@ -73,8 +74,10 @@ export async function editor(stage: Stage): Promise<void> {
   await page.getByRole("heading", { name: /^WindowAggregate/ }).waitFor();
   assert.equal((await stage.api<JobGraph>("jobs/rooms/graph")).tasks.length, 1);
   await marksEventsInItsRange(stage);
-  await stage.use("button", "Cancel job");
+  await openDialog(stage, "Cancel job");
   await stage.use("button", "Cancel job", dialog);
   await stage.sees("The job is cancelled");
   await keepsVariables(stage);
+  await replacesOnlyWhatItHasShown(stage);
+  await warnsOfSecondJob(stage);
 }

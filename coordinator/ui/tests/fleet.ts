@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import type { Fleet, JobGraph } from "../src/api/types";
+import { listsRowsLostByCancelling, rollsBackOnlyTheVersionShown } from "./consent";
 import { conforms } from "./openapi";
 import { type Stage, timed } from "./stage";
 import { explainsChosenAlgorithm } from "./views";
@@ -52,6 +53,7 @@ export async function fleet(stage: Stage): Promise<void> {
   await stage.use("button", "Promote", page.getByRole("dialog"));
   await page.getByRole("region", { name: "Uses" }).locator('[data-label="Version"]').getByText("v2").first().waitFor();
   await stage.check("model");
+  await rollsBackOnlyTheVersionShown(stage);
 
   await stage.go("jobs/pumps");
   await stage.until("the site's rate", async () =>
@@ -63,6 +65,7 @@ export async function fleet(stage: Stage): Promise<void> {
     first.getByText(/Site plant-a has been offline .* its disk fills/).waitFor(),
   );
   await stage.check("job-site");
+  await listsRowsLostByCancelling(stage);
   await stage.use("link", "Tiers");
   await stage.sees(/gateway1 of 2 connectedbacklog about \d/);
   assert.equal(await page.locator(".uplink").count(), 1);

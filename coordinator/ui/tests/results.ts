@@ -1,6 +1,7 @@
 // A user reads the totals of a quiet job, stops and resumes it, and finds it among findings and ended jobs.
 
 import assert from "node:assert/strict";
+import { openDialog } from "./consent";
 import type { Stage } from "./stage";
 
 const LAPTOP = { width: 1366, height: 768 };
@@ -30,8 +31,7 @@ export async function results(stage: Stage): Promise<void> {
 
   await stage.api("jobs/lines/stop", { savepoint: "" });
   await stage.sees("The last result has 5 rows");
-  await stage.use("button", "Resume");
-  await page.getByRole("dialog").locator('[type="submit"]:not([aria-disabled="true"])').waitFor();
+  await openDialog(stage, "Resume");
   await stage.use("button", "Resume", page.getByRole("dialog"));
   await page.waitForURL((url) => !url.hash.endsWith("/results"));
   await stage.use("link", "Results");

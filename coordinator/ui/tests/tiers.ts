@@ -29,7 +29,7 @@ export async function tiers(stage: Stage): Promise<void> {
   await stage.sees("managed by the parent coordinator");
   assert.equal(await page.getByRole("button", { name: /^(Cancel job|Stop|Rescale)$/ }).count(), 0);
 
-  await stage.api("jobs/cold-stores/cancel", {});
+  await stage.api("jobs/cold-stores/cancel", { force: true });
   await showsWholeHeadings(stage);
   await showsStalledSite(stage);
 }
@@ -64,5 +64,5 @@ async function showsStalledSite(stage: Stage): Promise<void> {
   await stage.use("link", /^alarms/);
   await stage.sees("Only the parent coordinator can change this job");
   assert.equal(await page.getByText("--replace").count(), 0);
-  await stage.api("jobs/alarms/cancel", {});
+  await stage.api("jobs/alarms/cancel", { force: true });
 }

@@ -43,7 +43,7 @@ export const ROUTES: Route[] = [
   post("/jobs/{job}/rescale", "RescaleJobRequest", "RescaleJobResponse", "Change a job's parallelism"),
   post("/jobs/{job}/savepoints", "CreateSavepointRequest", "Savepoint", "Trigger a savepoint"),
   post("/jobs/{job}/stop", "StopJobRequest", "StopJobResponse", "Stop a job after a final checkpoint"),
-  post("/jobs/{job}/cancel", undefined, "CancelJobResponse", "Cancel a job immediately"),
+  post("/jobs/{job}/cancel", "CancelJobRequest", "CancelJobResponse", "Cancel a job immediately"),
   get("/savepoints", "ListSavepointsResponse", "All savepoints, or with `?job=` those of one job"),
   get("/workers", "ListWorkersResponse", "All workers"),
   get("/workers/{worker}", "WorkerDescription", "One worker with its tasks"),

@@ -18,9 +18,17 @@ export interface Caller {
   single_job: boolean;
 }
 
+export interface CancelJobRequest {
+  job: string;
+  dry_run: boolean;
+  accept_losses: string[];
+  force: boolean;
+}
+
 export interface CancelJobResponse {
   job: string;
   lost: string;
+  losses: ListedLoss[];
 }
 
 export interface ChangeModelRequest {
@@ -356,6 +364,13 @@ export interface ListWorkersResponse {
   pools: WorkerPool[];
 }
 
+export interface ListedLoss {
+  text: string;
+  code: string;
+  accepted: boolean;
+  is_operator_state: boolean;
+}
+
 export interface LogLine {
   at_ms: number;
   worker: string;
@@ -403,6 +418,7 @@ export interface ModelState {
   withdrawn: number;
   learner_paused: boolean;
   held_back: string;
+  rolled_back: number;
 }
 
 export interface ModelUse {
@@ -705,6 +721,9 @@ export interface SubmitRequest {
   replace: string;
   part: Part | null;
   resume: string;
+  accept_losses: string[];
+  fresh: boolean;
+  expected_revision: number;
 }
 
 export interface SubmitResponse {
@@ -716,6 +735,7 @@ export interface SubmitResponse {
   revision: number;
   unchanged: boolean;
   at_sites: StateMapping[];
+  losses: ListedLoss[];
 }
 
 export interface SubtaskRow {

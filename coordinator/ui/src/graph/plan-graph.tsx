@@ -10,20 +10,26 @@ import { loadedNode } from "./job-graph";
 import { caption, edgeLabel } from "./names";
 import { readPlan } from "./plan";
 
-function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
-  const offline = sites.filter((site) => site.state !== "CONNECTED" && site.state !== "CLONED").length;
+const isOffline = (site: SiteRow): boolean => site.state !== "CONNECTED" && site.state !== "CLONED";
+
+/** An offline site without a count may hold any number of rows. */
+function describeBacklog(sites: SiteRow[]): string {
+  const unknown = sites.filter((site) => isOffline(site) && !site.backlog).length;
   const sum = (part: "rows" | "bytes"): number => sites.reduce((sum, site) => sum + (site.backlog?.[part] ?? 0), 0);
   const about = sites.some((site) => site.is_estimated) ? "about " : "";
+  if (unknown > 0) return sum("rows") > 0 ? `backlog ${about}${count(sum("rows"))} rows + unknown` : "backlog unknown";
+  if (!sites.some((site) => site.backlog)) return "no backlog reported";
+  return `backlog ${about}${count(sum("rows"))} rows, ${size(sum("bytes"))}`;
+}
+
+function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
+  const offline = sites.filter(isOffline).length;
   return (
     <>
       {sites.length > 0 && (
         <Badge state={`${sites.length - offline} of ${sites.length} connected`} severity={offline ? "warning" : "ok"} />
       )}
-      <span>
-        {sites.some((site) => site.backlog)
-          ? `backlog ${about}${count(sum("rows"))} rows, ${size(sum("bytes"))}`
-          : "no backlog reported"}
-      </span>
+      <span>{describeBacklog(sites)}</span>
     </>
   );
 }

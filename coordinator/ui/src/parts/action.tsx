@@ -22,6 +22,7 @@ export function Action({ label, question, isDangerous, children, check, run }: P
   const id = useId();
   const open = (): void => {
     setState({ isRunning: !!check });
+    dialog.current?.querySelector("form")?.reset();
     dialog.current?.showModal();
     check?.().then(
       () => setState({}),

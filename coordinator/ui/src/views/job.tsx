@@ -6,9 +6,10 @@ import { useTopic } from "../api/stream";
 import type { Job as Described, JobDescription, JobGraph } from "../api/types";
 import { age } from "../format";
 import { Action } from "../parts/action";
-import { Badge, Title, Waiting } from "../parts/bits";
+import { Badge, Note, Sentence, Title, Waiting } from "../parts/bits";
 import { FindingList } from "../parts/findings";
 import { href } from "../route";
+import { Cancel } from "./job/cancel";
 import { Checkpoints } from "./job/checkpoints";
 import { Failures } from "./job/failures";
 import { Load } from "./job/load";
@@ -16,6 +17,7 @@ import { Results } from "./job/results";
 import { Resume } from "./job/resume";
 import { Text } from "./job/text";
 import { Tiers } from "./job/tiers";
+import { recallNotices } from "./sql/notices";
 
 export const hasEnded = (state: string): boolean => ["FINISHED", "CANCELLED", "FAILED"].includes(state);
 
@@ -62,12 +64,7 @@ function Actions({ job }: { job: Described }): JSX.Element {
           <input type="radio" name="how" value="drain" /> Drain: fire all open windows and stop permanently
         </label>
       </Action>
-      <Action label="Cancel job" question={`Cancel ${job.name}?`} isDangerous run={() => post(`${route}/cancel`)}>
-        <p>
-          The job ends immediately. Results since its last checkpoint are not committed, and rows buffered for it at
-          sites or brokers are deleted.
-        </p>
-      </Action>
+      <Cancel job={job} />
     </>
   );
 }
@@ -95,6 +92,12 @@ export function Job({ job: named, tab }: { job: string; tab: string }): JSX.Elem
         </span>
       </Title>
       <FindingList findings={graph.findings} here={job.id} />
+      {job.revision === 1 &&
+        recallNotices(job.id).map((notice) => (
+          <Note key={notice} severity="notice">
+            <Sentence text={notice} />
+          </Note>
+        ))}
       <nav class="tabs" aria-label="Job views">
         {TABS.filter(([name]) => name !== "tiers" || (job.part && !isFromParent(job))).map(([name, label]) => (
           <a key={name} href={href("jobs", named, name)} aria-current={name === tab ? "page" : undefined}>

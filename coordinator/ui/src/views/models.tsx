@@ -1,6 +1,7 @@
 // The model list, and the model view: versions, jobs that use it, guards and history.
 
 import type { JSX } from "preact";
+import { useState } from "preact/hooks";
 import { mayOperate, path, post } from "../api/client";
 import { useTopic } from "../api/stream";
 import type {
@@ -8,6 +9,7 @@ import type {
   ListModelsResponse,
   ModelChange,
   ModelDescription,
+  ModelState,
   ModelUse,
   ModelVersion,
   Tally,
@@ -108,6 +110,33 @@ const CHANGES: Column<ModelChange>[] = [
   },
 ];
 
+/** The dialog keeps the state that it was opened with, and the coordinator refuses it if that has changed. */
+function RollBack({ model, reason }: { model: ModelDescription; reason: JSX.Element }): JSX.Element {
+  const [shown, setShown] = useState<ModelState | null | undefined>(null);
+  const [candidate, champion] = [shown?.rollout?.candidate, shown?.aliases.champion];
+  const rollBack = (form: FormData) =>
+    post(path`models/${model.name}/changes`, {
+      action: "rollback",
+      version: candidate ?? champion,
+      reason: form.get("reason"),
+    });
+  return (
+    <Action
+      label="Roll back"
+      question={`Roll ${version(candidate ?? champion)} of ${model.name} back?`}
+      check={async () => setShown(model.change?.state)}
+      run={rollBack}
+    >
+      <p>
+        {candidate
+          ? `Aborts the rollout of ${version(candidate)}. ${version(champion)} stays the champion.`
+          : `Demotes the champion, ${version(champion)}. All jobs go back to ${version(shown?.earlier.at(-1))}.`}
+      </p>
+      {reason}
+    </Action>
+  );
+}
+
 export function Model({ name }: { name: string }): JSX.Element {
   const route = path`models/${name}`;
   const topic = useTopic<ModelDescription>(route);
@@ -164,12 +193,7 @@ export function Model({ name }: { name: string }): JSX.Element {
         </label>
         {reason}
       </Action>
-      {canRollBack && (
-        <Action label="Roll back" question={`Roll ${name} back?`} run={change("rollback")}>
-          <p>Aborts the rollout in progress. If there is none, restores the previous champion.</p>
-          {reason}
-        </Action>
-      )}
+      {canRollBack && <RollBack model={model} reason={reason} />}
     </>
   );
   return (

@@ -14,6 +14,7 @@ import { href } from "../route";
 const filled = ({ backlog }: SiteRow): number | null =>
   backlog?.limit_bytes ? backlog.bytes / backlog.limit_bytes : null;
 const about = (site: SiteRow, text: string): string => (site.is_estimated ? `about ${text}` : text);
+const missingBacklog = (site: SiteRow): string => (site.state === "CONNECTED" ? NOTHING : "unknown");
 const fullIn = (atMs: number | null | undefined): string =>
   atMs == null ? NOTHING : atMs <= now() ? "now" : duration(Math.ceil((atMs - now()) / 1000) * 1000);
 
@@ -58,9 +59,12 @@ const COLUMNS: Column<SiteRow>[] = [
     name: "Backlog",
     value: (site) => site.backlog?.bytes,
     show: (site) =>
-      site.backlog ? <Meter share={filled(site)} text={about(site, size(site.backlog.bytes))} /> : NOTHING,
+      site.backlog ? <Meter share={filled(site)} text={about(site, size(site.backlog.bytes))} /> : missingBacklog(site),
   },
-  numbers("Rows", (site) => site.backlog?.rows, count),
+  {
+    ...numbers<SiteRow>("Rows", (site) => site.backlog?.rows, count),
+    show: (site) => (site.backlog ? about(site, count(site.backlog.rows)) : missingBacklog(site)),
+  },
   numbers("Oldest", (site) => site.backlog?.since_ms, age),
   numbers("Full in", (site) => site.full_at_ms, fullIn),
   numbers("Free disk", (site) => site.free_bytes, size),

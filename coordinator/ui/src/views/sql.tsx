@@ -8,10 +8,12 @@ import type { Editor } from "../editor";
 import { type EditorModule, loadEditor } from "../editor-module";
 import { PlanGraph } from "../graph/plan-graph";
 import { Card, Code, Note, Sentence, Title, Waiting } from "../parts/bits";
+import { codesOf } from "../parts/losses";
 import { go } from "../route";
 import { store, stored } from "../storage";
-import { Changes } from "./sql/changes";
+import { Changes, Confirmation } from "./sql/changes";
 import { type Draft, EXAMPLE, requestOf, type SqlRequest } from "./sql/draft";
+import { rememberNotices } from "./sql/notices";
 import { Preview } from "./sql/preview";
 import { rememberVariables, variableLines } from "./sql/variables";
 
@@ -45,14 +47,15 @@ function Failure({ error, goTo }: { error: Refusal; goTo: () => void }): JSX.Ele
 
 function Form({ module, old }: { module: EditorModule; old?: JobDescription }): JSX.Element {
   const key = `draft ${old?.job?.id ?? ""}`;
-  const first = (): Draft =>
-    JSON.parse(stored("sessionStorage", key) ?? "null") ?? {
-      sql: old?.sql ?? EXAMPLE,
-      name: old?.job?.name ?? "rooms",
-      parallelism: "",
-      vars: old ? variableLines(old) : "",
-    };
-  const [draft, setDraft] = useState(first);
+  const unedited: Draft = {
+    sql: old?.sql ?? EXAMPLE,
+    name: old?.job?.name ?? "rooms",
+    parallelism: "",
+    vars: old ? variableLines(old) : "",
+    revision: old?.job?.revision,
+  };
+  const [restored] = useState((): Draft | null => JSON.parse(stored("sessionStorage", key) ?? "null"));
+  const [draft, setDraft] = useState(restored ?? unedited);
   const [plan, setPlan] = useState("");
   const [format, setFormat] = useState<"dot" | "text">("dot");
   const [error, setError] = useState<Refusal | null>(null);
@@ -82,22 +85,29 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
   };
   const startPreview = () =>
     attempt(async (request) => setPreview((await post<SubmitResponse>("previews", request)).job));
-  const submit = (more: object, tab: string) =>
-    attempt(async (request) => {
-      const { job, revision } = await post<SubmitResponse>("jobs", { ...request, ...more });
-      rememberVariables(job, revision || 1, request.vars);
-      if (old) store("sessionStorage", key, null);
-      go("jobs", job, tab);
-    });
-  const replace = { replace: old?.job?.id };
-  const compare = () =>
+  // The draft may be older than this page, and must not undo the revisions since.
+  const target = old && { replace: old.job?.id, expected_revision: draft.revision };
+  const send = async (request: SqlRequest, planned: SubmitResponse): Promise<void> => {
+    const accept_losses = codesOf(planned.losses);
+    const { job, revision, notices } = await post<SubmitResponse>("jobs", { ...request, ...target, accept_losses });
+    rememberVariables(job, revision || 1, request.vars);
+    if (old) store("sessionStorage", key, null);
+    else rememberNotices(job, notices);
+    go("jobs", job, old ? "text" : "results");
+  };
+  const review = () =>
     attempt(async (request) => {
       const draft = newest.current;
-      setChanges({
-        draft,
-        planned: await post("jobs", { ...request, ...replace, dry_run: true, allow_non_restored_state: true }),
-      });
+      const planned = await post<SubmitResponse>("jobs", { ...request, ...target, dry_run: true });
+      if (old || planned.losses.length > 0) setChanges({ draft, planned });
+      else await send(request, planned);
     });
+  const confirm = () => changes && attempt((request) => send(request, changes.planned));
+  const discardDraft = (): void => {
+    store("sessionStorage", key, null);
+    location.reload();
+  };
+  const isOutdated = draft.revision !== unedited.revision;
 
   useEffect(() => {
     if (box.current) editor.current = module.createEditor(box.current, draft.sql, (sql) => edit({ sql }), startPreview);
@@ -129,12 +139,23 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
     setPlan("");
     setFormat(format === "dot" ? "text" : "dot");
   };
-  const field = (name: keyof Draft) => ({
+  const field = (name: "name" | "parallelism" | "vars") => ({
     value: draft[name],
     onInput: (event: { currentTarget: { value: string } }) => edit({ [name]: event.currentTarget.value }),
   });
   return (
     <>
+      {old && restored && (
+        <Note severity={isOutdated ? "warning" : "notice"}>
+          <p>
+            This is your earlier draft.{" "}
+            {isOutdated && `The job has been changed since, and runs revision ${unedited.revision}. `}
+            <button type="button" class="link" onClick={discardDraft}>
+              Discard the draft
+            </button>
+          </p>
+        </Note>
+      )}
       <div class="split wide">
         <Card title="Query">
           <div class="editor" ref={box} />
@@ -163,12 +184,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
               <button type="button" aria-disabled={isBusy} aria-keyshortcuts="Control+Enter" onClick={startPreview}>
                 Preview
               </button>
-              <button
-                type="button"
-                class="primary"
-                aria-disabled={isBusy}
-                onClick={old ? compare : () => submit({}, "results")}
-              >
+              <button type="button" class="primary" aria-disabled={isBusy} onClick={review}>
                 {old ? "Show what would change" : "Submit"}
               </button>
             </span>
@@ -194,11 +210,12 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
         </Card>
       </div>
       {old && changes?.draft === draft && (
-        <Changes
-          planned={changes.planned}
-          lines={module.diffLines(old.sql, draft.sql)}
-          replace={(allow_non_restored_state) => submit({ ...replace, allow_non_restored_state }, "text")}
-        />
+        <Changes planned={changes.planned} lines={module.diffLines(old.sql, draft.sql)} replace={confirm} />
+      )}
+      {!old && changes?.draft === draft && (
+        <Card title="This job would repeat output">
+          <Confirmation planned={changes.planned} label="Submit anyway" confirm={confirm} />
+        </Card>
       )}
       {preview && <Preview key={preview} job={preview} />}
     </>

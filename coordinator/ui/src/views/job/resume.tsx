@@ -6,15 +6,18 @@ import { post } from "../../api/client";
 import type { Job, SubmitResponse } from "../../api/types";
 import { Action } from "../../parts/action";
 import { Note, Sentence } from "../../parts/bits";
+import { codesOf, Losses } from "../../parts/losses";
 import { go } from "../../route";
 
 export function Resume({ job }: { job: Job }): JSX.Element {
-  const [notices, setNotices] = useState<string[]>([]);
+  const [planned, setPlanned] = useState<SubmitResponse | null>(null);
+  const { notices = [], losses = [] } = planned ?? {};
   const check = async (): Promise<void> => {
-    setNotices([]);
-    setNotices((await post<SubmitResponse>("jobs", { resume: job.id, dry_run: true })).notices);
+    setPlanned(null);
+    setPlanned(await post<SubmitResponse>("jobs", { resume: job.id, dry_run: true }));
   };
-  const resume = async (): Promise<void> => go("jobs", (await post<SubmitResponse>("jobs", { resume: job.id })).job);
+  const resume = async (): Promise<void> =>
+    go("jobs", (await post<SubmitResponse>("jobs", { resume: job.id, accept_losses: codesOf(losses) })).job);
 
   return (
     <Action label="Resume" question={`Resume ${job.name}?`} check={check} run={resume}>
@@ -27,6 +30,7 @@ export function Resume({ job }: { job: Job }): JSX.Element {
           <Sentence text={notice} />
         </Note>
       ))}
+      <Losses losses={losses} />
     </Action>
   );
 }

@@ -2,14 +2,14 @@
 
 import type { Change } from "diff";
 import type { JSX } from "preact";
-import { useState } from "preact/hooks";
 import type { StateMapping, SubmitResponse } from "../../api/types";
 import { count, NOTHING, size } from "../../format";
 import { Badge, Card, Code, Note, Sentence } from "../../parts/bits";
+import { Losses } from "../../parts/losses";
 import { type Column, numbers, Table } from "../../parts/table";
 
 const isLeft = (state: StateMapping): boolean => !state.starts_empty && state.new_parallelism === 0;
-const loses = (state: StateMapping): boolean => isLeft(state) || state.gone.length > 0;
+const loses = (state: StateMapping): boolean => isLeft(state) || state.gone.length + state.fresh.length > 0;
 
 function holds({ holds }: StateMapping): string {
   const parts = (["windows", "keys", "rows"] as const)
@@ -28,7 +28,7 @@ function details({ gone, fresh, refiltered }: StateMapping): string {
 }
 
 const fate = (state: StateMapping): string =>
-  state.starts_empty ? "starts empty" : isLeft(state) ? "discarded" : "kept";
+  state.starts_empty ? "starts empty" : isLeft(state) ? "discarded" : loses(state) ? "partly kept" : "kept";
 
 const COLUMNS: Column<StateMapping>[] = [
   { name: "Operator", kind: "text", value: (state) => state.name + (state.site ? ` at ${state.site}` : "") },
@@ -47,11 +47,38 @@ const COLUMNS: Column<StateMapping>[] = [
 interface Props {
   planned: SubmitResponse;
   lines: Change[];
-  replace: (letsStateGo: boolean) => void;
+  replace: () => void;
+}
+
+interface ConfirmationProps {
+  planned: SubmitResponse;
+  label: string;
+  confirm: () => void;
+  children?: string;
+}
+
+/** The button that carries out a dry run, once its losses are accepted. */
+export function Confirmation({ planned, label, confirm, children }: ConfirmationProps): JSX.Element {
+  const submit = (event: Event): void => {
+    event.preventDefault();
+    confirm();
+  };
+  return (
+    <form onSubmit={submit}>
+      <Losses losses={planned.losses} />
+      <div class="fields">
+        <span class="actions">
+          <span class="muted">{children}</span>
+          <button type="submit" class="primary">
+            {label}
+          </button>
+        </span>
+      </div>
+    </form>
+  );
 }
 
 export function Changes({ planned, lines, replace }: Props): JSX.Element {
-  const [agrees, setAgrees] = useState(false);
   if (planned.unchanged) return <Note severity="ok">The job is already running this SQL.</Note>;
   const states = [...planned.mapping, ...planned.at_sites];
   const marked = ({ value }: Change, sign: string): string => value.replace(/\n?$/, "").replace(/^/gm, `${sign} `);
@@ -73,20 +100,9 @@ export function Changes({ planned, lines, replace }: Props): JSX.Element {
         columns={COLUMNS}
         empty="The job has no checkpoint yet, and so no state to keep."
       />
-      <div class="fields">
-        {states.some(loses) && (
-          <label class="check">
-            <input type="checkbox" checked={agrees} onChange={() => setAgrees(!agrees)} /> Discard state that the new
-            SQL cannot restore
-          </label>
-        )}
-        <span class="actions">
-          <span class="muted">If the new revision fails before its first checkpoint, the job rolls back.</span>
-          <button type="button" class="primary" onClick={() => replace(agrees)}>
-            Replace
-          </button>
-        </span>
-      </div>
+      <Confirmation planned={planned} label="Replace" confirm={replace}>
+        If the new revision fails before its first checkpoint, the job rolls back.
+      </Confirmation>
     </Card>
   );
 }

@@ -9,6 +9,8 @@ export interface Draft {
   parallelism: string;
   /** `key=value` on each line. */
   vars: string;
+  /** The revision of the job that the draft has started from. */
+  revision?: number;
 }
 
 export const EXAMPLE = `-- Generated readings, so that this example runs without any setup.
