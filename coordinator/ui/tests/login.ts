@@ -42,5 +42,26 @@ export async function login(stage: Stage): Promise<void> {
   assert.match(event, /"error":{"code":"denied"/);
 
   await stage.ask("revoke");
-  await page.getByRole("heading", { name: "Log in" }).waitFor();
+  await page
+    .getByRole("alert")
+    .getByText(/has been revoked/)
+    .waitFor();
+
+  // The revoked token does not come back in place of the one that is remembered.
+  await page.getByLabel("Stay logged in").check();
+  await logIn(operator);
+  await stage.sees("bert · operator");
+  await page.reload();
+  await stage.sees("bert · operator");
+
+  await page.getByRole("button", { name: "Log out" }).click();
+  for (const tab of [page, other]) await tab.getByRole("heading", { name: "Log in" }).waitFor();
+  await other.reload();
+  await other.getByRole("heading", { name: "Log in" }).waitFor();
+
+  // A link logs in, and its token leaves the address bar.
+  const linked = stage.watch(await stage.context.newPage());
+  await linked.goto(`${stage.given.url}#token=${operator}`);
+  await stage.sees("bert · operator", linked);
+  assert.equal(linked.url(), `${stage.given.url}#/`);
 }

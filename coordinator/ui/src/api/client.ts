@@ -1,7 +1,7 @@
 // Requests to /api/v1, and the login. The token goes in a header and never in a cookie, so no other site can use it.
 
 import { Signal } from "../signal";
-import { store, stored } from "../storage";
+import { forgetToken, getToken, saveToken } from "./token";
 import type { Caller } from "./types";
 
 export interface Refusal {
@@ -11,7 +11,10 @@ export interface Refusal {
 }
 
 export class ApiError extends Error {
-  constructor(readonly refusal: Refusal) {
+  constructor(
+    readonly refusal: Refusal,
+    readonly status?: number,
+  ) {
     super(refusal.message);
   }
 }
@@ -27,9 +30,10 @@ export function refusalOf(error: unknown): Refusal {
 /** undefined: not known yet. null: the user has to log in. */
 export const caller = new Signal<Caller | null | undefined>(undefined);
 
-let token = stored("sessionStorage", "token") ?? stored("localStorage", "token");
+/** Why the coordinator has refused the token of a user who was logged in. */
+export const loginEnded = new Signal("");
 
-export const hasToken = (): boolean => token !== null;
+export const hasToken = (): boolean => getToken() !== null;
 
 /** The path of a route, with each name encoded: path`jobs/${name}/graph`. */
 export function path(texts: TemplateStringsArray, ...names: string[]): string {
@@ -37,14 +41,29 @@ export function path(texts: TemplateStringsArray, ...names: string[]): string {
 }
 
 export async function request(route: string, init: RequestInit = {}): Promise<Response> {
+  const token = getToken();
+  try {
+    return await send(route, init, token);
+  } catch (error) {
+    // The user may have logged in again while this request was under way.
+    if (error instanceof ApiError && error.status === 401 && token === getToken()) {
+      if (token) forgetToken(token);
+      if (token) loginEnded.set(error.message);
+      caller.set(null);
+    }
+    throw error;
+  }
+}
+
+async function send(route: string, init: RequestInit, token: string | null): Promise<Response> {
   const headers = { ...init.headers, ...(token ? { authorization: `Bearer ${token}` } : {}) };
   const response = await fetch(`api/v1/${route}`, { ...init, headers, cache: "no-store" });
   if (response.ok) return response;
-  if (response.status === 401) caller.set(null);
   const text = await response.text();
   const isOurs = response.headers.get("content-type") === "application/json";
   throw new ApiError(
     isOurs ? JSON.parse(text) : { code: "unavailable", message: `Status ${response.status}: ${text}` },
+    response.status,
   );
 }
 
@@ -64,15 +83,10 @@ export async function identify(): Promise<void> {
 export async function logIn(secret: string, remember: boolean): Promise<void> {
   if (!/^[!-~]+$/.test(secret))
     throw new ApiError({ code: "invalid", message: "A token starts with ef1. and contains no spaces." });
-  token = secret;
-  await identify();
-  store(remember ? "localStorage" : "sessionStorage", "token", secret);
-}
-
-export function logOut(): void {
-  store("localStorage", "token", null);
-  store("sessionStorage", "token", null);
-  location.reload();
+  const who: Caller = await (await send("whoami", {}, secret)).json();
+  saveToken(secret, remember);
+  loginEnded.set("");
+  caller.set(who);
 }
 
 /** Whether the user may change jobs; with `allJobs` also workers and models. */

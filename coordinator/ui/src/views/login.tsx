@@ -2,11 +2,11 @@
 
 import type { JSX, TargetedSubmitEvent } from "preact";
 import { useState } from "preact/hooks";
-import { logIn, refusalOf } from "../api/client";
+import { logIn, loginEnded, refusalOf } from "../api/client";
 import { Note, Sentence, Title } from "../parts/bits";
 
 export function Login(): JSX.Element {
-  const [error, setError] = useState("");
+  const [error, setError] = useState(loginEnded.value);
   const submit = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
@@ -32,7 +32,8 @@ export function Login(): JSX.Element {
         Log in
       </button>
       <p class="muted">
-        An admin can create a token with <code>efctl token create --role viewer --name NAME</code>
+        On the coordinator's machine, open the link that it printed when it started. Or ask an admin for a token from{" "}
+        <code>efctl token create --role viewer --name NAME</code>
       </p>
     </form>
   );
