@@ -51,6 +51,8 @@ pub struct Cluster {
     pub url: String,
     /// URL of the web UI and the metrics.
     pub http: String,
+    /// The link to the web UI, with a token that grants full access.
+    pub link: String,
     pub data_dir: PathBuf,
     _temporary: Option<tempfile::TempDir>,
     _lock: FileLock,
@@ -91,7 +93,7 @@ impl Cluster {
         };
         for name in ["logs", "state"] {
             let path = data_dir.join(name);
-            std::fs::create_dir_all(&path).map_err(|e| format!("cannot create {}: {e}", path.display()))?;
+            ef_store::claim_state_directory(&path).map_err(|e| format!("cannot create {}: {e}", path.display()))?;
         }
         let lock = lock(&data_dir)?;
         let logs = data_dir.join("logs");
@@ -116,6 +118,7 @@ impl Cluster {
         };
         let mut url = address("grpc")?;
         let http = address("http")?;
+        let link = ready.get("ui").unwrap_or(&http).clone();
         let mut processes = vec![first];
         let peer = url.clone();
         for (number, port) in (2..).zip(ports) {
@@ -165,7 +168,7 @@ impl Cluster {
             ids.push(ready.get("worker").cloned().unwrap_or_else(|| process.name.clone()));
         }
         workers_ready(&url, &ids).await?;
-        Ok(Cluster { processes, coordinators, url, http, data_dir, _temporary: temporary, _lock: lock })
+        Ok(Cluster { processes, coordinators, url, http, link, data_dir, _temporary: temporary, _lock: lock })
     }
 
     /// The local cluster's processes that have exited since the last call.

@@ -365,6 +365,8 @@ calls! { access:
     Once create_token(access::CreateTokenRequest) -> access::CreateTokenResponse;
     Read list_tokens(access::ListTokensRequest) -> access::ListTokensResponse;
     Change revoke_token(access::RevokeTokenRequest) -> access::Token;
+    /// Makes the tokens and certificates valid again that are suspended after a restore from a backup.
+    Once confirm_credentials(access::ConfirmCredentialsRequest) -> access::ConfirmCredentialsResponse;
     Read list_members(access::ListMembersRequest) -> access::ListMembersResponse;
     Change revoke_member(access::RevokeMemberRequest) -> access::Member;
     Read describe_authority(access::DescribeAuthorityRequest) -> access::Authority;

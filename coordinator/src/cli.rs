@@ -227,7 +227,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         bail!("--heartbeat-timeout must be longer than --heartbeat-interval");
     }
 
-    std::fs::create_dir_all(&args.data_dir)
+    ef_store::claim_data_directory(&args.data_dir)
         .with_context(|| format!("cannot create the data directory {}", args.data_dir.display()))?;
     let nonce = RandomState::new().hash_one(std::process::id());
     let labels = args.place.labels.read()?;

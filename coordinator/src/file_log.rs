@@ -83,7 +83,7 @@ impl FileLog {
     /// Opens the log and starts its writer thread. The caller must hold the directory's lock.
     pub fn open(path: &Path) -> Result<(FileLog, mpsc::Receiver<LogOutput>), Error> {
         let failed = |e: io::Error| Error::new(ErrorCode::Unavailable, format!("cannot use `{}`: {e}", path.display()));
-        let file = File::options().write(true).create(true).truncate(false).open(path).map_err(failed)?;
+        let file = ef_store::write_privately().create(true).truncate(false).open(path).map_err(failed)?;
         ef_store::sync_directory(path.parent().unwrap_or(Path::new(""))).map_err(failed)?;
         let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
             Error::corrupt(format!("`{}` is damaged at byte {at}; restore the directory from a copy", path.display()))
@@ -187,7 +187,7 @@ impl Writer {
         let kept = [Record::Snapshot(index, state), Record::Term(self.term)].into_iter().chain(later);
         let bytes: Vec<u8> = kept.flat_map(|record| record.encode()).collect();
         let new = self.path.with_extension("new");
-        let file = File::create(&new)?;
+        let file = ef_store::write_privately().create(true).truncate(true).open(&new)?;
         ef_store::write_and_rename(&file, &new, &self.path, &bytes)?;
         (self.file, self.length) = (file, bytes.len() as u64);
         ef_store::sync_directory(self.path.parent().unwrap_or(Path::new("")))

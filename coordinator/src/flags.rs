@@ -13,7 +13,7 @@ use std::time::Duration;
 // Command-line flags for the coordinator's TLS certificates and host names.
 #[derive(clap::Args, Debug)]
 pub struct TlsFlags {
-    /// Require TLS and a login on loopback addresses too, for a machine with several users. Remembered in the data
+    /// Require TLS and a login on loopback addresses too, even from this account and root. Remembered in the data
     /// directory until --insecure is given
     #[arg(long, conflicts_with = "insecure")]
     pub tls: bool,
@@ -115,14 +115,14 @@ impl TlsFlags {
 }
 
 /// Resolves the checkpoint location so that workers with other working directories find it: a URL is unchanged, and a
-/// directory is created and made absolute.
+/// directory is created, and made private and absolute.
 pub fn state_place(given: &Path) -> Result<String, Error> {
     if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
         return Ok(url.into());
     }
     let failed =
         |e| Error::new(ErrorCode::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
-    std::fs::create_dir_all(given).map_err(failed)?;
+    ef_store::claim_state_directory(given).map_err(failed)?;
     let path = std::fs::canonicalize(given).map_err(failed)?;
     path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))
 }

@@ -52,6 +52,8 @@ pub struct GroupSummary {
     pub listing: ListCoordinatorsResponse,
     /// Why the copy of the cluster's metadata in the state store is out of date.
     pub copy_failure: Option<String>,
+    /// The last audited change in the newest copy that this coordinator has written. None if it writes no copies.
+    pub copied_audit_index: Option<u64>,
 }
 
 impl GroupSummary {

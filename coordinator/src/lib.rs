@@ -43,6 +43,7 @@ mod no_models;
 pub mod process;
 #[cfg(feature = "cluster")]
 pub mod raft;
+pub mod restore_hold;
 pub mod scheduler;
 pub mod security;
 #[cfg(feature = "cluster")]

@@ -9,6 +9,7 @@ use crate::group::{GroupIdentity, GroupMember, GroupParts, GroupSettings, SiteUp
 use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions as Leading};
 use crate::meta::group::CoordinatorProcess;
 use crate::models::{ModelCoordinator, ModelServiceSettings};
+use crate::restore_hold::RestoreHold;
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
 use crate::shared_secrets::SharedSecrets;
 use crate::system_clock::CertificateClock;
@@ -21,7 +22,7 @@ use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::member::RenewalClocks;
 use ef_tls::{ClientTransport, InProcessListener, TlsFiles};
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -100,7 +101,7 @@ pub struct CoordinatorOptions {
 /// A coordinator that has been started in this process, with its leader and API servers.
 pub struct RunningCoordinator {
     pub handle: LeaderHandle,
-    /// The line to print once the coordinator is ready, with the bound addresses.
+    /// The line to print on standard output once the coordinator is ready, with the bound addresses.
     pub ready: String,
     stop: watch::Sender<bool>,
     leading: JoinHandle<Result<(), Error>>,
@@ -137,12 +138,13 @@ impl RunningCoordinator {
         let raft_config = raft::RaftNodeConfig { id: identity.node, seed: nonce, ..raft::RaftNodeConfig::default() };
         let (mut node, log) = raft::RaftNode::start(&data_dir.join("log"), raft_config)?;
         let (raft, packets) = node.connect();
+        let hold = Arc::new(RestoreHold::open(&data_dir)?);
         let always = guards_loopback(&data_dir, tls, insecure)? || certificates.is_some();
         let open =
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
         if open && !insecure && had_login(&data_dir) {
             tracing::warn!(
-                "no login is needed on {listen}, though this coordinator has required a login before; --tls \
+                "this account and root need no login on {listen}, though this coordinator has required one before; --tls \
                  requires a login again"
             );
         }
@@ -192,7 +194,6 @@ impl RunningCoordinator {
 
         let mut listeners = api::bind(listen, http).await?;
         listeners.socket = own_socket(&data_dir);
-        let ready = listeners.ready.clone();
         let security = security.map(Arc::new);
         if let Some(security) = &security {
             let whole = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
@@ -242,6 +243,7 @@ impl RunningCoordinator {
             data_dir: data_dir.clone(),
             has_own_worker,
             security: security.clone(),
+            hold: hold.clone(),
             leader: handle.clone(),
             replica: leader.subscribe_to_replica_view(),
             raft,
@@ -261,6 +263,8 @@ impl RunningCoordinator {
         let api_config = api::ApiConfig {
             security,
             always,
+            local_login: api::LocalLogin::new(insecure)?,
+            hold,
             hosts,
             audit,
             services,
@@ -276,6 +280,7 @@ impl RunningCoordinator {
             ..api::ApiConfig::default()
         };
 
+        let ready = listeners.format_ready_line(&api_config, std::io::stdout().as_fd());
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
             // The watch channel cannot close early: its sender lives as long as the coordinator.

@@ -71,16 +71,24 @@ services:
     command: [mosquitto, -c, /mosquitto-no-auth.conf]
     ports: ["127.0.0.1:1883:1883"]
 
+  # Hands the root certificate to Prometheus, which may not read the cloud's data directory.
+  roots:
+    image: eclipse-mosquitto:2
+    entrypoint: [install, -m, "644", /cloud/roots.pem, /access/roots.pem]
+    command: []
+    volumes: ["cloud:/cloud:ro", "access:/access"]
+    depends_on:
+      cloud: {condition: service_healthy}
+
   prometheus:
     image: prom/prometheus
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../prometheus/alerts.yml:/etc/prometheus/alerts.yml:ro
       - access:/access:ro
-      - cloud:/cloud:ro
     ports: ["127.0.0.1:9090:9090"]
     depends_on:
-      cloud: {condition: service_healthy}
+      roots: {condition: service_completed_successfully}
 
 volumes:
   access:

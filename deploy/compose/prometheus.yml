@@ -5,6 +5,6 @@ scrape_configs:
   - job_name: edgeflow
     scheme: https
     authorization: {credentials_file: /access/viewer}
-    tls_config: {ca_file: /cloud/roots.pem}
+    tls_config: {ca_file: /access/roots.pem}
     static_configs:
       - targets: ["cloud:7071"]

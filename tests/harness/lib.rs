@@ -6,6 +6,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait for processes and draw free ports")]
 
 #[cfg(feature = "full")]
+pub mod account;
 pub mod checker;
 pub mod chromium;
 #[cfg(feature = "full")]

@@ -3,7 +3,9 @@
 use ef_coordinator::manifests;
 use ef_proto::ids::JobId;
 use ef_store::{FileLock, StoreLocation, StoreRoot};
+use std::fs::Permissions;
 use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// Prefix of the hidden work directories in a state directory. Leftover directories with this prefix are deleted.
@@ -25,17 +27,19 @@ pub struct Directories {
 impl Directories {
     pub fn open(state_dir: Option<&str>) -> Result<Directories, String> {
         let temporary = |e: std::io::Error| format!("cannot create a temporary directory: {e}");
+        let private = Permissions::from_mode(ef_store::PRIVATE_MODE);
         match state_dir.map(StoreLocation::parse).transpose().map_err(|e| e.message)? {
             // Put the local state databases next to the checkpoints, so that snapshots and restores stay on one disk.
             Some(StoreLocation::Directory(state)) => {
                 let shown = state.display();
-                ef_store::create_directory(&state)
+                ef_store::claim_state_directory(&state)
                     .map_err(|e| format!("cannot create the state directory {shown}: {e}"))?;
                 let lock = lock(&state)?;
                 sweep_work_directories(&state);
 
                 let holder = tempfile::Builder::new()
                     .prefix(WORK_PREFIX)
+                    .permissions(private)
                     .tempdir_in(&state)
                     .map_err(|e| format!("cannot write to the state directory {shown}: {e}"))?;
                 let work = holder.path().to_path_buf();
@@ -51,7 +55,8 @@ impl Directories {
                 })
             }
             elsewhere => {
-                let holder = tempfile::Builder::new().prefix("edgeflow-").tempdir().map_err(temporary)?;
+                let holder =
+                    tempfile::Builder::new().prefix("edgeflow-").permissions(private).tempdir().map_err(temporary)?;
                 let work = holder.path().join("work");
                 std::fs::create_dir_all(&work).map_err(temporary)?;
                 let own = holder.path().join("state");

@@ -6,6 +6,7 @@ use ef_coordinator::leader::LeaderHandle;
 use ef_coordinator::security::machine_names;
 use ef_proto::error::Error;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 
 /// The gRPC and HTTP addresses on which a job that runs in this process serves the coordinator's API.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +45,10 @@ impl Ports {
         api::check_address(self.grpc, self.insecure)?;
         self.http.map_or(Ok(()), |http| api::check_address(http, self.insecure))?;
         let listeners = api::bind(self.grpc, self.http).await?;
-        tell(&listeners.ready);
         let hosts = (!self.insecure).then(machine_names);
-        let api_config = api::ApiConfig { hosts, models, single_job: true, ..api::ApiConfig::default() };
+        let local_login = api::LocalLogin::new(self.insecure)?;
+        let api_config = api::ApiConfig { hosts, local_login, models, single_job: true, ..api::ApiConfig::default() };
+        tell(listeners.format_ready_line(&api_config, std::io::stderr().as_fd()));
         tokio::spawn(api::serve(listeners, api_config, handle, stop));
         Ok(())
     }

@@ -153,7 +153,7 @@ fn how(status: ExitStatus) -> String {
 /// Opens the file for appending and returns it with its current length.
 fn append(path: &Path) -> Result<(File, u64), String> {
     let open = || {
-        let file = File::options().create(true).append(true).open(path)?;
+        let file = ef_store::write_privately().create(true).append(true).open(path)?;
         let length = file.metadata()?.len();
         Ok::<_, std::io::Error>((file, length))
     };

@@ -86,9 +86,13 @@ impl CoordinatorAddress {
         Ok(CoordinatorAddress::Network { tls, host, port })
     }
 
-    /// Whether connections to this address use TLS. Only then is a login token needed and sent.
+    /// Whether connections to this address use TLS.
     pub(super) fn is_encrypted(&self) -> bool {
         matches!(self, CoordinatorAddress::Network { tls: true, .. })
+    }
+
+    pub(super) fn is_loopback(&self) -> bool {
+        matches!(self, CoordinatorAddress::Network { host, .. } if is_loopback(host))
     }
 
     /// `HOST:PORT` for use on other machines. None for a loopback address or a path.

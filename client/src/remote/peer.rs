@@ -24,7 +24,7 @@ const LOGIN: &str = "efctl login URL";
 pub struct Options {
     /// Connect to other machines without encryption.
     pub insecure: bool,
-    /// The login token. It is sent only over encrypted connections; other connections need none.
+    /// The login token. Without encryption, it is sent only to this machine, and only if it names no root certificate.
     pub token: Option<AccessToken>,
     /// Root certificates as PEM. If set, the coordinator is verified by host name against these, not by the root that
     /// the token names.
@@ -96,6 +96,9 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
         _ => (ClientTransport::Plain, ServerVerification::Host { token: false }),
     };
 
+    // Any local account can listen on a loopback port, and must not learn the token of a cluster elsewhere.
+    let is_local_token =
+        token.as_ref().is_some_and(|token| token.root.is_none() && !token.is_shared() && roots.is_none());
     let bearer = match token {
         Some(token) => {
             let text = format!("Bearer {}", token.reveal());
@@ -122,7 +125,7 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
 
-        let token = bearer.clone().filter(|_| address.is_encrypted());
+        let token = bearer.clone().filter(|_| address.is_encrypted() || (is_local_token && address.is_loopback()));
         Ok(CoordinatorPeer { url, channel: way.connect_lazy(&endpoint), token, address, known: known.clone() })
     };
     Ok((addresses.into_iter().map(peer).collect::<Result<_, _>>()?, known))

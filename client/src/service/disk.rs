@@ -112,7 +112,7 @@ impl Disk {
             let what = format!("cannot use the data directory `{}`: {e}", data_dir.display());
             Error::new(ErrorCode::Unavailable, what)
         };
-        ef_store::create_directory(data_dir).map_err(unavailable)?;
+        ef_store::claim_data_directory(data_dir).map_err(unavailable)?;
 
         let space = ef_store::space(data_dir).unwrap_or_default();
         let limit = limit.map(|text| parse_limit(text, space.total)).transpose()?;

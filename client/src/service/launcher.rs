@@ -58,7 +58,8 @@ pub async fn run(data_dir: &Path, trial_limit: Duration) -> Result<u8, Error> {
     let failed = |error: io::Error| {
         Error::new(ErrorCode::Unavailable, format!("cannot launch the site in `{}`: {error}", data_dir.display()))
     };
-    let lock = ef_store::create_directory(&files.0)
+    let lock = ef_store::claim_data_directory(data_dir)
+        .and_then(|()| ef_store::create_directory(&files.0))
         .and_then(|()| FileLock::take_at_start(&files.0.join("lock")))
         .map_err(failed)?;
     let _lock =

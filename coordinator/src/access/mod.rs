@@ -43,7 +43,7 @@ pub enum CallerRole {
     Nobody,
     Person(UserRole),
     Member(MemberRole),
-    /// Full access: this process, the owner of its data directory, or any caller if no login is required.
+    /// Full access: this process, the owner of its data directory, or a caller that needs no login.
     Local,
 }
 

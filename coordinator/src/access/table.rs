@@ -98,6 +98,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.access.v1.Access/CreateToken",
             "/edgeflow.access.v1.Access/ListTokens",
             "/edgeflow.access.v1.Access/RevokeToken",
+            "/edgeflow.access.v1.Access/ConfirmCredentials",
             "/edgeflow.access.v1.Access/ListMembers",
             "/edgeflow.access.v1.Access/RevokeMember",
             // Deleting a worker or site needs this permission because it also revokes its certificate.

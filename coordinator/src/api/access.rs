@@ -1,11 +1,13 @@
 //! The gRPC service for enrolling machines, and for tokens, members (enrolled workers and sites), the certificate
 //! authority and the audit log.
 
-use super::guard;
+use super::{LocalLogin, guard, now_ms};
 use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
+use crate::group_summary::GroupSummary;
 use crate::leader::{LeaderHandle, limits};
 use crate::meta::access::{MemberRecord, TokenGrant};
+use crate::restore_hold::RestoreHold;
 use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;
 use ef_proto::error::{Error, ErrorCode};
@@ -16,7 +18,9 @@ use ef_proto::wire::generated::access::{self as wire, *};
 use ef_tls::{AccessToken as Text, ClusterKey, MemberRole, TokenSecret, check_public_key, fingerprint};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -25,12 +29,20 @@ type Result<T> = std::result::Result<Response<T>, Status>;
 /// Number of audit log lines buffered for a client that is streaming the log.
 const BUFFERED_LINES_MAX: usize = 64;
 
+/// How long the response to a revocation waits for the copy of the metadata in the state store, and how often it looks.
+const COPY_TIMEOUT: Duration = Duration::from_secs(15);
+const COPY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The gRPC service for tokens, enrolment of machines, certificates and the audit log.
 #[derive(Clone)]
 pub struct AccessService {
     pub handle: LeaderHandle,
-    /// The coordinator's TLS certificates. None if no listener uses TLS; then no machine can join and no token is required.
+    /// The coordinator's TLS certificates. None if no listener uses TLS; then no machine can join.
     pub security: Option<Arc<CoordinatorCertificates>>,
+    /// Who needs no login at the gRPC listener. None if it uses TLS.
+    pub local_login: Option<LocalLogin>,
+    pub hold: Arc<RestoreHold>,
+    pub group: watch::Receiver<GroupSummary>,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
     pub cluster_key: Option<ClusterKey>,
@@ -39,8 +51,37 @@ pub struct AccessService {
 impl AccessService {
     fn security(&self) -> std::result::Result<&Arc<CoordinatorCertificates>, Error> {
         self.security.as_ref().ok_or_else(|| {
-            let message = "this coordinator works without TLS, so users cannot log in and machines cannot join; it uses \
+            let message = "this coordinator works without TLS, so machines cannot join; it uses \
              TLS when --listen is an address that other machines can reach";
+            Error::new(ErrorCode::Conflict, message)
+        })
+    }
+
+    /// The time by which tokens expire. Fails with `--insecure`, where no token restricts anybody.
+    fn read_token_clock(&self) -> std::result::Result<u64, Error> {
+        if self.local_login.as_ref().is_some_and(|login| login.is_insecure) {
+            let message = "this coordinator runs with --insecure: it works without TLS and logins, so it has no tokens";
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+        Ok(self.security.as_ref().map_or_else(now_ms, |security| security.now_ms()))
+    }
+
+    /// Waits until the copy of the metadata has the revocation that was just made, so that no restore from it undoes that.
+    async fn await_copy(&self) -> std::result::Result<(), Error> {
+        let revocation = self.handle.get_audit_head().await?.index;
+        let is_missing = || self.group.borrow().copied_audit_index.is_some_and(|copied| copied < revocation);
+        let copied = async {
+            while is_missing() {
+                sleep(COPY_POLL_INTERVAL).await;
+            }
+        };
+
+        timeout(COPY_TIMEOUT, copied).await.map_err(|_| {
+            let cause = self.group.borrow().copy_failure.clone().unwrap_or_else(|| "the store is slow".into());
+            let message = format!(
+                "the revocation is in force, but has not reached the copy of the metadata in the state store, so \
+                 --restore would undo it until then: {cause}"
+            );
             Error::new(ErrorCode::Conflict, message)
         })
     }
@@ -159,7 +200,7 @@ impl access_server::Access for AccessService {
 
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
         let (handle, request) = guard::split_request(&self.handle, request);
-        let security = self.security()?;
+        let at_ms = self.read_token_clock()?;
         let CreateTokenRequest { role: role_name, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
         limits::check_name("name", &name)?;
         limits::check_name("site", &site)?;
@@ -172,7 +213,7 @@ impl access_server::Access for AccessService {
             (None, Some(role)) => {
                 // Fail if the coordinator uses externally issued certificates: a machine can join by token only through
                 // the built-in certificate authority.
-                security.old_root()?;
+                self.security()?.old_root()?;
                 let unknown = || {
                     Error::invalid(format!("unknown tier `{tier}`; device, gateway, regional and cloud are accepted"))
                 };
@@ -189,21 +230,33 @@ impl access_server::Access for AccessService {
 
         let secret = TokenSecret::new()?;
         let hash = secret.hash().to_string();
-        let at_ms = security.now_ms();
+        // `efctl` sends a token without TLS only if it names no root.
+        let is_for_tls = self.local_login.is_none() || matches!(grants, TokenGrant::Join { .. });
+        let root = self.security.as_ref().filter(|_| is_for_tls).and_then(|security| security.root());
         let token = handle.create_token(grants, hash, uses, lifetime_ms, at_ms).await?;
-        let text = Text { root: security.root(), id: token.id.clone(), secret }.reveal();
+        let text = Text { root, id: token.id.clone(), secret }.reveal();
         Ok(Response::new(CreateTokenResponse { text, token: Some(token) }))
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<ListTokensResponse> {
         let (handle, _) = guard::split_request(&self.handle, request);
-        let tokens = handle.list_tokens(self.security()?.now_ms()).await?;
+        let tokens = handle.list_tokens(self.read_token_clock()?).await?;
         Ok(Response::new(ListTokensResponse { tokens }))
     }
 
     async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Result<Token> {
         let (handle, RevokeTokenRequest { id }) = guard::split_request(&self.handle, request);
-        Ok(Response::new(handle.revoke_token(id, self.security()?.now_ms()).await?))
+        let token = handle.revoke_token(id, self.read_token_clock()?).await?;
+        self.await_copy().await?;
+        Ok(Response::new(token))
+    }
+
+    async fn confirm_credentials(&self, _: Request<ConfirmCredentialsRequest>) -> Result<ConfirmCredentialsResponse> {
+        let were_suspended = self.hold.release()?;
+        if were_suspended {
+            tracing::info!("the tokens and certificates of the restored data directory are confirmed");
+        }
+        Ok(Response::new(ConfirmCredentialsResponse { were_suspended }))
     }
 
     async fn list_members(&self, request: Request<ListMembersRequest>) -> Result<ListMembersResponse> {
@@ -220,7 +273,9 @@ impl access_server::Access for AccessService {
         let unknown = security.root().is_none();
         let at_ms = security.now_ms();
         check_member_name(role, &request.name)?;
-        Ok(Response::new(handle.revoke_member(role, request.name, unknown, at_ms).await?))
+        let member = handle.revoke_member(role, request.name, unknown, at_ms).await?;
+        self.await_copy().await?;
+        Ok(Response::new(member))
     }
 
     async fn describe_authority(&self, request: Request<DescribeAuthorityRequest>) -> Result<Authority> {

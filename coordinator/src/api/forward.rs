@@ -7,10 +7,11 @@
 
 mod body;
 
-use super::browser;
+use super::calls::ID_HEADER;
 use super::http_listener::HttpPeer;
 use super::http_route::ApiError;
-use crate::access::needs;
+use super::{LocalLogin, browser};
+use crate::access::{RequiredPermission, needs};
 use crate::group_summary::{GroupSummary, LeaderRoute};
 use crate::leader::not_leader;
 use crate::security::CoordinatorCertificates;
@@ -82,8 +83,9 @@ struct CallerConnection {
 #[derive(Serialize, Deserialize)]
 enum CallerTransport {
     Socket,
+    /// A caller that needs no login at the follower.
     Plain,
-    /// With a client certificate: the URI that it names, and the hash of its key.
+    /// Any other caller. With a client certificate: the URI that it names, and the hash of its key.
     Tls {
         member: Option<String>,
         key: Option<String>,
@@ -99,6 +101,7 @@ pub struct ForwardedRequest;
 pub struct LeaderForwarder {
     group: watch::Receiver<GroupSummary>,
     security: Option<Arc<CoordinatorCertificates>>,
+    local_login: LocalLogin,
     /// This coordinator's host names, as for [`browser::check`].
     hosts: Option<Vec<String>>,
     /// The HTTP routes, for forwarded requests.
@@ -113,6 +116,7 @@ impl LeaderForwarder {
         LeaderForwarder {
             group: api_config.group(),
             security,
+            local_login: api_config.local_login.clone(),
             hosts,
             pages,
             permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
@@ -170,9 +174,10 @@ impl LeaderForwarder {
         let busy = |_| Error::new(ErrorCode::NotLeader, "this coordinator forwards too many requests; use another one");
         let permit = self.permits.clone().try_acquire_owned().map_err(busy)?;
         let host = request.headers_mut().remove(header::HOST).and_then(|host| host.to_str().ok().map(String::from));
+        let is_trusted = peer.is_some_and(|peer| self.local_login.trusts_request(peer, request.headers()));
         let transport = match peer.map(|peer| &peer.how) {
             Some(PeerTransport::Socket) => CallerTransport::Socket,
-            Some(PeerTransport::Plain) => CallerTransport::Plain,
+            Some(PeerTransport::Plain) if is_trusted => CallerTransport::Plain,
             Some(PeerTransport::Tls(Some(member))) => CallerTransport::Tls {
                 member: Some(member.uri()),
                 key: peer.and_then(|peer| peer.key).map(|key| key.to_string()),
@@ -210,8 +215,8 @@ impl LeaderForwarder {
         let follower = request.extensions().get::<PeerInfo>().ok_or_else(denied)?;
         let own = self.security.as_ref().and_then(|security| security.current.get().identity.clone());
         let is_coordinator = match &follower.how {
-            // Every caller of a listener without TLS has full access anyway.
-            PeerTransport::Plain => true,
+            // Such a peer has full access anyway.
+            PeerTransport::Plain => self.local_login.trusts_peer(follower),
             PeerTransport::Tls(Some(member)) => {
                 member.role == MemberRole::Coordinator && own.is_some_and(|own| own.cluster == member.cluster)
             }
@@ -229,7 +234,8 @@ impl LeaderForwarder {
             ),
         };
 
-        let peer = PeerInfo { address, how, key, heard: follower.heard.clone() };
+        follower.connection.keep();
+        let peer = PeerInfo { address, how, key, is_own_account: false, ..follower.clone() };
         request.extensions_mut().insert(ConnectInfo(HttpPeer(peer.clone())));
         request.extensions_mut().insert(peer);
         request.extensions_mut().insert(ForwardedRequest);
@@ -276,6 +282,9 @@ impl LeaderForwarder {
     {
         let refuse = |error: Error| Ok(Status::from(error).into_http());
         let path = request.uri().path().to_string();
+        let connection = request.extensions().get::<PeerInfo>().map(|peer| peer.connection).unwrap_or_default();
+        let _open = connection.begin_request();
+
         if let Some(header) = request.headers_mut().remove(FORWARDED) {
             if let Err(error) = self.unwrap(&mut request, &header) {
                 return refuse(error);
@@ -293,7 +302,14 @@ impl LeaderForwarder {
                 Ok(None) => {}
                 Ok(Some(leader)) => {
                     let peer = request.extensions_mut().remove::<PeerInfo>();
-                    return self.send(leader, request, peer.as_ref(), Protocol::Grpc).await.or_else(refuse);
+                    let response = self.send(leader, request, peer.as_ref(), Protocol::Grpc).await;
+                    // The leader gives an id only to a call that it has admitted.
+                    let is_admitted =
+                        response.as_ref().is_ok_and(|response| response.headers().contains_key(ID_HEADER));
+                    if is_admitted && needs(&path) != Some(RequiredPermission::Nothing) {
+                        connection.keep();
+                    }
+                    return response.or_else(refuse);
                 }
             }
         }

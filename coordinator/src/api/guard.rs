@@ -2,9 +2,11 @@
 //! not allow. Every request that passes carries its [`ApiCaller`].
 
 use super::calls::{CallTracker, ID_HEADER};
+use super::local_login::{LocalLogin, check_not_old_link, read_bearer_token};
 use crate::access::{ApiCaller, CallerRole, RequiredPermission, needs};
 use crate::leader::LeaderHandle;
 use crate::meta::access::member_id;
+use crate::restore_hold::{HOLD_REASON, RestoreHold};
 use crate::security::CoordinatorCertificates;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::IDEMPOTENCY_KEY;
@@ -17,14 +19,19 @@ use tonic::Status;
 use tonic::codegen::http::{self, HeaderMap, header};
 use tower::{Layer, Service};
 
+/// The refusal of a local account without a token. `efctl` replaces `URL` with the address.
+const OTHER_ACCOUNT: &str = "permission denied: only the coordinator's own account and root need no login; get a token \
+    from `efctl token create`, and log in with `efctl login URL`; run workers and sites under the coordinator's account";
+
 /// Authenticates and authorizes the API calls that arrive on one listening socket.
 #[derive(Clone)]
 pub struct AuthGuard {
     pub handle: LeaderHandle,
     /// The certificates used to authenticate callers. None if no listener uses TLS.
     security: Option<Arc<CoordinatorCertificates>>,
-    /// The listener needs no login, because its address is local to this machine or `--insecure` was given.
-    is_open: bool,
+    /// Who needs no login. None if the listener uses TLS.
+    pub local_login: Option<LocalLogin>,
+    hold: Arc<RestoreHold>,
     /// The time, in seconds, at which a refused API call was last logged. Used to log at most one refusal per second.
     last_logged_second: Arc<AtomicU64>,
     pub calls: Arc<CallTracker>,
@@ -50,11 +57,28 @@ impl AuthGuard {
         security: Option<Arc<CoordinatorCertificates>>,
         calls: Arc<CallTracker>,
     ) -> AuthGuard {
-        AuthGuard { handle, is_open: security.is_none(), security, last_logged_second: Arc::default(), calls }
+        let local_login = security.is_none().then(LocalLogin::default);
+        AuthGuard { handle, local_login, hold: Arc::default(), security, last_logged_second: Arc::default(), calls }
     }
 
-    pub fn open_if(self, is_open: bool) -> AuthGuard {
-        AuthGuard { is_open, ..self }
+    pub fn with_local_login(self, local_login: Option<LocalLogin>) -> AuthGuard {
+        AuthGuard { local_login, ..self }
+    }
+
+    pub fn with_hold(self, hold: Arc<RestoreHold>) -> AuthGuard {
+        AuthGuard { hold, ..self }
+    }
+
+    /// Refuses a token or certificate that is suspended. Machines get the code `Unavailable`, so that they keep trying.
+    fn check_hold(&self, peer: Option<&PeerInfo>, code: ErrorCode) -> Result<(), Error> {
+        if !self.hold.is_active() {
+            return Ok(());
+        }
+        // `admit` records the other refusals.
+        if code != ErrorCode::Denied {
+            self.calls.refuse(peer, HOLD_REASON);
+        }
+        Err(Error::new(code, HOLD_REASON))
     }
 
     /// Identifies the caller and returns it if it has the required permission.
@@ -67,6 +91,9 @@ impl AuthGuard {
         let admitted = match self.identify(peer, headers, needs).await {
             Ok(caller) => match caller.may(needs) {
                 Ok(()) => Ok(caller),
+                Err(_) if caller.right == CallerRole::Nobody && self.local_login.is_some() => {
+                    Err(AuthRejection { error: Error::new(ErrorCode::Denied, OTHER_ACCOUNT), is_stranger: true })
+                }
                 Err(error) => Err(AuthRejection { error, is_stranger: caller.right == CallerRole::Nobody }),
             },
             Err(error) => {
@@ -82,7 +109,7 @@ impl AuthGuard {
             Ok(caller) => Ok(ApiCaller { call: self.calls.next_id(), ..caller }),
             Err(refused) => {
                 let error = &refused.error;
-                let second = self.security.as_ref().map_or(0, |security| security.now_ms() / 1000);
+                let second = super::now_ms() / 1000;
                 if error.code == ErrorCode::Denied && self.last_logged_second.swap(second, Ordering::Relaxed) != second
                 {
                     let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
@@ -99,18 +126,19 @@ impl AuthGuard {
         headers: &HeaderMap,
         needs: RequiredPermission,
     ) -> Result<ApiCaller, Error> {
+        // A request without a connection comes from this process.
+        let is_trusted = |login: &LocalLogin| peer.is_none_or(|peer| login.trusts_request(peer, headers));
         match peer.map(|peer| &peer.how) {
             Some(PeerTransport::Socket) => return Ok(ApiCaller::local("the owner of the data directory")),
-            None | Some(PeerTransport::Plain) if self.is_open => return Ok(ApiCaller::local("a local user")),
+            _ if self.local_login.as_ref().is_some_and(is_trusted) => return Ok(ApiCaller::local("a local user")),
             Some(PeerTransport::ForwardedPlain) => return Ok(ApiCaller::local("a local user")),
             _ => {}
         }
 
-        if let Some(token) = headers.get(header::AUTHORIZATION) {
-            let token = token.to_str().ok().and_then(|text| text.split_once(' '));
-            let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token);
-            let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
-            let AccessToken { id, secret, .. } = AccessToken::parse(token.ok_or_else(wrong)?)?;
+        if let Some(token) = read_bearer_token(headers)? {
+            check_not_old_link(&token)?;
+            self.check_hold(peer, ErrorCode::Denied)?;
+            let AccessToken { id, secret, .. } = token;
             let at_ms = self.security.as_ref().map_or_else(super::now_ms, |security| security.now_ms());
             return self.handle.authenticate_token(id, secret.hash().to_string(), at_ms).await;
         }
@@ -119,6 +147,10 @@ impl AuthGuard {
         let unknown =
             ApiCaller { name: address.unwrap_or_default(), right: CallerRole::Nobody, ..ApiCaller::local("") };
         let Some(PeerInfo { how: PeerTransport::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
+
+        if member.role != MemberRole::Coordinator {
+            self.check_hold(peer, ErrorCode::Unavailable)?;
+        }
 
         match self.recognise(member, *key).await {
             Ok(proof) => {
@@ -200,11 +232,21 @@ where
                 }
                 // Refuse unknown methods as `Unimplemented`, so that newer clients can detect that this version lacks the method.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;
+                // These calls carry their credentials in the body.
+                if path.ends_with("/Enrol") || path.ends_with("/Join") {
+                    gate.check_hold(parts.extensions.get(), ErrorCode::Unavailable)?;
+                }
                 gate.admit(parts.extensions.get::<PeerInfo>(), &parts.headers, needs).await.map_err(Status::from)
             };
 
             match admitted.await {
                 Ok(caller) => {
+                    if let Some(peer) =
+                        parts.extensions.get::<PeerInfo>().filter(|_| caller.right != CallerRole::Nobody)
+                    {
+                        peer.connection.keep();
+                    }
+
                     let id = http::HeaderValue::from_str(&caller.call);
                     // A joining machine sends its token in the request body, not in a header, so this middleware can
                     // only detect a refusal from the response.

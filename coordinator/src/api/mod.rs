@@ -13,9 +13,11 @@ mod follow;
 mod forward;
 mod guard;
 mod http;
+mod http_activity;
 mod http_listener;
 mod http_route;
 mod insight;
+mod local_login;
 mod metrics;
 mod models;
 #[cfg(feature = "otlp")]
@@ -31,11 +33,13 @@ mod sites;
 mod tests;
 
 pub use control::ControlService;
+pub use local_login::{LocalLogin, is_private_output};
 
 use crate::group_summary::GroupSummary;
 use crate::insight::history::MetricHistory;
 use crate::leader::{LeaderHandle, limits};
 use crate::models::ModelCoordinator;
+use crate::restore_hold::RestoreHold;
 use crate::security::CoordinatorCertificates;
 use crate::workers::{AgentsService, REPORT_BYTES_MAX, closed};
 use access::AccessService;
@@ -55,6 +59,7 @@ use guard::AuthGuard;
 use http::router;
 use std::future::{Future, IntoFuture};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -110,17 +115,30 @@ pub struct ApiListeners {
     pub http: TcpListener,
     /// The Unix socket in the data directory, through which the directory's owner has admin access.
     pub socket: Option<UnixListener>,
-    /// The line to print once the coordinator is ready, with the bound addresses.
+    /// The word `ready` and the bound addresses.
     pub ready: String,
+}
+
+impl ApiListeners {
+    /// The line to print on `output` once the coordinator is ready. Without TLS, it ends with the link to the web UI.
+    pub fn format_ready_line(&self, api_config: &ApiConfig, output: BorrowedFd<'_>) -> String {
+        match self.http.local_addr().ok().filter(|http| api_config.get_tls_for(*http).is_none()) {
+            Some(http) => format!("{} ui={}", self.ready, api_config.local_login.format_link(http, output)),
+            None => self.ready.clone(),
+        }
+    }
 }
 
 /// Security settings and shared resources of the API listeners.
 #[derive(Clone, Default)]
 pub struct ApiConfig {
-    /// TLS and login for addresses that other machines can reach. None disables both on all listeners.
+    /// TLS and login for addresses that other machines can reach. None disables TLS on all listeners.
     pub security: Option<Arc<CoordinatorCertificates>>,
     /// Require TLS and a login on loopback addresses too.
     pub always: bool,
+    /// Who needs no login on listeners without TLS.
+    pub local_login: LocalLogin,
+    pub hold: Arc<RestoreHold>,
     /// Host names by which browsers may reach the HTTP API. None accepts any name (`--insecure`).
     pub hosts: Option<Vec<String>>,
     /// The process is `efctl run`, so the web UI offers no SQL editor.
@@ -147,6 +165,11 @@ pub struct ApiConfig {
 }
 
 impl ApiConfig {
+    /// The certificates of a listener at this address. None if it uses no TLS.
+    fn get_tls_for(&self, address: SocketAddr) -> Option<&Arc<CoordinatorCertificates>> {
+        self.security.as_ref().filter(|_| self.always || !address.ip().is_loopback())
+    }
+
     fn group(&self) -> watch::Receiver<GroupSummary> {
         self.group.clone().unwrap_or_else(|| watch::channel(GroupSummary::default()).1)
     }
@@ -228,12 +251,12 @@ pub async fn serve(
     let ApiListeners { grpc: listen, http, socket, .. } = listeners;
     let calls = Arc::new(calls::CallTracker::default());
 
-    // Use TLS unless the listener is on a loopback address.
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
-        let security = api_config.security.as_ref().filter(|_| api_config.always || !address.ip().is_loopback());
-        let gate =
-            AuthGuard::new(handle.clone(), api_config.security.clone(), calls.clone()).open_if(security.is_none());
+        let security = api_config.get_tls_for(address);
+        let gate = AuthGuard::new(handle.clone(), api_config.security.clone(), calls.clone())
+            .with_local_login(security.is_none().then(|| api_config.local_login.clone()))
+            .with_hold(api_config.hold.clone());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
 
@@ -241,7 +264,7 @@ pub async fn serve(
     let pages = router(http_gate, &api_config).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
     let forwarder = LeaderForwarder::new(&api_config, pages.clone());
     let (_, gate, tls) = guarded(&listen, AlpnProtocol::Grpc)?;
-    let incoming = TcpIncoming::from(listen).with_nodelay(Some(true));
+    let incoming = TcpIncoming::from(listen);
     let services = grpc(forwarder.clone(), gate.clone(), &api_config, closing.clone(), KEEPALIVE);
     let grpc_server = services.serve_with_incoming_shutdown(accept(incoming, tls), closed(closing.clone()));
     let mut servers: JoinSet<Result<(), Error>> = JoinSet::new();
@@ -268,8 +291,9 @@ pub async fn serve(
         beside.spawn(collector.export(handle.clone()));
     }
 
-    let door = http_listener::HttpListener { accepted: accept(TcpIncoming::from(http), http_tls), address };
+    let door = http_listener::HttpListener(accept(TcpIncoming::from(http), http_tls));
     let pages = pages.layer(axum::middleware::from_fn_with_state(forwarder, forward::page));
+    let pages = pages.layer(axum::middleware::from_fn(http_activity::track_request));
     let pages = pages.into_make_service_with_connect_info::<http_listener::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
@@ -303,6 +327,9 @@ fn grpc(
     let access = AccessService {
         handle: handle.clone(),
         security: api_config.security.clone(),
+        local_login: gate.local_login.clone(),
+        hold: api_config.hold.clone(),
+        group: api_config.group(),
         audit: api_config.audit.clone(),
         cluster_key: api_config.cluster_key.clone(),
     };

@@ -114,7 +114,7 @@ impl ChartFile {
 
 /// Writes one series at a time, because the lines of a thousand jobs take tens of megabytes. Returns the file's size.
 fn write_history(path: &Path, history: &Mutex<MetricHistory>) -> io::Result<usize> {
-    let mut file = BufWriter::new(File::create(path)?);
+    let mut file = BufWriter::new(ef_store::write_privately().create(true).truncate(true).open(path)?);
     let mut bytes = 0;
     let mut next_series = lock(history).serialize_next_series(None);
     while let Some((key, lines)) = next_series {

@@ -3,7 +3,7 @@
 use ef_proto::placement::fits;
 use ef_proto::wire::generated::control::{SiteLogLine, SiteLogLines, SiteLogsRequest};
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -64,7 +64,7 @@ impl SiteLog {
             fs::rename(&self.path, self.previous())?;
         }
         let text: String = lines.iter().map(|line| serde_json::to_string(line).expect("plain data") + "\n").collect();
-        File::options().create(true).append(true).open(&self.path)?.write_all(text.as_bytes())?;
+        ef_store::write_privately().create(true).append(true).open(&self.path)?.write_all(text.as_bytes())?;
         lines.iter().for_each(|line| self.push(line.clone()));
         Ok(lines)
     }

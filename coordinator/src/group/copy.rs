@@ -1,7 +1,7 @@
 //! Keeps the copy of the cluster's metadata in the state store current, while this coordinator is the leader.
 //!
-//! Changes do not wait for the copy, so the cluster keeps working while the store is down. Checkpoints cause no copy: a
-//! restore finds them in the store.
+//! Changes do not wait for the copy, so the cluster keeps working while the store is down; only the response to a
+//! revocation does. Checkpoints cause no copy: a restore finds them in the store.
 
 use super::copy_store::{FORMAT, MetadataCopy, MetadataStore};
 use super::{GroupMember, lock, parent};
@@ -122,7 +122,10 @@ impl CopyWriter {
             audit_parts: self.audit_parts.clone(),
             audit_tail,
         };
-        store.write(key, &listed, parts.identity.file.generation, copy).await
+        let audit_index = copy.metadata.audit.index;
+        let bytes = store.write(key, &listed, parts.identity.file.generation, copy).await?;
+        *lock(&member.copied_audit_index) = Some(audit_index);
+        Ok(bytes)
     }
 }
 

@@ -5,6 +5,7 @@
 //! - `monitor` greets the peers, publishes the [`GroupSummary`], and executes the leader's duties in `upkeep`;
 //! - `catch_up` fetches what the replicated log does not carry;
 //! - `copy` writes the metadata to the state store, and `fencing` watches the store for a restore;
+//! - `hold` ends the suspension of a copied data directory's credentials, where that needs no confirmation;
 //! - `parent` runs a site's uplink on whichever coordinator is the leader.
 
 mod catch_up;
@@ -12,6 +13,7 @@ mod copy;
 mod copy_store;
 mod fencing;
 mod health;
+mod hold;
 mod identity;
 mod join;
 mod listing;
@@ -39,6 +41,7 @@ use crate::leader::{LeaderHandle, ReplicaView};
 use crate::meta::group::{CoordinatorProcess, GroupChange};
 use crate::models::ModelCoordinator;
 use crate::raft::{RaftPacket, RaftPeerPort};
+use crate::restore_hold::RestoreHold;
 use crate::security::CoordinatorCertificates;
 use copy_store::MetadataStore;
 use ef_proto::error::Error;
@@ -65,6 +68,7 @@ pub struct GroupParts {
     /// The process is `efctl serve`, whose worker can reach no other coordinator.
     pub has_own_worker: bool,
     pub security: Option<Arc<CoordinatorCertificates>>,
+    pub hold: Arc<RestoreHold>,
     pub leader: LeaderHandle,
     pub replica: watch::Receiver<ReplicaView>,
     pub raft: RaftPeerPort,
@@ -81,6 +85,7 @@ pub struct GroupMember {
     peers: Mutex<PeerTable>,
     summary: watch::Sender<GroupSummary>,
     copy_failure: Mutex<Option<String>>,
+    copied_audit_index: Mutex<Option<u64>>,
     /// Why this process must end.
     failure: watch::Sender<Option<Error>>,
     /// The store's endpoint and credentials, if they are only in the jobs' SQL.
@@ -100,11 +105,15 @@ impl GroupMember {
         packets: mpsc::Receiver<RaftPacket>,
         uplink: Option<SiteUplink>,
     ) -> (Arc<GroupMember>, JoinSet<()>) {
+        // A store inside the data directory is lost together with it, so nothing is ever restored from there.
+        let data_dir = parts.data_dir.canonicalize().unwrap_or_else(|_| parts.data_dir.clone());
+        let keeps_copies = !Path::new(&parts.settings.state).starts_with(data_dir);
         let member = Arc::new(GroupMember {
             parts,
             peers: Default::default(),
             summary: Default::default(),
             copy_failure: Default::default(),
+            copied_audit_index: Mutex::new(keeps_copies.then_some(0)),
             failure: Default::default(),
             store_options: Default::default(),
             store_failures: Default::default(),
@@ -116,10 +125,9 @@ impl GroupMember {
         tasks.spawn(monitor::run(member.clone()));
         tasks.spawn(monitor::await_welcome(member.clone()));
         tasks.spawn(catch_up::run(member.clone()));
+        tasks.spawn(hold::run(member.clone()));
 
-        // A store inside the data directory is lost together with it, so nothing is ever restored from there.
-        let data_dir = member.parts.data_dir.canonicalize().unwrap_or_else(|_| member.parts.data_dir.clone());
-        if !Path::new(&member.parts.settings.state).starts_with(data_dir) {
+        if keeps_copies {
             tasks.spawn(copy::run(member.clone()));
             tasks.spawn(fencing::watch_store(member.clone()));
         }

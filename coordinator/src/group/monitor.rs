@@ -93,6 +93,7 @@ impl GroupMember {
             leading_term: self.replica().leading.unwrap_or(0),
             address: process.address,
             lacks_audit_lines: self.audit().missing_after().is_some(),
+            suspends_credentials: self.parts.hold.is_active(),
         }
     }
 
@@ -213,6 +214,7 @@ impl GroupMember {
             hosts: staying().flat_map(|process| process.hosts.clone()).collect(),
             listing: self.facts(|facts| facts.listing((self.parts.clocks.wall)())),
             copy_failure: lock(&self.copy_failure).clone(),
+            copied_audit_index: *lock(&self.copied_audit_index),
         };
 
         // Thousands of streams watch the route, so they are not woken for the rest.

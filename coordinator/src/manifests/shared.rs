@@ -41,6 +41,8 @@ impl ManifestStore {
             let created =
                 if root.is_temporary { std::fs::create_dir_all(local) } else { ef_store::create_directory(local) };
             created.map_err(failed)?;
+            // A job's own state directory may be from a release that followed the umask.
+            ef_store::restrict_to_owner(local);
         }
         Ok(ManifestStore { job, root, claim: None, known_files: Default::default() })
     }

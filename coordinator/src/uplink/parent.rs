@@ -125,7 +125,7 @@ impl ParentFlags {
         };
 
         let (urls, token) = reach.check(&kept)?;
-        std::fs::create_dir_all(&directory)
+        ef_store::create_directory(&directory)
             .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot create {}: {e}", directory.display())))?;
         let access = match files {
             _ if urls[0].starts_with("http:") => SiteCredentials::Plain,

@@ -7,6 +7,8 @@
 mod copy;
 mod describe;
 mod descriptors;
+mod directories;
+mod file_identity;
 mod flight;
 mod last_error;
 pub mod location;
@@ -27,6 +29,11 @@ mod unfinished;
 pub use copy::copy;
 pub use describe::describe;
 pub use descriptors::raise_descriptors;
+pub use directories::{
+    PRIVATE_MODE, claim_data_directory, claim_state_directory, create_directory, create_output_directory,
+    restrict_to_owner, write_privately,
+};
+pub use file_identity::FileIdentity;
 pub use location::StoreLocation;
 pub use lock::FileLock;
 pub use options::StoreOptions;
@@ -152,7 +159,7 @@ impl StoreRoot {
                     let message = format!("cannot use the state directory `{}`: {e}", directory.display());
                     Error::new(ErrorCode::Unavailable, message)
                 };
-                create_directory(directory).map_err(|e| failed(&e))?;
+                directories::create_root_directory(directory).map_err(|e| failed(&e))?;
                 let store = LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(&e))?;
                 let root = StoreRoot::new(Arc::new(store), ObjectPath::default());
                 Ok(root.beside(directory.clone()))
@@ -435,17 +442,6 @@ fn walk(folder: &Path, found: &mut impl FnMut(&Path)) -> io::Result<()> {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
-    }
-    Ok(())
-}
-
-/// Creates a directory and its parents, and syncs them so that they survive a power loss.
-pub fn create_directory(directory: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> =
-        directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
-    std::fs::create_dir_all(directory)?;
-    for created in missing {
-        sync_directory(created.parent().unwrap_or(Path::new(".")))?;
     }
     Ok(())
 }

@@ -5,9 +5,10 @@
 //! fsync the directories. A crash may leave a `name#1` behind; [`StoreRoot::half_written`](crate::StoreRoot::half_written) lists
 //! those.
 
-use crate::{CreateOutcome, create_directory};
-use std::fs::File;
+use crate::{CreateOutcome, PRIVATE_MODE, create_directory, write_privately};
+use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -122,7 +123,7 @@ impl PartialFile {
         let directory = target.parent().unwrap_or(Path::new("."));
         let is_new_leaf =
             !SyncedDisk.is_durable(directory) && directory.parent().is_some_and(|it| SyncedDisk.is_durable(it));
-        if !(is_new_leaf && std::fs::create_dir(directory).is_ok()) {
+        if !(is_new_leaf && DirBuilder::new().mode(PRIVATE_MODE).create(directory).is_ok()) {
             create_directory(directory)?;
         }
 
@@ -130,7 +131,7 @@ impl PartialFile {
             let mut path = target.as_os_str().to_owned();
             path.push(format!("#{number}"));
             let path = PathBuf::from(path);
-            match File::options().write(true).create_new(true).open(&path) {
+            match write_privately().create_new(true).open(&path) {
                 Ok(file) => return Ok(PartialFile { file, path }),
                 // Another writer, running or crashed, has this temporary name; try the next number.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists => {}

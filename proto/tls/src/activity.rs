@@ -22,6 +22,10 @@ impl ReceivedBytes {
         self.0.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn add(&self, bytes: u64) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Returns once nothing has been received for `limit`, or up to 10 % longer.
     pub async fn silent_for(&self, limit: Duration) {
         let mut silence = SilenceDetector::default();
@@ -68,10 +72,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
         let this = self.get_mut();
         let before = buffer.filled().len();
         let polled = Pin::new(&mut this.inner).poll_read(context, buffer);
-        let bytes = buffer.filled().len() - before;
-        if bytes > 0 {
-            this.heard.0.fetch_add(bytes as u64, Ordering::Relaxed);
-        }
+        this.heard.add((buffer.filled().len() - before) as u64);
         polled
     }
 }

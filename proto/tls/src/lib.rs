@@ -1,7 +1,7 @@
 //! Authentication of both ends of a connection. A [`CertificateAuthority`] signs the certificates of cluster members,
 //! an [`AccessToken`] lets a new machine join, [`ReloadableCredentials`] holds a process's reloadable credentials, and
-//! [`accept`] and [`ClientTransport`] provide TLS for gRPC and HTTP. [`member`] covers how workers and sites join and
-//! renew their certificates.
+//! [`accept`] and [`ClientTransport`] provide TLS for gRPC and HTTP. [`accept`] also limits slow clients, and identifies
+//! local ones by their account. [`member`] covers how workers and sites join and renew their certificates.
 //!
 //! Cryptography and certificates are those of rustls, ring and rcgen.
 
@@ -14,6 +14,7 @@ mod activity;
 mod authority;
 mod clock;
 mod cluster_key;
+mod connections;
 mod credentials;
 mod current;
 mod dial;
@@ -21,6 +22,7 @@ mod files;
 mod host;
 mod identity;
 mod in_process;
+mod local_account;
 pub mod member;
 mod pin;
 mod probe;
@@ -33,10 +35,11 @@ mod testing;
 mod tests;
 mod token;
 
-pub use accept::{AcceptedConnections, accept};
+pub use accept::{AcceptedConnections, accept, accept_within};
 pub use activity::ReceivedBytes;
 pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
 pub use cluster_key::ClusterKey;
+pub use connections::{ConnectionHandle, ListenerQuota, OpenRequest};
 pub use credentials::{MemberKeyPair, TlsCredentials, write_private};
 pub use current::{ActiveTlsConfig, AlpnProtocol, ReloadableCredentials};
 pub use dial::{ClientTransport, create_endpoint, enable_keepalive};

@@ -1,48 +1,28 @@
 //! A connection that a server has accepted, and the identity of its peer.
 
 use crate::activity::CountingStream;
+use crate::connections::TrackedSocket;
 use crate::identity::public_key;
-use crate::{Fingerprint, MemberIdentity, ReceivedBytes};
+use crate::{ConnectionHandle, Fingerprint, MemberIdentity, ReceivedBytes};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tonic::transport::server::Connected;
 
-/// A server's incoming connection, with a counter of the bytes received on it.
-pub type AcceptedStream = CountingStream<TransportStream>;
-
-/// A connection over plain TCP, TLS or a Unix socket.
+/// A server's incoming connection, over plain TCP, TLS or a Unix socket.
 #[derive(Debug)]
-pub enum TransportStream {
-    Plain(TcpStream),
-    Tls(Box<tokio_rustls::server::TlsStream<TcpStream>>),
-    Socket(UnixStream),
-}
-
-impl From<TransportStream> for AcceptedStream {
-    fn from(inner: TransportStream) -> AcceptedStream {
-        CountingStream { inner, heard: ReceivedBytes::default() }
-    }
-}
-
-impl From<TcpStream> for AcceptedStream {
-    fn from(stream: TcpStream) -> AcceptedStream {
-        TransportStream::Plain(stream).into()
-    }
-}
-
-impl From<tokio_rustls::server::TlsStream<TcpStream>> for AcceptedStream {
-    fn from(stream: tokio_rustls::server::TlsStream<TcpStream>) -> AcceptedStream {
-        TransportStream::Tls(Box::new(stream)).into()
-    }
+pub enum AcceptedStream {
+    Plain(TrackedSocket),
+    Tls(Box<tokio_rustls::server::TlsStream<TrackedSocket>>),
+    Socket(CountingStream<UnixStream>),
 }
 
 impl From<UnixStream> for AcceptedStream {
-    fn from(stream: UnixStream) -> AcceptedStream {
-        TransportStream::Socket(stream).into()
+    fn from(inner: UnixStream) -> AcceptedStream {
+        AcceptedStream::Socket(CountingStream { inner, heard: ReceivedBytes::default() })
     }
 }
 
@@ -55,7 +35,7 @@ pub enum PeerTransport {
     Tls(Option<MemberIdentity>),
     /// Over a Unix socket that only the owner of the data directory may open.
     Socket,
-    /// Another coordinator has forwarded the call from one of its listeners that need no login.
+    /// Another coordinator has forwarded the call of a caller that needs no login there.
     ForwardedPlain,
 }
 
@@ -69,21 +49,35 @@ pub struct PeerInfo {
     pub key: Option<Fingerprint>,
     /// The bytes received from the peer.
     pub heard: ReceivedBytes,
+    /// The peer is a process on this machine, of this process's account or of root.
+    pub is_own_account: bool,
+    pub connection: ConnectionHandle,
 }
 
 impl AcceptedStream {
     pub fn peer(&self) -> PeerInfo {
-        let (address, how, key) = match &self.inner {
-            TransportStream::Plain(tcp) => (tcp.peer_addr().ok(), PeerTransport::Plain, None),
-            TransportStream::Tls(tls) => {
-                let (tcp, session) = tls.get_ref();
+        let (socket, how, key) = match self {
+            AcceptedStream::Plain(socket) => (socket, PeerTransport::Plain, None),
+            AcceptedStream::Tls(tls) => {
+                let (socket, session) = tls.get_ref();
                 let certificate = session.peer_certificates().and_then(|chain| chain.first());
-                let how = PeerTransport::Tls(certificate.and_then(MemberIdentity::of));
-                (tcp.peer_addr().ok(), how, certificate.and_then(public_key))
+                (socket, PeerTransport::Tls(certificate.and_then(MemberIdentity::of)), certificate.and_then(public_key))
             }
-            TransportStream::Socket(_) => (None, PeerTransport::Socket, None),
+            AcceptedStream::Socket(stream) => {
+                return PeerInfo {
+                    address: None,
+                    how: PeerTransport::Socket,
+                    key: None,
+                    heard: stream.heard.clone(),
+                    is_own_account: true,
+                    connection: ConnectionHandle::default(),
+                };
+            }
         };
-        PeerInfo { address, how, key, heard: self.heard.clone() }
+
+        let address = socket.tcp.peer_addr().ok();
+        let TrackedSocket { is_own_account, connection, .. } = *socket;
+        PeerInfo { address, how, key, heard: socket.heard.clone(), is_own_account, connection }
     }
 }
 
@@ -98,15 +92,15 @@ impl Connected for AcceptedStream {
 macro_rules! each {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream.get_mut() {
-            TransportStream::Plain(stream) => {
+            AcceptedStream::Plain(stream) => {
                 let $inner = Pin::new(stream);
                 $call
             }
-            TransportStream::Tls(stream) => {
+            AcceptedStream::Tls(stream) => {
                 let $inner = Pin::new(&mut **stream);
                 $call
             }
-            TransportStream::Socket(stream) => {
+            AcceptedStream::Socket(stream) => {
                 let $inner = Pin::new(stream);
                 $call
             }
@@ -114,13 +108,13 @@ macro_rules! each {
     };
 }
 
-impl AsyncRead for TransportStream {
+impl AsyncRead for AcceptedStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         each!(self, inner => inner.poll_read(context, buffer))
     }
 }
 
-impl AsyncWrite for TransportStream {
+impl AsyncWrite for AcceptedStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         each!(self, inner => inner.poll_write(context, bytes))
     }
@@ -135,9 +129,9 @@ impl AsyncWrite for TransportStream {
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            TransportStream::Plain(stream) => stream.is_write_vectored(),
-            TransportStream::Tls(stream) => stream.is_write_vectored(),
-            TransportStream::Socket(stream) => stream.is_write_vectored(),
+            AcceptedStream::Plain(stream) => stream.is_write_vectored(),
+            AcceptedStream::Tls(stream) => stream.is_write_vectored(),
+            AcceptedStream::Socket(stream) => stream.is_write_vectored(),
         }
     }
 

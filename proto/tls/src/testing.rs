@@ -152,6 +152,10 @@ impl Access for MockEnrolmentServer {
         Err(Status::unimplemented(""))
     }
 
+    async fn confirm_credentials(&self, _: Request<ConfirmCredentialsRequest>) -> Answer<ConfirmCredentialsResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn revoke_token(&self, _: Request<RevokeTokenRequest>) -> Answer<ef_proto::wire::generated::access::Token> {
         Err(Status::unimplemented(""))
     }

@@ -1,5 +1,10 @@
-//! TLS, logins and untrusted requests.
+//! TLS, logins, file modes, slow clients and untrusted requests.
 
+pub mod file_modes;
 pub mod fuzz_api;
+pub mod local_accounts;
+pub mod revocations;
 pub mod security;
+mod server;
 pub mod shared_secrets;
+pub mod slow_clients;

@@ -4,7 +4,7 @@
 use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::ids::WorkerId;
-use ef_store::{FileLock, create_directory};
+use ef_store::{FileLock, claim_data_directory, create_directory};
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ impl WorkerDataDir {
     pub fn open(directory: &Path) -> Result<WorkerDataDir> {
         let display_path = directory.display();
         let error_context = || format!("cannot use the data directory `{display_path}`");
-        create_directory(directory).unavailable(error_context)?;
+        claim_data_directory(directory).unavailable(error_context)?;
         let path = directory.join("lock");
 
         let lock = FileLock::take_at_start(&path).unavailable(error_context)?.ok_or_else(|| {

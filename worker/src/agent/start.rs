@@ -136,7 +136,8 @@ impl WorkerStartFlags {
         config::check_data_listen(listen, self.insecure)?;
 
         let data_dir = WorkerDataDir::open(directory)?;
-        let exchange = NetworkExchange::start(listen)?;
+        let exchange =
+            if self.insecure { NetworkExchange::start_insecure(listen)? } else { NetworkExchange::start(listen)? };
         let worker = match self.id {
             Some(id) => WorkerId(id),
             None => data_dir.load_or_generate_id()?,

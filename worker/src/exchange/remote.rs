@@ -1,14 +1,14 @@
 //! A worker's network exchange: accepts channels from other workers and opens channels to them.
 //!
 //! There is one per process, shared by all jobs. A worker with credentials uses TLS and talks only to workers of
-//! its cluster; otherwise it uses plain HTTP/2, for trusted networks. The coordinator forwards rows from sites to the
-//! same port, where the worker's [`BridgeRegistry`] receives them.
+//! its cluster; otherwise it uses plain HTTP/2, with processes of its own account or in a trusted network. The coordinator
+//! forwards rows from sites to the same port, where the worker's [`BridgeRegistry`] receives them.
 
 use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, RemoteSendQueue, RemoteSender};
 use super::peers::WorkerConnectionPool;
 use super::registry::{GateRegistration, GateRegistry, InboundGate};
-use super::service::{ExchangeService, ExchangeTimeouts, authenticate_caller};
+use super::service::{ExchangeService, ExchangeTimeouts, authenticate_caller, check_local_caller};
 use crate::codec::IpcBatchEncoder;
 use crate::connector::BridgeRegistry;
 use crate::error::{ErrorContext, Result, causes};
@@ -68,21 +68,39 @@ impl NetworkExchange {
         NetworkExchange::start_with(listen, ExchangeTimeouts::default(), None)
     }
 
+    /// Like [`NetworkExchange::start`], but accepts rows from every account and machine.
+    pub fn start_insecure(listen: SocketAddr) -> Result<Arc<NetworkExchange>> {
+        NetworkExchange::serve(listen, ExchangeTimeouts::default(), None, true)
+    }
+
     /// Binds to `listen` and serves channels from other workers, with custom timeouts and optional TLS credentials.
     pub fn start_with(
         listen: SocketAddr,
         timing: ExchangeTimeouts,
         own: Option<ReloadableCredentials>,
     ) -> Result<Arc<NetworkExchange>> {
+        NetworkExchange::serve(listen, timing, own, false)
+    }
+
+    fn serve(
+        listen: SocketAddr,
+        timing: ExchangeTimeouts,
+        own: Option<ReloadableCredentials>,
+        is_insecure: bool,
+    ) -> Result<Arc<NetworkExchange>> {
         let what = || format!("cannot listen on {listen} for other workers");
-        let incoming = TcpIncoming::bind(listen).unavailable(what)?.with_nodelay(Some(true));
+        let incoming = TcpIncoming::bind(listen).unavailable(what)?;
         let address = incoming.local_addr().unavailable(what)?;
         let registry = Arc::new(GateRegistry::default());
         let service = ExchangeServer::new(ExchangeService { registry: registry.clone(), timing, own: own.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let service = InterceptedService::new(service, move |request: Request<()>| {
+            check_local_caller(request.extensions().get(), is_insecure).map(|()| request)
+        });
         let bridges = BridgeRegistry::default();
         let member = own.clone();
         let sites = InterceptedService::new(bridges.service(), move |request: Request<()>| {
+            check_local_caller(request.extensions().get(), is_insecure)?;
             authenticate_caller(member.as_ref(), MemberRole::Coordinator, request.extensions().get()).map(|_| request)
         });
         let stop = Arc::new(Notify::new());

@@ -61,11 +61,11 @@ impl Default for ExchangeTimeouts {
 pub(super) struct ExchangeService {
     pub registry: Arc<GateRegistry>,
     pub timing: ExchangeTimeouts,
-    /// This worker's TLS credentials. None: connections are neither encrypted nor authenticated.
+    /// This worker's TLS credentials. None: connections are not encrypted, and `check_local_caller` decides who may call.
     pub own: Option<ReloadableCredentials>,
 }
 
-/// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
+/// Returns the name of the calling cluster member, which must have this role. None without TLS.
 pub(super) fn authenticate_caller(
     own: Option<&ReloadableCredentials>,
     role: MemberRole,
@@ -77,12 +77,28 @@ pub(super) fn authenticate_caller(
         Some(PeerTransport::Tls(Some(MemberIdentity { cluster, role: found, name })))
             if own.as_ref() == Some(cluster) && *found == role =>
         {
+            peer.iter().for_each(|peer| peer.connection.keep());
             Ok(Some(name.clone()))
         }
         _ => Err(Status::permission_denied(format!(
             "only {}s of this cluster, with a certificate for that role, may call this service",
             role.name()
         ))),
+    }
+}
+
+/// Without TLS, admits only processes of this worker's account and of root, unless `is_insecure`.
+pub(super) fn check_local_caller(peer: Option<&PeerInfo>, is_insecure: bool) -> Result<(), Status> {
+    match peer {
+        Some(PeerInfo { how: PeerTransport::Tls(_), .. }) => Ok(()),
+        Some(peer) if peer.is_own_account || is_insecure => {
+            peer.connection.keep();
+            Ok(())
+        }
+        _ => Err(Status::permission_denied(
+            "without TLS, a worker accepts rows only from its own account and root; run all processes of the cluster \
+             under one account, or start the coordinator with --tls",
+        )),
     }
 }
 

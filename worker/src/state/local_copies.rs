@@ -115,8 +115,8 @@ impl JobStateCopies {
             return;
         }
 
-        let linked =
-            std::fs::create_dir_all(&self.directory).and_then(|()| std::fs::hard_link(from, self.path_of_copy(file)));
+        let linked = ef_store::create_directory(&self.directory)
+            .and_then(|()| std::fs::hard_link(from, self.path_of_copy(file)));
         if linked.is_ok() {
             index.epochs.insert(copy_name, FileEpochs { first: epoch, last: epoch });
         }

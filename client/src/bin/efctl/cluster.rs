@@ -7,7 +7,9 @@ use ef_client::local_cluster::{Cluster, Options};
 use ef_client::output::{print, tell};
 use ef_client::remote::URL_DEFAULT;
 use ef_client::resources;
+use ef_coordinator::api::is_private_output;
 use ef_proto::connector::parse_memory_bytes;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -140,10 +142,11 @@ fn binaries() -> Result<PathBuf, String> {
 fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
     // The printed `efctl submit` example needs `--coordinator` if this cluster is not at the default address.
     let option = if cluster.url == URL_DEFAULT { String::new() } else { format!(" --coordinator {}", cluster.url) };
+    let web = if is_private_output(std::io::stdout().as_fd()) { &cluster.link } else { &cluster.http };
     let mut text = format!("the cluster is ready: workers {workers}, slots {slots}\n");
     for (name, value) in [
         ("coordinator", cluster.url.clone()),
-        ("web", cluster.http.clone()),
+        ("web", web.clone()),
         ("state", cluster.data_dir.join("state").display().to_string()),
         ("logs", cluster.data_dir.join("logs").display().to_string()),
     ] {

@@ -12,6 +12,7 @@ use ef_client::output::tell;
 use ef_client::remote;
 use ef_client::show::access;
 use ef_client::terminal;
+use ef_proto::error::ErrorCode;
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_tls::AccessToken;
 use std::path::{Path, PathBuf};
@@ -62,31 +63,44 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
         ));
     }
 
-    let token = match (coordinator.contains("https://"), args.token_file) {
-        (true, Some(path)) => {
-            let failed = |e| Exit::Usage(format!("cannot read {}: {e}", path.display()));
-            Some(std::fs::read_to_string(&path).map_err(failed)?)
-        }
-        (true, None) => Some(typed().await?),
-        (false, Some(_)) => {
-            return Err(Exit::Usage(format!("{coordinator} asks for no token; log in without a token")));
-        }
-        (false, None) => None,
-    };
-
-    let token = token.map(|text| AccessToken::parse(&text)).transpose()?;
-    let context = Context {
+    let mut context = Context {
         name: connection.context.clone().unwrap_or_else(|| name(&coordinator)),
         coordinator,
-        token: token.map(|token| token.reveal()),
+        token: None,
         ca: connection.ca.as_ref().map(absolute),
         insecure: connection.insecure,
     };
+
+    let token = match args.token_file {
+        Some(_) if !context.coordinator.contains("://") => {
+            return Err(Exit::Usage(format!("{} asks for no token; log in without a token", context.coordinator)));
+        }
+        Some(path) => {
+            let failed = |e| Exit::Usage(format!("cannot read {}: {e}", path.display()));
+            Some(std::fs::read_to_string(&path).map_err(failed)?)
+        }
+        None if needs_token(&context).await? => Some(typed().await?),
+        None => None,
+    };
+    context.token = token.map(|text| AccessToken::parse(&text)).transpose()?.map(|token| token.reveal());
 
     let client = super::session::client(&context.coordinator, options(&context)?)?;
     let mut session = CliSession::of(client);
     session.format = args.output.format;
     keep(context, &store, &mut session).await
+}
+
+/// Without TLS, a coordinator asks only other accounts than its own for a token.
+async fn needs_token(context: &Context) -> Result<bool, Exit> {
+    if context.coordinator.contains("https://") {
+        return Ok(true);
+    }
+
+    let client = super::session::client(&context.coordinator, options(context)?)?;
+    match client.who_am_i(WhoAmIRequest {}).await {
+        Err(error) if error.code == ErrorCode::Denied => Ok(true),
+        answer => Ok(answer.map(|_| false)?),
+    }
 }
 
 /// The default name for a saved login: the first coordinator's host, with its port unless that is 7070. If the

@@ -61,6 +61,7 @@ pub struct SampleArgs {
 pub fn run(args: SampleArgs) -> Result<(), Exit> {
     let scratch = tempfile::Builder::new().prefix("sample-").rand_bytes(12).tempdir();
     let scratch = scratch.map_err(|error| Exit::Failed(format!("cannot create a temporary directory: {error}")))?;
+    ef_store::restrict_to_owner(scratch.path());
     let request = build_request(&args, scratch.path())?;
 
     // Errors may quote both the input and the options.

@@ -1,4 +1,4 @@
-//! `efctl token create`: creates join tokens for machines and login tokens for users and tools.
+//! `efctl token`: creates join tokens for machines and login tokens for users and tools, and confirms them after a restore.
 
 use super::exit::Exit;
 use super::format::{DescribeFormat, ListFormat, OutputArgs};
@@ -26,6 +26,14 @@ pub struct TokenArgs {
 enum TokenCommand {
     /// Create a token and print it; it cannot be shown again
     Create(CreateTokenArgs),
+    /// Make tokens and certificates valid again after a restore from a backup; repeat later revocations first
+    Confirm {
+        /// Check permissions without confirming
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// The same as `efctl get tokens`
     #[command(hide = true, alias = "ls")]
     List {
@@ -113,11 +121,27 @@ impl TokenArgs {
 pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.what {
         TokenCommand::Create(args) => create(args, session).await,
+        TokenCommand::Confirm { dry_run, output } => {
+            session.format = output.format;
+            confirm_credentials(dry_run, session).await
+        }
         TokenCommand::List { output } => {
             get::print_resources(&ResourceQuery::Tokens { id: None }, output, session).await
         }
         TokenCommand::Revoke { id, dry_run } => revoke_token(id, dry_run, session).await,
     }
+}
+
+async fn confirm_credentials(dry_run: bool, session: &mut CliSession) -> Result<(), Exit> {
+    if dry_run {
+        session.client.list_tokens(ListTokensRequest {}).await?;
+        return session
+            .report(&ConfirmCredentialsResponse::default(), "tokens and certificates not confirmed (dry run)");
+    }
+
+    let response = session.client.confirm_credentials(ConfirmCredentialsRequest {}).await?;
+    let outcome = if response.were_suspended { "are valid again" } else { "were not suspended" };
+    session.report(&response, format_args!("tokens and certificates {outcome}"))
 }
 
 async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
@@ -181,6 +205,8 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     // If the token is redirected to a file or variable, stderr may end up in a log, so do not repeat the token there.
     let shown = if session.terminal { response.text.as_str() } else { "TOKEN" };
     let elsewhere = session.client.for_others();
+    let is_for_this_machine = !machine && elsewhere.is_none() && session.client.urls().starts_with("http://");
+    let login_url = (elsewhere.is_some() || is_for_this_machine).then(|| session.client.urls());
     session.tell(match role {
         Role::Worker => format!(
             "a machine joins the cluster with this token, {uses}{until}:\n  ef-worker --join {shown} {}",
@@ -199,11 +225,11 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         _ => format!(
             "the token is shown only once, and may be used {uses}{until}; its owner enters it when \
              running\n  efctl login {}",
-            elsewhere.as_ref().map_or_else(|| "https://HOST:PORT".into(), |_| session.client.urls())
+            login_url.as_deref().unwrap_or("https://HOST:PORT")
         ),
     });
 
-    if elsewhere.is_none() {
+    if login_url.is_none() {
         session.tell("replace HOST:PORT with the address at which other machines reach the coordinator");
     }
     Ok(())

@@ -110,6 +110,14 @@ impl Access for Service {
         Ok(token.clone().into())
     }
 
+    async fn confirm_credentials(
+        &self,
+        request: Request<ConfirmCredentialsRequest>,
+    ) -> Answer<ConfirmCredentialsResponse> {
+        drop(self.shared.called("confirm_credentials", request.get_ref())?);
+        Ok(ConfirmCredentialsResponse::default().into())
+    }
+
     async fn list_members(&self, request: Request<ListMembersRequest>) -> Answer<ListMembersResponse> {
         let members = self.shared.called("list_members", request.get_ref())?.access.members.clone();
         Ok(ListMembersResponse { members }.into())

@@ -141,7 +141,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
             | "DisposeSavepoint" | "GetResults" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
-            | "DeleteSite" | "DeleteWorker" | "DeleteCoordinator" => "...x...---",
+            | "DeleteSite" | "DeleteWorker" | "DeleteCoordinator" | "ConfirmCredentials" => "...x...---",
             "AddRelease" | "DeleteRelease" | "UpgradeSites" | "CancelUpgrade" | "ConfigureSite" => "...x...---",
             "Deliver" | "Greet" | "FetchAudit" | "FetchObservations" => ".......---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",

@@ -14,6 +14,7 @@ use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Up};
+use ef_tls::PeerInfo;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -262,7 +263,7 @@ async fn serve(address: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
         .http2_keepalive_interval(Some(KEEPALIVE_RECEIVER))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(service)
-        .serve_with_incoming(incoming.with_nodelay(Some(true)));
+        .serve_with_incoming(ef_tls::accept(incoming, None));
     server
         .await
         .map_err(|error| Error::new(ErrorCode::Unavailable, format!("listening on {address}: {}", causes(&error))))
@@ -278,6 +279,14 @@ impl bridge_server::Bridge for Service {
     type LinkStream = BridgeAnswerStream;
 
     async fn link(&self, request: Request<Streaming<Up>>) -> std::result::Result<Response<BridgeAnswerStream>, Status> {
+        let Some(peer) = request.extensions().get::<PeerInfo>().filter(|peer| peer.is_own_account) else {
+            return Err(Status::failed_precondition(
+                "the receiving table accepts rows only from its own account and root; run the sending job, or the end of \
+                 its tunnel, under that account",
+            ));
+        };
+
+        peer.connection.keep();
         Ok(Response::new(spawn_site_session(self.hub.clone(), None, request.into_inner())))
     }
 }

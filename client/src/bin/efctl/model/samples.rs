@@ -24,6 +24,7 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
 
     let work =
         tempfile::tempdir().map_err(|error| Exit::Failed(format!("cannot create a temporary directory: {error}")))?;
+    ef_store::restrict_to_owner(work.path());
     let quoted: Vec<String> = names.iter().map(|name| format!("`{}`", name.trim().replace('`', "``"))).collect();
     let declared: Vec<String> = quoted.iter().map(|name| format!("{name} DOUBLE")).collect();
     let text = |path: &Path| path.to_string_lossy().replace('\'', "''");

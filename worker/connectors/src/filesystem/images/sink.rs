@@ -177,7 +177,7 @@ impl ImageFilesSink {
         for (source, target) in sources.iter().zip(targets) {
             let target = self.directory.join(target.name);
             let parent = target.parent().unwrap_or(&self.directory);
-            ef_store::create_directory(parent)?;
+            ef_store::create_output_directory(parent)?;
             // A subtask of another process may have been faster.
             fs::rename(source, &target).or_else(|error| if source.exists() { Err(error) } else { Ok(()) })?;
             changed.insert(parent.to_owned());

@@ -89,7 +89,7 @@ impl ParquetSink {
         let area_at = |path: &str| StagingArea::open(FileStore::open(path, &options.store, place)?);
         let store = FileStore::open(&options.path, &options.store, place)?;
         let local = if let FileStore::Local(root) = &store { root.clone() } else { place.scratch.clone() };
-        ef_store::create_directory(&local.join(STAGING))
+        ef_store::create_output_directory(&local.join(STAGING))
             .invalid(|| format!("cannot create the directory `{}`", local.display()))?;
 
         let next_id = PartId::first(place);

@@ -338,7 +338,7 @@ impl FileStore {
         match self {
             FileStore::Local(root) if self.exists(from)? => {
                 let target = root.join(to);
-                ef_store::create_directory(target.parent().unwrap_or(root))
+                ef_store::create_output_directory(target.parent().unwrap_or(root))
                     .and_then(|()| fs::rename(root.join(from), &target))
                     .and_then(|()| sync_parent(&target))
                     .unavailable(|| format!("cannot publish `{}`", self.show(to)))?;

@@ -26,7 +26,8 @@ pub const LISTEN: OptionSpec = OptionSpec::new(
 pub const TOKEN: OptionSpec = OptionSpec::new(
     "listen.token",
     OptionSpec::SECRET,
-    "Token that every request to a webhook must carry; required unless the address is a loopback address.",
+    "Token that every request to a webhook must carry; without it, only the job's own account and root may post, to a \
+     loopback address.",
 );
 pub const CERTIFICATE: OptionSpec =
     OptionSpec::new("listen.tls.cert.pem", "PEM text", "Certificate chain with which a webhook serves HTTPS.");

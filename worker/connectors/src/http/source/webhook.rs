@@ -9,6 +9,7 @@ use crate::intake::IntakeLog;
 use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_proto::rpc::InputWarning;
+use ef_tls::{AcceptedStream, ListenerQuota, OpenRequest, PeerInfo, accept_within};
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper::header::{
@@ -17,27 +18,25 @@ use hyper::header::{
 };
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode, Uri};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
+use tokio_stream::StreamExt;
 
-/// For a further connection, the oldest one is closed as soon as it is idle.
+/// For a further connection, the longest silent one is closed. When three quarters are in use, responses end their
+/// connections, so that all senders get their turn.
 const CONNECTIONS_MAX: usize = 256;
-/// With more connections, responses end theirs, so that all senders get their turn.
-const KEPT_ALIVE_MAX: usize = 192;
-/// How long a new connection waits before the next old one is closed.
-const EVICTION_WAIT: Duration = Duration::from_millis(20);
-/// A connection is not closed before it had this time for its first request.
-const EVICTION_GRACE: Duration = Duration::from_secs(1);
-/// The memory for the bodies of all requests in progress.
+/// A body of up to this size reserves no memory, so no other sender can delay it. `CONNECTIONS_MAX` bounds their sum.
+const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
+/// The memory for the larger bodies of all requests in progress.
 const BODIES_BYTES_MAX: usize = 32 << 20;
+/// How often a request that waits for memory looks for stalled senders.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const HEADER_BYTES_MAX: usize = 16 << 10;
-/// The time for a TLS handshake, for the next request's headers, and for its body.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A token bucket that holds the requests of one second. Tokens are counted in thousandths.
 struct RateLimit {
@@ -62,8 +61,7 @@ pub struct Webhook {
     rate: Mutex<RateLimit>,
     bodies: Semaphore,
     log: Arc<IntakeLog>,
-    connections: Arc<Semaphore>,
-    eviction: Notify,
+    connections: ListenerQuota,
     format: BodyFormat,
 }
 
@@ -101,8 +99,7 @@ impl Webhook {
                 tokens: 0,
                 last_ms: i64::MIN,
             }),
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            eviction: Notify::new(),
+            connections: ListenerQuota::new(CONNECTIONS_MAX),
             format,
             bodies: Semaphore::new(BODIES_BYTES_MAX),
             log,
@@ -118,61 +115,29 @@ impl Webhook {
         let webhook = Arc::new(self);
         webhook.log.status.set_connected(true);
 
-        loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                // Such as a lack of file descriptors.
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            };
-
-            let permit = webhook.admit_connection().await;
-            let tls = lock(&webhook.credentials).refresh_acceptor();
+        let for_tls = webhook.clone();
+        let get_acceptor = Box::new(move || lock(&for_tls.credentials).refresh_acceptor());
+        let mut accepted = accept_within(listener.into(), webhook.connections, get_acceptor);
+        while let Some(Ok(stream)) = accepted.next().await {
             let webhook = webhook.clone();
-            tokio::spawn(async move {
-                let _ = stream.set_nodelay(true);
-                match tls {
-                    None => webhook.connection(stream).await,
-                    Some(tls) => {
-                        if let Ok(Ok(stream)) = timeout(TIMEOUT, tls.accept(stream)).await {
-                            webhook.connection(stream).await;
-                        }
-                    }
-                }
-                drop(permit);
-            });
+            tokio::spawn(async move { webhook.serve_connection(stream).await });
         }
+        Ok(())
     }
 
-    async fn admit_connection(&self) -> OwnedSemaphorePermit {
-        loop {
-            if let Ok(Ok(permit)) = timeout(EVICTION_WAIT, self.connections.clone().acquire_owned()).await {
-                return permit;
-            }
-            self.eviction.notify_one();
-        }
-    }
-
-    async fn connection(&self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+    async fn serve_connection(&self, stream: AcceptedStream) {
+        let peer = stream.peer();
         let service = hyper::service::service_fn(|request| async {
-            Ok::<_, std::convert::Infallible>(self.respond(request).await)
+            Ok::<_, std::convert::Infallible>(self.respond(request, &peer).await)
         });
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
-
-        let mut connection = std::pin::pin!(server.serve_connection(TokioIo::new(stream), service));
-        let evicted = async {
-            tokio::time::sleep(EVICTION_GRACE).await;
-            self.eviction.notified().await;
-        };
-        tokio::select! {
-            _ = connection.as_mut() => return,
-            () = evicted => connection.as_mut().graceful_shutdown(),
-        }
-        let _ = connection.await;
+        server.header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);
+        // An error concerns only this sender, which has got no acknowledgement.
+        let _ = server.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    async fn respond(&self, request: Request<Incoming>) -> Response<String> {
-        let (status, reason) = self.store(request).await.err().unwrap_or((StatusCode::NO_CONTENT, String::new()));
+    async fn respond(&self, request: Request<Incoming>, peer: &PeerInfo) -> Response<String> {
+        let (status, reason) = self.store(request, peer).await.err().unwrap_or((StatusCode::NO_CONTENT, String::new()));
         if !status.is_success() {
             self.log.status.count_error();
         }
@@ -191,7 +156,7 @@ impl Webhook {
         let headers = [(CONTENT_TYPE, "text/plain"), (X_CONTENT_TYPE_OPTIONS, "nosniff")].into_iter().chain(advice);
         response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
 
-        if CONNECTIONS_MAX - self.connections.available_permits() > KEPT_ALIVE_MAX {
+        if self.connections.is_crowded() {
             self.log.status.report_warning(describe_crowding(), self.log.now_ms());
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
@@ -199,25 +164,32 @@ impl Webhook {
     }
 
     /// The token may follow any scheme, such as `Bearer` or InfluxDB's `Token`, or be the query parameter `token`.
-    fn is_authorized(&self, request: &Request<Incoming>) -> bool {
+    fn check_sender(&self, request: &Request<Incoming>, peer: &PeerInfo) -> std::result::Result<(), Refusal> {
+        let refuse = |reason: &str| Err((StatusCode::UNAUTHORIZED, format!("{reason}\n")));
         let Some(token) = lock(&self.credentials).refresh_token() else {
-            // Without a token, a web page that a user of this machine visits could post here.
-            return !request.headers().contains_key(hyper::header::ORIGIN);
+            // An Origin header shows that a web page has made the browser post here.
+            if peer.is_own_account && !request.headers().contains_key(hyper::header::ORIGIN) {
+                return Ok(());
+            }
+            if !peer.is_own_account {
+                self.log.status.report_warning(describe_other_account(), self.log.now_ms());
+            }
+            return refuse("without 'listen.token', only the job's own account and root may post, and no web page");
         };
+
         let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.rsplit(' ').next());
         let query = reqwest::Url::parse(&format!("query:?{}", request.uri().query().unwrap_or_default())).ok();
         let parameter =
             query.as_ref().and_then(|url| url.query_pairs().find(|(name, _)| name == "token")).map(|(_, value)| value);
-        header.into_iter().chain(parameter.as_deref()).any(|given| ef_tls::fingerprint(given.as_bytes()) == token)
+        if header.into_iter().chain(parameter.as_deref()).any(|given| ef_tls::fingerprint(given.as_bytes()) == token) {
+            return Ok(());
+        }
+        refuse("expected the header Authorization: Bearer TOKEN, or ?token=TOKEN")
     }
 
-    async fn store(&self, request: Request<Incoming>) -> std::result::Result<(), Refusal> {
-        if !self.is_authorized(&request) {
-            return Err((
-                StatusCode::UNAUTHORIZED,
-                "expected the header Authorization: Bearer TOKEN, or ?token=TOKEN\n".into(),
-            ));
-        }
+    async fn store(&self, request: Request<Incoming>, peer: &PeerInfo) -> std::result::Result<(), Refusal> {
+        self.check_sender(&request, peer)?;
+        let mut open = peer.connection.begin_request();
         if ![Method::POST, Method::PUT].contains(request.method()) {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "expected POST or PUT\n".into()));
         }
@@ -232,11 +204,13 @@ impl Webhook {
         if length > self.message_bytes as u64 {
             return Err(self.too_large());
         }
-        let received =
-            timeout(TIMEOUT, async { (self.bodies.acquire_many(length as u32).await, self.body(body).await) });
-        let (_memory, body) =
-            received.await.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is incomplete\n".to_owned()))?;
-        let body = body?;
+        let received = timeout(BODY_TIMEOUT, self.receive_body(body, length, &mut open)).await;
+        let too_slow = || (StatusCode::REQUEST_TIMEOUT, "the body is incomplete\n".to_owned());
+        let (body, _memory) = received.map_err(|_| too_slow())??;
+        // A sender that cannot get the response repeats the request.
+        if !open.serve() {
+            return Err(too_slow());
+        }
         self.check_encoding(&head.headers)?;
         let path = self.describe_path(&head.uri)?;
 
@@ -284,16 +258,41 @@ impl Webhook {
         }
     }
 
-    async fn body(&self, mut body: Incoming) -> std::result::Result<Vec<u8>, Refusal> {
+    /// Reads a body of at most `length` bytes. Returns it with the memory that is reserved for it, if it is large.
+    async fn receive_body(
+        &self,
+        mut body: Incoming,
+        length: u64,
+        open: &mut OpenRequest,
+    ) -> std::result::Result<(Vec<u8>, Option<SemaphorePermit<'_>>), Refusal> {
         let mut bytes = Vec::new();
+        let mut memory = None;
         while let Some(frame) = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
             let frame = frame.map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
             bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
             if bytes.len() > self.message_bytes {
                 return Err(self.too_large());
             }
+
+            // Reserve the whole length at once: bodies that each held a part could wait for each other.
+            if bytes.len() > SMALL_BODY_BYTES_MAX && memory.is_none() {
+                open.serve();
+                memory = Some(self.reserve_memory(length).await);
+                open.wait_for_client();
+            }
         }
-        Ok(bytes)
+        Ok((bytes, memory))
+    }
+
+    /// Waits in line for memory, and meanwhile disconnects stalled senders, which may hold it.
+    async fn reserve_memory(&self, bytes: u64) -> SemaphorePermit<'_> {
+        let mut reserved = std::pin::pin!(self.bodies.acquire_many(bytes as u32));
+        loop {
+            match timeout(STALL_CHECK_INTERVAL, reserved.as_mut()).await {
+                Ok(permit) => return permit.expect("the semaphore is never closed"),
+                Err(_) => self.connections.close_stalled(),
+            }
+        }
     }
 
     fn too_large(&self) -> Refusal {
@@ -306,9 +305,18 @@ impl Webhook {
 
 fn describe_crowding() -> InputWarning {
     InputWarning {
-        subject: format!("the webhook has more than {KEPT_ALIVE_MAX} connections"),
+        subject: format!("the webhook has more than {} connections", CONNECTIONS_MAX / 4 * 3),
         detail: "so senders must connect again for each request".into(),
         remedy: "No request is lost. A reverse proxy can combine the connections.".into(),
+        is_urgent: false,
+    }
+}
+
+fn describe_other_account() -> InputWarning {
+    InputWarning {
+        subject: "the webhook refuses the requests of another account of this machine".into(),
+        detail: "because it has no token".into(),
+        remedy: "Set 'listen.token', and let the sender pass that token.".into(),
         is_urgent: false,
     }
 }

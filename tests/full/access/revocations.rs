@@ -1,0 +1,102 @@
+//! A restore makes no revoked token or machine valid again by itself.
+
+use super::server::LocalServer;
+use ef_tests::account::act_as_nobody;
+use ef_tests::process::{TestHost, TestProcess, binary};
+use ef_tests::servers::ports;
+use ef_tests::wait::{self, PATIENCE};
+use ef_tests::web::ask;
+use ef_tests::{EfctlRun, FinishedRun};
+use std::path::Path;
+use std::process::Command;
+
+fn run_shell(work: &Path, script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).current_dir(work).status().expect("sh is there").success());
+}
+
+fn get_jobs(work: &Path, address: &str, token: &str) -> FinishedRun {
+    let run = EfctlRun::new(work, &["get", "jobs"]).env("EFCTL_COORDINATOR", format!("https://{address}"));
+    run.env("EFCTL_TOKEN", token).done()
+}
+
+#[test]
+fn backup_suspends_all_credentials_until_its_owner_confirms_them() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let work = work.path();
+    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let start = || LocalServer::start(work, "true", &["--tls", "--listen", &address]);
+    let server = start();
+    let [anna, bert] = ["anna", "bert"].map(|name| server.create_token(&["--role", "viewer", "--name", name]));
+    let join = server.create_token(&["--role", "site"]);
+
+    let mut command = TestHost::loopback().command(&binary("efctl"));
+    command.args([
+        "serve",
+        "--data-dir",
+        "site",
+        "--listen",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--site",
+        "plant",
+    ]);
+    command.args(["--parent", &format!("https://{address}"), "--join", &join]).current_dir(work);
+    let mut site = TestProcess::start("site", command, work).expect("it starts");
+    site.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
+    let is_connected = |server: &LocalServer| server.owner.json(&["get", "sites"])[0]["state"] == "CONNECTED";
+    assert!(wait::until(PATIENCE, || is_connected(&server)), "{}", server.owner.json(&["get", "sites"]));
+    drop(server);
+    run_shell(work, "tar -cf backup.tar data");
+
+    let server = start();
+    get_jobs(work, &address, &anna).success();
+    server.revoke_token(&anna);
+    drop(server);
+    run_shell(work, "rm -r data; tar -xf backup.tar");
+
+    drop(start());
+    let server = start();
+    server.owner.await_finding("suspended");
+    for token in [&anna, &bert] {
+        let refused = get_jobs(work, &address, token);
+        assert!(refused.code == Some(1) && refused.stderr.contains("efctl token confirm"), "{}", refused.stderr);
+    }
+    assert!(!is_connected(&server));
+
+    server.revoke_token(&anna);
+    assert!(server.owner.efctl(&["token", "confirm"]).success().stdout.contains("valid again"));
+    get_jobs(work, &address, &bert).success();
+    assert!(get_jobs(work, &address, &anna).stderr.contains("has been revoked"));
+    assert!(wait::until(PATIENCE, || is_connected(&server)), "{}", site.tail(20));
+}
+
+#[test]
+fn backup_without_credentials_needs_no_confirmation() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    drop(LocalServer::start(work.path(), "true", &["--tls"]));
+    run_shell(work.path(), "mv data old; cp -a old data");
+
+    let server = LocalServer::start(work.path(), "true", &[]);
+    assert!(wait::until(PATIENCE, || !work.path().join("data/restored").exists()));
+    let token = server.create_token(&["--role", "viewer", "--name", "anna"]);
+    get_jobs(work.path(), &server.ready["grpc"], &token).success();
+}
+
+#[test]
+fn acknowledged_revocation_is_in_the_copy_of_the_metadata() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut server = LocalServer::start(work.path(), "true", &["--state-dir", "state"]);
+    let token = server.create_token(&["--role", "viewer", "--name", "anna"]);
+    server.revoke_token(&token);
+    server.process.kill();
+    run_shell(work.path(), "mv data/cluster.key key; rm -r data");
+
+    let server =
+        LocalServer::start(work.path(), "true", &["--state-dir", "state", "--restore", "key", "--force-restore"]);
+    assert_eq!(server.owner.json(&["get", "tokens"])[0]["state"], "REVOKED");
+    let bearer = format!("Bearer {token}");
+    let headers = [("authorization", bearer.as_str())];
+    let refused = act_as_nobody(|| ask(&server.ready["http"], "GET", "/metrics", &headers, ""));
+    assert_eq!(refused.expect("it answers").status, 401);
+}
