@@ -112,12 +112,15 @@ impl ModelRegistry {
 
     async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let bytes = self.root.read(path).await?;
-        serde_json::from_slice(&bytes)
-            .map_err(|e| Error::corrupt(format!("`{}` is damaged: {e}", self.root.show(path))))
+        let damaged = |reason: &dyn std::fmt::Display| {
+            Error::corrupt(format!("`{}` is damaged: {reason}; copy it from a backup", self.root.show(path)))
+        };
+        let content = ef_store::verify_checksum(&bytes).ok_or_else(|| damaged(&"its checksum does not match"))?;
+        serde_json::from_slice(content).map_err(|e| damaged(&e))
     }
 
     async fn create(&self, path: &str, value: &impl Serialize) -> Result<CreateOutcome> {
-        self.root.create(path, serde_json::to_vec(value).expect("plain data").into()).await
+        self.root.create(path, ef_store::append_checksum(serde_json::to_vec(value).expect("plain data")).into()).await
     }
 
     pub async fn version(&self, model: &str, number: u32) -> Result<ModelVersion> {

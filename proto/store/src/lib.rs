@@ -4,6 +4,7 @@
 //! Objects are only created, never overwritten. If a put's response is lost, the object is read back, and its content
 //! shows which writer created it. Callers decide what is written or deleted.
 
+mod checksum;
 mod copy;
 mod describe;
 mod descriptors;
@@ -26,6 +27,7 @@ pub mod tls;
 mod transfer;
 mod unfinished;
 
+pub use checksum::{append_checksum, verify_checksum};
 pub use copy::copy;
 pub use describe::describe;
 pub use descriptors::raise_descriptors;
