@@ -1,5 +1,6 @@
 //! Reads the footer and the row groups of one Parquet file, within limits on their size.
 
+use super::checksums::{FileChecksums, TRAILER_BYTES};
 use super::store::{FileStore, StoredFile};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
@@ -65,6 +66,7 @@ pub struct ParquetFile<'a> {
     file: &'a StoredFile,
     metadata: ArrowReaderMetadata,
     footer_hash: u64,
+    checksums: FileChecksums,
 }
 
 impl<'a> ParquetFile<'a> {
@@ -89,7 +91,17 @@ impl<'a> ParquetFile<'a> {
             )));
         }
 
-        let footer = read(end - length..end)?;
+        let start = end - length;
+        let mut footer = read(start.saturating_sub(TRAILER_BYTES as u64)..end)?;
+        let before_footer = footer.split_to(footer.len() - length as usize);
+        let checksums = match FileChecksums::measure_block(&before_footer) {
+            Some(bytes) if bytes <= start.min(FOOTER_BYTES_MAX) => {
+                let block = read(start - bytes..start)?;
+                FileChecksums::decode(&block, &footer).map_err(|_| Error::invalid(damaged()))?
+            }
+            _ => FileChecksums::default(),
+        };
+
         let footer_hash = hash_bytes(&footer);
         let footer = ParquetMetaDataReader::decode_metadata(&footer).invalid(damaged)?;
         let plain = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
@@ -99,7 +111,7 @@ impl<'a> ParquetFile<'a> {
             metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), plain.with_schema(schema))
                 .invalid(damaged)?;
         }
-        Ok(Some(ParquetFile { store, file, metadata, footer_hash }))
+        Ok(Some(ParquetFile { store, file, metadata, footer_hash, checksums }))
     }
 
     pub fn fields(&self) -> &Fields {
@@ -129,15 +141,19 @@ impl<'a> ParquetFile<'a> {
         let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns.iter().copied());
         let row_group = self.metadata.metadata().row_group(group);
         let mut ranges = Vec::new();
+        let mut leaves = Vec::new();
         let mut bytes = 0u64;
-        for (_, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {
+        for (leaf, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {
             let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()) as u64;
             let length = chunk.compressed_size() as u64;
             if start.saturating_add(length) > self.file.size {
                 return Err(Error::invalid(format!("{} ends after the end of the file", place())));
             }
             bytes = bytes.saturating_add(length.max(chunk.uncompressed_size() as u64));
-            ranges.extend((length > 0).then_some(start..start + length));
+            if length > 0 {
+                ranges.push(start..start + length);
+                leaves.push(leaf);
+            }
         }
         if bytes > ROW_GROUP_BYTES_MAX {
             let what = format!(
@@ -148,9 +164,14 @@ impl<'a> ParquetFile<'a> {
             );
             return Err(Error::invalid(what));
         }
-        let chunks =
-            ranges.iter().map(|range| range.start).zip(self.store.read_ranges(&self.file.name, &ranges)?).collect();
-        let chunks = Arc::new(FetchedChunks(chunks));
+        let chunks = self.store.read_ranges(&self.file.name, &ranges)?;
+        for (leaf, chunk) in leaves.into_iter().zip(&chunks) {
+            if self.checksums.is_chunk_damaged(group * row_group.num_columns() + leaf, chunk) {
+                let column = row_group.column(leaf).column_path();
+                return Err(Error::invalid(format!("{}: column {column} does not match its checksum", place())));
+            }
+        }
+        let chunks = Arc::new(FetchedChunks(ranges.iter().map(|range| range.start).zip(chunks).collect()));
 
         let mut decoded_bytes = 0u64;
         for (_, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {

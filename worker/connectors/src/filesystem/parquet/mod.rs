@@ -5,6 +5,8 @@
 //! (`conform`). The `sink` stages its files, and publishes them when their checkpoint has completed (`staging`).
 
 #[cfg(feature = "parquet")]
+mod checksums;
+#[cfg(feature = "parquet")]
 mod columns;
 #[cfg(feature = "parquet")]
 mod conform;
@@ -36,6 +38,8 @@ mod staging;
 mod store;
 #[cfg(feature = "parquet")]
 mod table_log;
+#[cfg(feature = "parquet")]
+mod writer;
 
 #[cfg(feature = "parquet")]
 pub use columns::read_parquet_columns;

@@ -7,6 +7,7 @@ use super::partition::push_folder;
 use super::spool::{PartitionSpool, ReopenedFile};
 use super::staging::{PartId, STAGING, StagedFile, StagingArea, StagingState};
 use super::store::FileStore;
+use super::writer::ChecksummedWriter;
 use crate::error::{Error, ErrorContext, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::{CommitPermit, RejectedRows, Sink, SinkRestore, SubtaskContext};
@@ -15,7 +16,6 @@ use arrow_schema::SchemaRef;
 use ef_proto::connector::OnClientError;
 use ef_proto::ids::Epoch;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
@@ -36,7 +36,7 @@ const FOLDERS_BYTES_MAX: usize = 512;
 
 struct OpenFile {
     id: PartId,
-    writer: ArrowWriter<ReopenedFile>,
+    writer: ChecksummedWriter,
     opened_ms: i64,
     is_direct: bool,
 }
@@ -164,8 +164,8 @@ impl ParquetSink {
         let path = self.local.join(id.staged());
         let failed = || format!("cannot create `{}`", path.display());
         File::create_new(&path).unavailable(failed)?;
-        let writer = ArrowWriter::try_new_with_options(ReopenedFile(path.clone()), self.schema.clone(), options)
-            .invalid(failed)?;
+        let writer =
+            ChecksummedWriter::new(ReopenedFile(path.clone()), self.schema.clone(), options).invalid(failed)?;
         Ok(OpenFile { id, writer, opened_ms: self.now_ms, is_direct: false })
     }
 
@@ -174,9 +174,8 @@ impl ParquetSink {
     }
 
     fn close(&mut self, folder: String) -> Result<()> {
-        let Some(OpenFile { id, mut writer, .. }) = self.open.remove(&folder) else { return Ok(()) };
-        writer.finish().unavailable(|| self.cannot_write())?;
-        self.bytes_written += writer.bytes_written() as u64;
+        let Some(OpenFile { id, writer, .. }) = self.open.remove(&folder) else { return Ok(()) };
+        self.bytes_written += writer.finish().unavailable(|| self.cannot_write())?;
         self.area.store.store(&self.local.join(id.staged()), &id.staged())?;
         self.closed.push((id, folder));
         Ok(())
@@ -300,7 +299,7 @@ impl Sink for ParquetSink {
             largest.writer.flush().unavailable(|| self.cannot_write())?;
         }
         let rolling_bytes = self.options.rolling_bytes;
-        self.close_if(|file| (file.writer.bytes_written() + file.writer.in_progress_size()) as u64 >= rolling_bytes)
+        self.close_if(|file| file.writer.estimate_size() as u64 >= rolling_bytes)
     }
 
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
