@@ -3,6 +3,9 @@
 //! The file is a sequence of records, each with the length and CRC-32 of the rest, a kind, a number, and data. It
 //! begins with a snapshot or is empty. Each record is synced before it is passed to the leader, so a crash can tear
 //! only the last record, which is then truncated. Compaction writes a new file and renames it.
+//!
+//! Each synced record is also written to a mirror file, which is not synced. Records that the disk has damaged or cut off
+//! are taken from there.
 
 use crate::log::{DecisionLog, LogOutput};
 use bytes::Bytes;
@@ -20,6 +23,8 @@ const QUEUE: usize = 64;
 const AGAIN: Duration = Duration::from_millis(200);
 /// Size of a record's header: the length and the checksum.
 const FRAME: usize = 8;
+/// The extension of the mirror file.
+const MIRROR: &str = "mirror";
 
 #[derive(Clone, Debug, PartialEq)]
 enum Record {
@@ -59,16 +64,35 @@ impl Record {
     }
 }
 
-/// Decodes all complete records and returns them with their total length. Fails with the offset of any corruption other
-/// than a torn last record.
-fn records(bytes: &[u8]) -> Result<(Vec<Record>, usize), usize> {
+/// Decodes all complete records, each from the log or else from its mirror, and returns them with their total length.
+/// Fails with the offset of any corruption other than a torn last record.
+fn records(bytes: &[u8], mirror: &[u8]) -> Result<(Vec<Record>, usize), usize> {
     let mut found = Vec::new();
     let mut at = 0;
-    while let Some((record, length)) = Record::decode(&bytes[at..]) {
+    let decode = |file: &[u8], at: usize| Record::decode(file.get(at..)?);
+    while let Some((record, length)) = decode(bytes, at).or_else(|| decode(mirror, at)) {
+        // An earlier release may have compacted the log without its mirror.
+        if decode(mirror, at).is_some_and(|(mirrored, _)| mirrored != record) {
+            return records(bytes, &[]);
+        }
         found.push(record);
         at += length;
     }
     if (at + 1..bytes.len()).any(|later| Record::decode(&bytes[later..]).is_some()) { Err(at) } else { Ok((found, at)) }
+}
+
+fn encode_records(records: &[Record]) -> Vec<u8> {
+    records.iter().flat_map(Record::encode).collect()
+}
+
+fn read_mirror(path: &Path) -> Vec<u8> {
+    fs::read(path.with_extension(MIRROR)).unwrap_or_default()
+}
+
+/// Errors are ignored, because the log works without its mirror.
+fn write_mirror(path: &Path, at: u64, bytes: &[u8]) {
+    let file = ef_store::write_privately().create(true).truncate(false).open(path.with_extension(MIRROR));
+    let _ = file.and_then(|file| file.write_all_at(bytes, at).and_then(|()| file.set_len(at + bytes.len() as u64)));
 }
 
 enum WriterRequest {
@@ -85,12 +109,21 @@ impl FileLog {
         let failed = |e: io::Error| Error::new(ErrorCode::Unavailable, format!("cannot use `{}`: {e}", path.display()));
         let file = ef_store::write_privately().create(true).truncate(false).open(path).map_err(failed)?;
         ef_store::sync_directory(path.parent().unwrap_or(Path::new(""))).map_err(failed)?;
-        let (found, length) = records(&fs::read(path).map_err(failed)?).map_err(|at| {
+        let stored = fs::read(path).map_err(failed)?;
+        let (found, length) = records(&stored, &read_mirror(path)).map_err(|at| {
             Error::corrupt(format!("`{}` is damaged at byte {at}; restore the directory from a copy", path.display()))
         })?;
 
+        let intact = encode_records(&found);
+        if !stored.starts_with(&intact) {
+            tracing::warn!("`{}` was damaged, and is repaired from its mirror", path.display());
+            file.write_all_at(&intact, 0).map_err(failed)?;
+        }
+
         // Sync the log file on opening, because the previous process may have crashed between a write and its fsync.
         file.set_len(length as u64).and_then(|()| file.sync_all()).map_err(failed)?;
+        write_mirror(path, 0, &intact);
+
         let (orders, ordered) = mpsc::channel(QUEUE);
         let (outputs, put_out) = mpsc::channel(QUEUE);
         let writer = Writer { path: path.into(), file, length: length as u64, term: 0, index: 0, outputs };
@@ -177,20 +210,30 @@ impl Writer {
             self.put_out(LogOutput::Full(false))?;
         }
 
+        write_mirror(&self.path, self.length, &bytes);
         self.length += bytes.len() as u64;
         self.apply(record)
     }
 
     fn compact(&mut self, index: u64, state: Bytes) -> io::Result<()> {
-        let (mut later, _) = records(&fs::read(&self.path)?).map_err(|_| io::ErrorKind::InvalidData)?;
-        later.retain(|record| matches!(record, Record::Entry(at, _) if *at > index));
-        let kept = [Record::Snapshot(index, state), Record::Term(self.term)].into_iter().chain(later);
-        let bytes: Vec<u8> = kept.flat_map(|record| record.encode()).collect();
+        let stored = records(&fs::read(&self.path)?, &read_mirror(&self.path));
+        let (mut kept, _) = stored.map_err(|_| io::ErrorKind::InvalidData)?;
+        kept.retain(|record| matches!(record, Record::Entry(at, _) if *at > index));
+        kept.splice(..0, [Record::Snapshot(index, state), Record::Term(self.term)]);
+        let bytes = encode_records(&kept);
+
+        // After a power loss, the old mirror must not continue the new log.
+        if let Ok(mirror) = File::options().write(true).truncate(true).open(self.path.with_extension(MIRROR)) {
+            mirror.sync_all()?;
+        }
+
         let new = self.path.with_extension("new");
         let file = ef_store::write_privately().create(true).truncate(true).open(&new)?;
         ef_store::write_and_rename(&file, &new, &self.path, &bytes)?;
         (self.file, self.length) = (file, bytes.len() as u64);
-        ef_store::sync_directory(self.path.parent().unwrap_or(Path::new("")))
+        ef_store::sync_directory(self.path.parent().unwrap_or(Path::new("")))?;
+        write_mirror(&self.path, 0, &bytes);
+        Ok(())
     }
 }
 
@@ -235,12 +278,45 @@ mod tests {
         let bytes: Vec<u8> = all.iter().flat_map(Record::encode).collect();
         let whole = bytes.len() - all[2].encode().len();
         for (end, zeros) in (whole..bytes.len()).flat_map(|end| [(end, 0), (end, 100)]) {
-            assert_eq!(records(&[&bytes[..end], &vec![0; zeros]].concat()), Ok((all[..2].to_vec(), whole)));
+            assert_eq!(records(&[&bytes[..end], &vec![0; zeros]].concat(), &[]), Ok((all[..2].to_vec(), whole)));
         }
         for at in 0..whole {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x40;
-            assert!(records(&damaged).is_err(), "byte {at}");
+            assert!(records(&damaged, &[]).is_err(), "byte {at}");
         }
+    }
+
+    #[test]
+    fn damage_of_the_log_or_of_its_mirror_loses_no_entry() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("decisions");
+        let (log, mut outputs, _) = open(&path);
+        log.propose(1, "a".into()).expect("there is room");
+        log.compact(1, "after a".into());
+        log.propose(1, "b".into()).expect("there is room");
+        assert_eq!([(); 2].map(|()| outputs.blocking_recv()), [Some(applied(1, 1, "a")), Some(applied(2, 1, "b"))]);
+        drop((log, outputs));
+
+        let bytes = fs::read(&path).expect("it exists");
+        assert_eq!(read_mirror(&path), bytes);
+        let intact = records(&bytes, &[]);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 0x40;
+            for damaged in [&flipped, &bytes[..at]] {
+                assert_eq!((&records(damaged, &bytes), &records(&bytes, damaged)), (&intact, &intact), "byte {at}");
+            }
+        }
+
+        fs::write(&path, &bytes[..5]).expect("writable");
+        assert_eq!(open(&path).2[1], applied(2, 1, "b"));
+        assert!(fs::read(&path).expect("it exists").starts_with(&bytes));
+    }
+
+    #[test]
+    fn mirror_of_an_older_log_is_ignored() {
+        let old = encode_records(&[Record::Term(1), Record::Entry(1, "a".into())]);
+        assert_eq!(records(&Record::Term(2).encode(), &old).map(|(found, _)| found), Ok(vec![Record::Term(2)]));
     }
 }

@@ -8,8 +8,7 @@
 //! unfinished record or garbage there, and those writes were never acknowledged. The file `SYNCED` distinguishes the
 //! two cases by recording how far the log was synced. It is written after each sync but not synced itself, so after a
 //! power loss it may be a few seconds old, but is never too high. Without it, as in logs of earlier versions, only an
-//! unfinished record at the very end is accepted. (A log that was cut exactly between two records looks the same as one
-//! that ends there.)
+//! unfinished record at the very end is accepted.
 
 use ef_proto::error::{Error, ErrorCode};
 use ef_store::FileLock;
@@ -82,6 +81,11 @@ impl RaftDatabase {
             ErrorKind::IOError if !e.to_string().contains("No such file") => failed(&e),
             _ => damaged(directory, &e),
         })?;
+        // RocksDB takes a truncated write-ahead log for an unfinished write.
+        if read_note(&log.join(SYNCED)).is_some_and(|synced| synced > db.latest_sequence_number()) {
+            return Err(damaged(directory, &"its end is missing, although it was synced"));
+        }
+
         let note = File::options().create(true).truncate(false).write(true).open(log.join(SYNCED));
         let note = note.map_err(|e| failed(&e))?;
         let mut synced = WriteOptions::default();

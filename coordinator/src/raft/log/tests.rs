@@ -311,11 +311,29 @@ fn write_ahead_log_damaged_before_its_end_is_refused() {
 }
 
 #[test]
+fn write_ahead_log_without_its_synced_end_is_refused_every_time() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let mut log = five(scratch.path());
+    save(&mut log, &[entry(6, 2, "payload 6")], 2, 5);
+    drop(log);
+    let (path, bytes) = wal(scratch.path());
+    std::fs::write(&path, &bytes[..position(&bytes, "payload 6")]).expect("writes");
+
+    for _ in 0..2 {
+        let error = open(scratch.path()).err().expect("an acknowledged entry is lost");
+        assert!(error.code == ErrorCode::Corrupt && error.message.contains("its end is missing"), "{error}");
+    }
+}
+
+#[test]
 fn torn_write_is_discarded() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
+    let note = scratch.path().join("log/SYNCED");
+    let synced = std::fs::read(&note).expect("readable");
     save(&mut log, &[entry(6, 3, "payload 6"), entry(7, 3, "payload 7")], 3, 5);
     drop(log);
+    std::fs::write(&note, synced).expect("writes");
     let (path, bytes) = wal(scratch.path());
     // Simulate a torn write: truncate the write-ahead log in the middle of entry 7, which was written together with entry 6.
     std::fs::write(&path, &bytes[..position(&bytes, "payload 7") + 4]).expect("writes");
