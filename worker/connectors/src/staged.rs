@@ -69,8 +69,19 @@ pub enum StagedContent {
     /// The file is new since the last completed checkpoint, and these bytes are uploaded.
     Bytes(bytes::Bytes),
     File(PathBuf),
-    /// The file was already uploaded with an earlier, completed checkpoint.
-    Reused(ef_proto::checkpoint::StateFile),
+    /// The file was already uploaded with an earlier, completed checkpoint. Its content is uploaded again if that object
+    /// turns out to be missing or damaged.
+    Reused(ef_proto::checkpoint::StateFile, Box<StagedContent>),
+}
+
+impl StagedContent {
+    /// Reuses the object that has this content, if there is one.
+    pub fn or_reuse(self, object: Option<ef_proto::checkpoint::StateFile>) -> StagedContent {
+        match object {
+            Some(object) => StagedContent::Reused(object, Box::new(self)),
+            None => self,
+        }
+    }
 }
 
 /// A directory that is removed on drop.

@@ -2,6 +2,7 @@
 //! download. Each file's length and CRC32 are verified.
 
 use super::packs::extract_packed_file;
+use super::reuse::add_way_back;
 use super::upload::{PARALLEL_TRANSFERS, compute_length_and_crc32, run_blocking};
 use super::{DownloadedState, JobStateCopies, tempdir};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -32,7 +33,7 @@ pub async fn download(
 
     // The checkpoint manifest lists the files, so a missing one means a corrupt checkpoint.
     downloaded.map_err(|error| match error.code {
-        ErrorCode::NotFound => Error::corrupt(error.message),
+        ErrorCode::NotFound | ErrorCode::Corrupt => add_way_back(Error::corrupt(error.message)),
         _ => error,
     })?;
 

@@ -9,6 +9,7 @@ mod local_copies;
 pub mod memory;
 pub mod packs;
 pub mod restore;
+mod reuse;
 mod rewrite;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;

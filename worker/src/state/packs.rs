@@ -105,7 +105,7 @@ fn take_small_files(files: &mut Vec<StagedFile>) -> Result<Vec<SmallFile>> {
 
 fn read_if_small(content: &StagedContent, bytes_max: u64) -> Result<Option<Bytes>> {
     match content {
-        StagedContent::Reused(_) => Ok(None),
+        StagedContent::Reused(..) => Ok(None),
         StagedContent::Bytes(bytes) => Ok((bytes.len() as u64 <= bytes_max).then(|| bytes.clone())),
         StagedContent::File(path) => {
             let error_context = || format!("cannot read `{}`", path.display());

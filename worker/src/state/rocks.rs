@@ -284,12 +284,11 @@ impl KeyedStateStore for RocksStore {
         for entry in std::fs::read_dir(&path).unavailable(error_context)? {
             let entry = entry.unavailable(error_context)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let content = match self.confirmed_ssts.get(&name) {
-                Some(file) => StagedContent::Reused(file.clone()),
-                // Skip the log files: they are empty without a write-ahead log, and RocksDB does not need them.
-                None if name.ends_with(".log") => continue,
-                None => StagedContent::File(entry.path()),
-            };
+            // Skip the log files: they are empty without a write-ahead log, and RocksDB does not need them.
+            if name.ends_with(".log") {
+                continue;
+            }
+            let content = StagedContent::File(entry.path()).or_reuse(self.confirmed_ssts.get(&name).cloned());
             files.push(StagedFile { name, content });
         }
 

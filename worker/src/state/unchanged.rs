@@ -45,7 +45,7 @@ impl UnchangedFiles {
                 && previous_digest == Some(&digest)
                 && object.crc32 == crc32fast::hash(bytes)
             {
-                file.content = StagedContent::Reused(object.clone());
+                file.content = StagedContent::Bytes(bytes.clone()).or_reuse(Some(object.clone()));
             }
         }
     }
@@ -76,7 +76,7 @@ mod tests {
             let crc32 = crc32fast::hash(content.as_bytes());
             unchanged.record_upload(sequence, vec![StateFile { path: "p".into(), name: "0".into(), bytes: 1, crc32 }]);
             unchanged.confirm_snapshot(if completes { sequence } else { sequence - 1 });
-            matches!(files[0].content, StagedContent::Reused(_))
+            matches!(files[0].content, StagedContent::Reused(..))
         });
         assert!(reused.eq([false, false, true, false, true, false, true]));
     }

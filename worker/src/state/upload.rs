@@ -4,6 +4,7 @@
 //! checkpoints by name. Once `upload` returns, the objects survive a power loss. `ef_store` limits concurrent transfers
 //! and their memory for the whole worker.
 
+use super::reuse::{self, ReuseCheck};
 use super::{JobStateCopies, StagedContent, StagedFile, StagedSnapshot, durable};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState, path};
@@ -66,7 +67,9 @@ async fn upload_and_sync(
     sync: impl FnOnce(&Path, &[PathBuf]) -> Result<()> + Send + 'static,
 ) -> Result<SubtaskState> {
     let StagedSnapshot { db_uid, layout, key_groups, files, directory, synced: sync_status, .. } = staged;
-    let uploads = files.into_iter().map(|file| upload_file(root, file, &db_uid, origin));
+    let checks = reuse::choose_checks(&files, root.local.is_some(), origin.epoch);
+    let uploads =
+        files.into_iter().zip(checks).map(|(file, check)| reuse_or_upload(root, file, check, &db_uid, origin));
     let uploaded: Vec<UploadedFile> = futures::stream::iter(uploads).buffered(PARALLEL_TRANSFERS).try_collect().await?;
 
     // If the store is a local directory, files were hard-linked into it, and the links must be synced to disk.
@@ -88,16 +91,43 @@ async fn upload_and_sync(
     Ok(SubtaskState { index: origin.subtask, key_groups, layout, keyed, ..SubtaskState::default() })
 }
 
+async fn reuse_or_upload(
+    root: &StoreRoot,
+    mut file: StagedFile,
+    check: ReuseCheck,
+    db_uid: &str,
+    origin: UploadOrigin,
+) -> Result<UploadedFile> {
+    let mut replaced = None;
+    if let StagedContent::Reused(object, content) = file.content {
+        // A restored file no longer has its position in the pack, so the checkpoint could not be read.
+        if object.is_packed() && object.parse_pack_entry().is_none() {
+            return Err(Error::new(
+                ErrorCode::Internal,
+                format!("the packed state file `{}` cannot be reused", file.name),
+            ));
+        }
+
+        let Some(damage) = reuse::find_damage(root, &object, check).await else {
+            return Ok(UploadedFile { file: object, needs_sync: false });
+        };
+        replaced = Some((object, damage));
+        file.content = *content;
+    }
+
+    let uploaded = upload_file(root, file, db_uid, origin).await?;
+    if let Some((object, damage)) = replaced {
+        reuse::check_replacement(&object, &uploaded.file, &damage)?;
+    }
+    Ok(uploaded)
+}
+
 /// Uploads one file, or hard-links it if the store is a local directory.
 async fn upload_file(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<UploadedFile> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     match content {
-        // A restored file no longer has its position in the pack, so the checkpoint could not be read.
-        StagedContent::Reused(file) if file.is_packed() && file.parse_pack_entry().is_none() => {
-            Err(Error::new(ErrorCode::Internal, format!("the packed state file `{name}` cannot be reused")))
-        }
-        StagedContent::Reused(file) => Ok(UploadedFile { file, needs_sync: false }),
+        StagedContent::Reused(..) => unreachable!("the content of a reused file is in memory or on disk"),
         StagedContent::Bytes(bytes) => {
             let file = StateFile { path, name, bytes: bytes.len() as u64, crc32: crc32fast::hash(&bytes) };
             let outcome = root.create(&file.path, bytes).await?;

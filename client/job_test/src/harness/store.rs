@@ -38,7 +38,7 @@ impl MemoryCheckpointStore {
         let bytes = match content {
             StagedContent::Bytes(bytes) => bytes.to_vec(),
             StagedContent::File(path) => std::fs::read(path).internal(|| format!("cannot read {}", path.display()))?,
-            StagedContent::Reused(file) => return Ok(file.clone()),
+            StagedContent::Reused(file, _) => return Ok(file.clone()),
         };
 
         self.uploads += 1;

@@ -109,6 +109,8 @@ async fn restored_file_of_a_pack_is_not_reused() {
     assert!(!file.is_sst());
 
     let mut staged = stage_files(&[]);
-    staged.files.push(StagedFile { name: file.name.clone(), content: StagedContent::Reused(file) });
+    staged
+        .files
+        .push(StagedFile { name: file.name.clone(), content: StagedContent::Bytes("abc".into()).or_reuse(Some(file)) });
     upload(&root, staged, build_origin(0, 2), None).await.expect_err("its position is lost");
 }

@@ -186,7 +186,7 @@ fn only_files_of_a_confirmed_snapshot_are_reused() {
     let mut world = World::new();
     let mut store = world.open(0..GROUPS, &[]);
     let reused = |staged: &StagedSnapshot| {
-        let files = staged.files.iter().filter(|file| matches!(file.content, StagedContent::Reused(_)));
+        let files = staged.files.iter().filter(|file| matches!(file.content, StagedContent::Reused(..)));
         files.map(|file| file.name.clone()).collect::<Vec<_>>()
     };
     store.put(&[0, 1, 1], b"a").expect("writes");
@@ -253,7 +253,7 @@ fn checkpoint(world: &World, store: &mut RocksStore, subtask: u32, epoch: u64) -
     store.db.flush().expect("flushes");
     store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacts");
     let staged = store.snapshot().expect("snapshots");
-    let is_new = |file: &&StagedFile| !matches!(file.content, StagedContent::Reused(_));
+    let is_new = |file: &&StagedFile| !matches!(file.content, StagedContent::Reused(..));
     let new: Vec<String> = staged.files.iter().filter(is_new).map(|file| file.name.clone()).collect();
     let sequence = staged.sequence;
     let state = world.upload(staged, subtask, epoch);

@@ -80,6 +80,7 @@ async fn damaged_missing_and_short_objects_are_named() {
         let error = download(&root, state.clone(), scratch.path().join("in"), None).await.expect_err(complaint);
         assert_eq!(error.code, ErrorCode::Corrupt);
         assert!(!scratch.path().join("in").exists(), "nor does a failed download leave anything behind");
+        assert!(error.message.contains("--from-savepoint"), "{error}");
         assert!(error.message.contains(complaint) && error.message.contains(object.as_ref()), "{error}");
     }
 }
@@ -127,4 +128,52 @@ async fn store_learns_that_its_files_could_not_be_synced() {
     let error = upload_and_sync(&root, bad, origin(2), broken).await.expect_err("not on the disk");
     assert!(error.message.contains("the disk is broken"), "{error}");
     synced.check().expect_err("no checkpoint counts any more");
+}
+
+/// A snapshot with one file, which `object` has stored before.
+fn reuse(object: &StateFile, content: StagedContent) -> StagedSnapshot {
+    let content = StagedContent::Reused(object.clone(), Box::new(content));
+    StagedSnapshot { files: vec![StagedFile { name: object.name.clone(), content }], ..snapshot(0) }
+}
+
+#[tokio::test]
+async fn reused_object_that_is_missing_or_damaged_is_written_again() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let content = || snapshot(10).files.remove(0).content;
+
+    for root in [in_memory(), local(scratch.path())] {
+        let mut state = upload(&root, snapshot(10), origin(1), None).await.expect("uploads");
+        let good = root.read(&state.keyed[0].path).await.expect("is there");
+        let mut flipped = good.to_vec();
+        flipped[good.len() / 2] ^= 1;
+        let damages = [None, Some(good[1..].to_vec())].into_iter().chain(root.local.is_some().then_some(Some(flipped)));
+
+        for (epoch, damage) in (2..).zip(damages) {
+            let object = state.keyed[0].clone();
+            let intact = upload(&root, reuse(&object, content()), origin(epoch), None).await.expect("uploads");
+            assert_eq!(intact.keyed, state.keyed);
+
+            root.delete(&object.path).await.expect("deletes");
+            if let Some(bytes) = damage {
+                root.create(&object.path, bytes.into()).await.expect("writes");
+            }
+            state = upload(&root, reuse(&object, content()), origin(epoch), None).await.expect("uploads");
+            assert_eq!(root.read(&state.keyed[0].path).await, Ok(good.clone()), "epoch {epoch}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn damage_of_a_linked_file_fails_the_checkpoint_instead_of_getting_a_new_checksum() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let root = local(scratch.path());
+    let file = scratch.path().join("000001.sst");
+    std::fs::write(&file, "sst").expect("writable");
+    let files = vec![StagedFile { name: "000001.sst".into(), content: StagedContent::File(file.clone()) }];
+    let state = upload(&root, StagedSnapshot { files, ..snapshot(0) }, origin(1), None).await.expect("uploads");
+
+    std::fs::write(&file, "sSt").expect("writable");
+    let staged = reuse(&state.keyed[0], StagedContent::File(file));
+    let error = upload(&root, staged, origin(2), None).await.expect_err("no copy is intact");
+    assert!(error.message.contains("000001.sst` is damaged") && error.message.contains("--from-savepoint"), "{error}");
 }

@@ -84,6 +84,7 @@ struct TableUpload {
     /// The sequence number of the last snapshot, and the table's version in it.
     sequence: u64,
     version: u64,
+    encoded: Bytes,
     file: Option<StateFile>,
     /// The checkpoint with this file has completed, so later ones may reuse the file.
     is_confirmed: bool,
@@ -309,12 +310,11 @@ impl Sink for BroadcastSink {
         let sequence = self.upload.sequence + 1;
         let version = self.table.version();
 
-        let is_unchanged = self.upload.is_confirmed && self.upload.version == version;
-        let content = match self.upload.file.take() {
-            Some(file) if is_unchanged => StagedContent::Reused(file),
-            _ => StagedContent::Bytes(self.table.encode().into()),
-        };
-        self.upload = TableUpload { sequence, version, file: None, is_confirmed: false };
+        let previous = std::mem::take(&mut self.upload);
+        let is_unchanged = previous.is_confirmed && previous.version == version;
+        let encoded = if is_unchanged { previous.encoded } else { self.table.encode().into() };
+        let content = StagedContent::Bytes(encoded.clone()).or_reuse(previous.file.filter(|_| is_unchanged));
+        self.upload = TableUpload { sequence, version, encoded, file: None, is_confirmed: false };
 
         let staged = StagedSnapshot {
             sequence,

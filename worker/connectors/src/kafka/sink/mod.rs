@@ -394,13 +394,8 @@ impl Sink for ExactlyOnceKafkaSink {
             let name = format!("{}.{:020}.rows", own.id, segment.epoch);
             segments.push(segment.state(&name));
             if let Some(path) = segment.file() {
-                let content = match self.reusable.get(&name) {
-                    Some(file) => StagedContent::Reused(file.clone()),
-                    None => {
-                        uploads.push(segment.clone());
-                        StagedContent::File(path.to_path_buf())
-                    }
-                };
+                let content = StagedContent::File(path.to_path_buf()).or_reuse(self.reusable.get(&name).cloned());
+                uploads.push(segment.clone());
                 files.push(StagedFile { name, content });
             }
         }
