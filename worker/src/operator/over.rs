@@ -65,6 +65,8 @@ pub struct OverWindowOperator {
     /// The last batch, whose rows are not in the keyed state yet. An operator that only sorts holds it until the next
     /// watermark, batch or checkpoint, because a watermark often releases most rows without their being stored.
     pending: Option<TimedBatch>,
+    /// In processing time: the key of each row of the last batch, which is emitted in this order.
+    arrival_slots: Vec<u32>,
     /// The current watermark: rows at or before it are late.
     watermark: i64,
     /// The time of the newest emitted row, used if the operator only sorts rows by time ([`plan::Over::sorts`]).
@@ -105,6 +107,7 @@ impl OverWindowOperator {
             has_only_bounded_frames: !plan.calls.is_empty() && plan.calls.iter().all(has_bounded_frame),
             plan: plan.clone(),
             pending: None,
+            arrival_slots: Vec::new(),
             watermark: i64::MIN,
             newest_emitted_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
@@ -176,6 +179,9 @@ impl OverWindowOperator {
             self.state.mark_changed(slot);
         }
 
+        if self.plan.time == TimeDomain::Processing {
+            self.arrival_slots = slots;
+        }
         self.state.values.merge_deferred_rows();
         self.state.remove_empty_keys();
         Ok(())

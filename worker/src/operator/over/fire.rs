@@ -188,6 +188,11 @@ impl OverWindowOperator {
 
     /// Returns the indexes of the due rows, sorted by time and then by the columns that break ties.
     fn compute_output_order(&self, due_rows: &[DueRow]) -> Result<Vec<u32>> {
+        let is_one_arrival = self.arrival_slots.len() == due_rows.len() && self.tie_breaker.is_none();
+        if is_one_arrival && let Some(order) = order_by_arrival(due_rows, &self.arrival_slots) {
+            return Ok(order);
+        }
+
         let mut order: Vec<u32> = (0..due_rows.len() as u32).collect();
         order.sort_by_key(|row| due_rows[*row as usize].time_ms);
 
@@ -199,6 +204,25 @@ impl OverWindowOperator {
         }
         Ok(order)
     }
+}
+
+/// The order in which rows have arrived, given their keys in that order. The due rows are sorted by key. None: they are
+/// other rows.
+///
+/// The order does not depend on where batches end, so the parent of a restored site can recognise rows by their number.
+fn order_by_arrival(due_rows: &[DueRow], arrival_slots: &[u32]) -> Option<Vec<u32>> {
+    // For the first row of each key: how many rows of the key have their place.
+    let mut placed = vec![0; due_rows.len()];
+    let mut order = Vec::with_capacity(due_rows.len());
+
+    for slot in arrival_slots {
+        let first = due_rows.partition_point(|row| row.position.slot < *slot);
+        let row = first + placed.get(first)?;
+        due_rows.get(row).filter(|row| row.position.slot == *slot)?;
+        placed[first] += 1;
+        order.push(row as u32);
+    }
+    Some(order)
 }
 
 impl OverWindowValues {
