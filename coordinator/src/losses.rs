@@ -193,8 +193,12 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
     };
 
     let repeats = match arrived_ms {
+        Some(ms) if has_positions => format!(
+            "Its rows up to event time {} are dropped as repeats, unless their file or Kafka offset shows that they are new",
+            format_timestamp(ms)
+        ),
         Some(ms) => format!(
-            "Its rows up to event time {} had arrived, and are dropped if they come again",
+            "Its rows up to event time {} are dropped as repeats, even if they had not arrived",
             format_timestamp(ms)
         ),
         None if has_positions => {

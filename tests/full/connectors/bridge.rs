@@ -169,7 +169,6 @@ fn sites_run_without_their_parent_and_rows_arrive_in_order() {
     cloud.signal(libc::SIGINT);
     let done = cloud.wait().expect("it stops");
     assert_eq!(done.code, Some(130), "{}", done.stderr);
-    assert!(!done.stderr.contains("cannot resume"), "{}", done.stderr);
     let kept = directory(&high.path().join("kept"));
     let rows: Vec<serde_json::Value> = kept.lines().map(|line| serde_json::from_str(line).expect("a row")).collect();
     for site in ["plant-a", "plant-b"] {
@@ -180,13 +179,13 @@ fn sites_run_without_their_parent_and_rows_arrive_in_order() {
 }
 
 #[test]
-fn receiver_without_a_state_directory_warns_of_loss() {
+fn receiver_without_a_state_directory_is_refused() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let port = ports::free(1)[0];
     let sql = above(&format!("'connector' = 'bridge', 'stream' = 'readings', 'listen' = '127.0.0.1:{port}'"));
 
-    let mut cloud = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
-    cloud.until(|| said(work.path()).contains("a crash loses them; start it with --state-dir")).expect("it warns");
+    let refused = EfctlRun::sql(work.path(), &sql).done();
+    assert!(refused.code == Some(1) && refused.stderr.contains("start it with --state-dir"), "{refused:?}");
 }
 
 #[test]

@@ -54,6 +54,91 @@ fn rows_without_event_time_arrive_once_from_an_old_image() {
     station.cloud.ctl.await_finding("Site `g` has gone back to an older state");
 }
 
+/// Kills the gateway, and starts it from the copy of its disk in `image`.
+fn restore_gateway(station: &mut PumpStation) {
+    station.gateway.kill();
+    std::fs::remove_dir_all(station.path("g/data")).expect("ours");
+    copy_directory(&station.path("image"), &station.path("g/data"));
+    station.gateway.restart();
+}
+
+/// Sends files of `seq, pump, ts` through this query, and restores the gateway to before the second.
+fn check_restore(query: &str) {
+    let mut station = PumpStation::start();
+    let table = "CREATE TABLE lines (seq BIGINT, pump INT, ts TIMESTAMP(3), now AS PROCTIME(), WATERMARK FOR ts AS ts)
+        WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '50 ms', 'tier' = 'gateway');
+        CREATE TABLE history (seq BIGINT, ts TIMESTAMP(3), n BIGINT)
+        WITH ('connector' = 'filesystem', 'path' = 'history', 'format' = 'json', 'tier' = 'cloud');";
+    station.submit(&format!("SET 'execution.checkpointing.interval' = '300 ms'; {table} INSERT INTO history {query};"));
+
+    let write_file = |station: &mut PumpStation, name: &str, start: u64| {
+        let mut lines = String::new();
+        for second in start..start + 10 {
+            station.readings += 1;
+            lines += &format!("{},{},2026-03-14 06:00:{second:02}\n", station.readings, second % 3);
+        }
+        let path = station.path(&format!("g/in/{name}.csv"));
+        let mut file = std::fs::File::options().create(true).append(true).open(path).expect("writable");
+        file.write_all(lines.as_bytes()).expect("writable");
+    };
+
+    write_file(&mut station, "a", 0);
+    station.await_all_readings(&station.cloud, "history");
+    station.gateway.kill();
+    copy_directory(&station.path("g/data"), &station.path("image"));
+    station.gateway.restart();
+    write_file(&mut station, "b", 20);
+    station.await_all_readings(&station.cloud, "history");
+
+    // The restored gateway reads the second file in one batch with rows that the cloud lacks.
+    station.gateway.kill();
+    write_file(&mut station, "b", 30);
+    restore_gateway(&mut station);
+    station.await_all_readings(&station.cloud, "history");
+    write_file(&mut station, "c", 40);
+    station.await_all_readings(&station.cloud, "history");
+}
+
+#[test]
+fn results_of_over_in_processing_time_arrive_once_from_an_old_image() {
+    check_restore("SELECT seq, CAST(NULL AS TIMESTAMP(3)), COUNT(*) OVER (PARTITION BY pump ORDER BY now) FROM lines");
+}
+
+#[test]
+fn results_of_over_in_event_time_arrive_once_from_an_old_image() {
+    check_restore("SELECT seq, ts, COUNT(*) OVER (PARTITION BY pump ORDER BY ts) FROM lines");
+}
+
+#[test]
+fn new_file_with_old_rows_arrives_from_an_old_image() {
+    let mut station = PumpStation::start();
+    let sql = "SET 'execution.checkpointing.interval' = '300 ms';
+        CREATE TABLE lines (seq BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
+        WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '50 ms', 'tier' = 'gateway');
+        CREATE TABLE history WITH ('connector' = 'filesystem', 'path' = 'history', 'format' = 'json', 'tier' = 'cloud')
+        AS SELECT seq, ts FROM lines;";
+    station.submit(sql);
+    let write_file = |station: &mut PumpStation, minute: u64| {
+        station.readings += 1;
+        let line = format!("{},2026-03-14 06:{minute:02}:00\n", station.readings);
+        std::fs::write(station.path(&format!("g/in/{minute}.csv")), line).expect("writable");
+    };
+
+    write_file(&mut station, 10);
+    station.await_all_readings(&station.cloud, "history");
+    station.gateway.kill();
+    copy_directory(&station.path("g/data"), &station.path("image"));
+    station.gateway.restart();
+    write_file(&mut station, 30);
+    station.await_all_readings(&station.cloud, "history");
+
+    station.gateway.kill();
+    write_file(&mut station, 20);
+    write_file(&mut station, 40);
+    restore_gateway(&mut station);
+    station.await_all_readings(&station.cloud, "history");
+}
+
 #[test]
 fn original_is_accepted_again_after_its_spare_is_switched_off() {
     let mut station = start_with_files();

@@ -3,6 +3,7 @@
 
 use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::read_or_keep_aside;
 use ef_proto::ids::WorkerId;
 use ef_store::{FileLock, claim_data_directory, create_directory};
 use std::hash::{BuildHasher, RandomState};
@@ -79,9 +80,7 @@ impl WorkerDataDir {
 
     /// Returns the worker's stored id. If there is none yet, stores and returns `proposed`, or else a generated id.
     pub fn load_or_store_id(&self, proposed: Option<String>) -> Result<WorkerId> {
-        if let Some(id) = self.read_file("id")? {
-            validate_worker_id(&id)
-                .map_err(|e| Error::corrupt(format!("the file `id` of the data directory is invalid: {e}")))?;
+        if let Some(id) = self.read_file("id", &|id| validate_worker_id(id).is_ok())? {
             return Ok(WorkerId(id));
         }
         // The generated id differs between processes, because `random_nonce` uses the standard library's randomly keyed
@@ -93,12 +92,8 @@ impl WorkerDataDir {
 
     /// The highest leader election term that this worker has stored, or 0 if none is stored.
     pub fn load_term(&self) -> Result<u64> {
-        let Some(text) = self.read_file("term")? else { return Ok(0) };
-        text.parse().map_err(|_| {
-            Error::corrupt(format!(
-                "the file `term` of the data directory holds `{text}`, expected a number: the file is damaged"
-            ))
-        })
+        let text = self.read_file("term", &|text| text.parse::<u64>().is_ok())?;
+        Ok(text.and_then(|text| text.parse().ok()).unwrap_or(0))
     }
 
     /// Stores the coordinator's election term durably: on return it survives a crash and a power loss.
@@ -106,15 +101,15 @@ impl WorkerDataDir {
         self.write_file_atomically("term", &term.to_string())
     }
 
-    /// Returns the file's trimmed contents, or None if it does not exist.
-    fn read_file(&self, name: &str) -> Result<Option<String>> {
+    /// Returns the file's trimmed contents, or None if it does not exist or is damaged. The worker then starts as it
+    /// would on a new disk, but keeps its logs.
+    fn read_file(&self, name: &str, is_valid: &dyn Fn(&str) -> bool) -> Result<Option<String>> {
         let Some(directory) = &self.directory else { return Ok(None) };
         let path = directory.join(name);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(text.trim().to_string())),
-            Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(e).unavailable(|| format!("cannot read `{}`", path.display())),
-        }
+        let to_text = |content: &[u8]| String::from_utf8_lossy(content).trim().to_string();
+
+        let content = read_or_keep_aside(&path, &|content| is_valid(&to_text(content)));
+        Ok(content.unavailable(|| format!("cannot read `{}`", path.display()))?.map(|content| to_text(&content)))
     }
 
     /// Replaces the file's contents atomically and durably.
@@ -123,7 +118,7 @@ impl WorkerDataDir {
         let path = directory.join(name);
         let temporary = directory.join(format!("{name}.new"));
 
-        ef_store::replace_file(&path, &temporary, format!("{text}\n").as_bytes())
+        ef_store::replace_file(&path, &temporary, &ef_store::append_checksum(format!("{text}\n").into_bytes()))
             .unavailable(|| format!("cannot write `{}`", path.display()))
     }
 }
@@ -174,11 +169,18 @@ mod tests {
     }
 
     #[test]
-    fn damaged_term_file_is_an_error() {
+    fn damaged_term_is_kept_aside_instead_of_fencing_all_leaders() {
         let scratch = tempfile::tempdir().expect("a directory");
         let home = WorkerDataDir::open(scratch.path()).expect("opens");
-        std::fs::write(scratch.path().join("term"), "4x").expect("writable");
-        assert_eq!(home.load_term().expect_err("damaged").code, ErrorCode::Corrupt);
+        home.persist_term(12).expect("kept");
+        let mut flipped = std::fs::read(scratch.path().join("term")).expect("there");
+        flipped[0] = b'9';
+
+        for damaged in [&flipped[..], b"4x"] {
+            std::fs::write(scratch.path().join("term"), damaged).expect("writable");
+            assert_eq!(home.load_term(), Ok(0));
+            assert_eq!(std::fs::read(scratch.path().join("term.damaged")).expect("kept aside"), damaged);
+        }
     }
 
     #[test]

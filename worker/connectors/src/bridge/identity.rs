@@ -2,11 +2,11 @@
 //! fencing token from the parent site), and the log's history of job starts.
 
 use crate::error::{Error, ErrorContext, Result};
+use crate::journal::read_or_keep_aside;
 use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::wire::generated::bridge::Start;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "site.json";
@@ -56,17 +56,15 @@ pub fn write_durably(directory: &Path, name: &str, value: &impl Serialize) -> Re
     let path = directory.join(name);
     let new = directory.join(format!("{name}.new"));
     let failed = || format!("cannot write `{}`", path.display());
-    let bytes = serde_json::to_vec(value).internal(failed)?;
+    let bytes = ef_store::append_checksum(serde_json::to_vec(value).internal(failed)?);
 
     ef_store::replace_file(&path, &new, &bytes).unavailable(failed)
 }
 
-/// The value that [`write_durably`] has written. None: there is no such file.
+/// The value that [`write_durably`] has written. None: there is no such file, or it is damaged.
 pub fn read_json_file<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
     let path = directory.join(name);
-    let bytes = match std::fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        bytes => bytes.unavailable(|| format!("cannot read `{}`", path.display()))?,
-    };
-    serde_json::from_slice(&bytes).map(Some).corrupt(|| format!("`{}`", path.display()))
+    let decode = |content: &[u8]| serde_json::from_slice(content).ok();
+    let content = read_or_keep_aside(&path, &|content| decode(content).is_some());
+    Ok(content.unavailable(|| format!("cannot read `{}`", path.display()))?.and_then(|content| decode(&content)))
 }

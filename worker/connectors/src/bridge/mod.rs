@@ -16,7 +16,7 @@
 //! - [`site_watermarks`] and [`absence`] decide which sites event time waits for, and how long. [`slow_clock`]
 //!   recognises a site whose clock is far in the past.
 //! - [`replay`] and `replay_rows` recognise the rows that a restored site sends again; [`source_positions`] does so
-//!   without event time.
+//!   by their offsets in files and Kafka.
 //!
 //! [`history`] lets both ends detect a rewritten log, and [`BridgeRegistry`] connects ends that have no address of
 //! their own. [`broadcast`] carries tables the other way, over the same service.

@@ -7,15 +7,17 @@ use std::path::Path;
 
 /// Opens the on-disk log of outgoing rows, and rewinds it to a checkpoint at which it ended before record `end`. If
 /// this machine lacks that log, an empty one begins at `end`. `restored_log_id` is None without a checkpoint.
+/// `is_rewritten`: the job has meanwhile started from an older checkpoint, so that the log may end early without damage.
 pub fn open_and_rewind_log(
     name: &str,
     path: &Path,
     limits: JournalLimits,
     restored_log_id: Option<u64>,
     end: u64,
+    is_rewritten: bool,
 ) -> Result<DurableLog<JournalDirectory>> {
     let add_name = |error: Error| error.with_message(format!("{name}: {error}"));
-    let mut journal = open_or_create_log(path, limits).map_err(add_name)?;
+    let mut journal = open_or_create_log(path, limits, restored_log_id).map_err(add_name)?;
 
     if restored_log_id.is_none() && journal.next_record() > journal.first_record() {
         let first = journal.first_record();
@@ -27,6 +29,10 @@ pub fn open_and_rewind_log(
     }
 
     let is_expected_log = restored_log_id.is_none_or(|id| id == journal.id());
+    if is_expected_log && !is_rewritten {
+        // If the disk has lost the end of the log, the sender reports those records as damaged.
+        journal.skip_to(end);
+    }
     if is_expected_log && (journal.first_record()..=journal.next_record()).contains(&end) {
         match journal.rewind(end) {
             Ok(()) => return Ok(journal),
@@ -46,14 +52,21 @@ pub fn open_and_rewind_log(
     drop(journal);
     std::fs::remove_dir_all(path).unavailable(|| format!("{name}: cannot delete the sink's old log"))?;
 
-    let mut journal = open_or_create_log(path, limits).map_err(add_name)?;
+    let mut journal = open_or_create_log(path, limits, None).map_err(add_name)?;
     journal.skip_to(end);
     Ok(journal)
 }
 
-fn open_or_create_log(path: &Path, limits: JournalLimits) -> Result<DurableLog<JournalDirectory>> {
+fn open_or_create_log(
+    path: &Path,
+    limits: JournalLimits,
+    restored_id: Option<u64>,
+) -> Result<DurableLog<JournalDirectory>> {
     let directory = JournalDirectory::open(path).unavailable(|| format!("log `{}`", path.display()))?;
-    let (journal, _) = DurableLog::open(directory, random_id(), limits)?;
+    let (mut journal, report) = DurableLog::open(directory, random_id(), limits)?;
+    if let Some(id) = restored_id.filter(|_| report.has_lost_id) {
+        journal.restore_id(id);
+    }
     Ok(journal)
 }
 
@@ -88,7 +101,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let start = || {
             let size = JournalLimits { limit: 1 << 30, file_bytes: 1 };
-            open_and_rewind_log("t", &directory.path().join("log"), size, None, 0).expect("it opens")
+            open_and_rewind_log("t", &directory.path().join("log"), size, None, 0, false).expect("it opens")
         };
         let mut journal = start();
         for record in 0..3 {

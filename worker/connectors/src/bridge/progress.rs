@@ -3,6 +3,7 @@
 
 use super::identity::StreamIdentity;
 use crate::error::{Error, ErrorCode, Result};
+use crate::journal::LogDamage;
 use crate::sync::{lock, unpoisoned};
 use ef_proto::wire::generated::bridge::Span;
 use std::ops::Range;
@@ -34,6 +35,9 @@ struct ProgressState {
     first: u64,
     /// Ranges of deleted records that were not rows, see [`DroppedRecords`](super::dropped::DroppedRecords).
     rowless_spans: Vec<Span>,
+    /// The number of damaged records that the sender has found, and the end of the last ones.
+    damaged_records: u64,
+    damage_end: u64,
     /// The log's identity as it is stored on disk.
     identity: StreamIdentity,
     /// The task was cancelled: no call waits for space any more.
@@ -66,6 +70,8 @@ impl SharedProgress {
             released,
             first,
             rowless_spans,
+            damaged_records: 0,
+            damage_end: 0,
             identity,
             is_cancelled: false,
             failure: None,
@@ -146,6 +152,19 @@ impl SharedProgress {
         state.rowless_spans = rowless_spans;
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Counts damaged records. Returns false if they are known: the parent may request them again.
+    pub fn record_damage(&self, damage: &LogDamage) -> bool {
+        let mut state = lock(&self.state);
+        let new_records = damage.to.saturating_sub(damage.from.max(state.damage_end));
+        state.damaged_records += new_records;
+        state.damage_end = state.damage_end.max(damage.to);
+        new_records > 0
+    }
+
+    pub fn count_damaged_records(&self) -> u64 {
+        lock(&self.state).damaged_records
     }
 
     pub fn cancel_waits(&self) {

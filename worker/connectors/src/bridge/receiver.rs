@@ -15,7 +15,9 @@ mod handshake;
 
 pub use cursor::{LogRewrite, SiteCursor};
 
+use super::rows::LOST_RECORDS;
 use super::{CHUNK_BYTES_MAX, WINDOW_BYTES};
+use crate::journal::CHUNK_HEAD;
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
 use ef_proto::ids::Epoch;
@@ -34,6 +36,13 @@ pub struct ReceivedChunk {
     pub first: u64,
     pub end: u64,
     pub bytes: Bytes,
+}
+
+impl ReceivedChunk {
+    /// Whether it stands for records that are damaged on the site's disk.
+    pub fn is_lost(&self) -> bool {
+        self.bytes.get(CHUNK_HEAD..) == Some(LOST_RECORDS)
+    }
 }
 
 /// An input of the state machine that receives rows from child sites. `session`: a number that identifies the
@@ -171,7 +180,7 @@ impl BridgeReceiver {
         self.sites.iter_mut().filter_map(|(name, site)| Some((name, site.cursor.rewrite.take()?)))
     }
 
-    /// Number of rows that child sites deleted before this source could read them.
+    /// Number of rows that child sites deleted, or lost to damage, before this source could read them.
     pub fn count_lost_rows(&self) -> u64 {
         self.sites.values().map(|site| site.cursor.lost).sum()
     }
@@ -206,6 +215,9 @@ impl BridgeReceiver {
 
         *previous_cursor = Some(cursor.clone());
         let first_unread = std::mem::replace(&mut cursor.read.next, chunk.end);
+        if chunk.is_lost() {
+            cursor.lost += chunk.end.saturating_sub(first_unread);
+        }
 
         session.queued_bytes -= chunk.bytes.len() as u64;
         session.taken_bytes += chunk.bytes.len() as u64;

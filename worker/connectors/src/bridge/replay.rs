@@ -37,6 +37,9 @@ pub struct ReplayFilter {
     arrived: ArrivedRows,
     /// A copy of `arrived` from the moment of the restore. It shrinks to nothing as the site catches up.
     repeated: ArrivedRows,
+    /// All rows after this time have arrived with source positions, which are still known. None: the last ones have not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    positioned_after_ms: Option<i64>,
 }
 
 impl ReplayFilter {
@@ -45,6 +48,17 @@ impl ReplayFilter {
     pub fn expect_replay(&mut self) -> Option<i64> {
         self.repeated = self.arrived.clone();
         self.arrived.until_ms
+    }
+
+    /// Records that the next rows have source positions. Returns the time after which those can prove that a row is new.
+    pub fn begin_positions(&mut self) -> i64 {
+        let newest_ms = self.arrived.ahead.last().map(|(time_ms, _)| *time_ms).max(self.arrived.until_ms);
+        *self.positioned_after_ms.get_or_insert(newest_ms.unwrap_or(i64::MIN))
+    }
+
+    /// Records that the positions of some rows that have arrived are unknown.
+    pub fn end_positions(&mut self) {
+        self.positioned_after_ms = None;
     }
 
     pub fn is_replaying(&self) -> bool {

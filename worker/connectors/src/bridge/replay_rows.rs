@@ -1,8 +1,8 @@
 //! Drops the rows that a child site sends a second time after it was restored from an old disk.
 //!
 //! Rows with event time are checked against a [`ReplayFilter`], which knows the time up to which all rows have arrived,
-//! and the hashes of later ones. Other rows come in runs: consecutive rows that are labelled with their offsets in the
-//! site's file or Kafka partition.
+//! and the hashes of later ones. Rows may also come in runs: consecutive rows that are labelled with their offsets in the
+//! site's file or Kafka partition. A row with both is dropped only if its offset does not prove that it is new.
 
 use super::replay::{AHEAD_MS, ReplayFilter};
 use super::source_positions::{ArrivedPositions, SourceRun};
@@ -24,26 +24,36 @@ const SITE_HASHES_MIN: usize = 8;
 const SHARED_PARTITIONS_MAX: usize = 8192;
 const SITE_PARTITIONS_MIN: usize = 32;
 
-/// Returns the rows whose source positions have not arrived before.
-pub fn drop_repeated_runs(
+/// What the source positions of a chunk say about its rows.
+pub struct PositionVerdict {
+    pub is_new: Vec<bool>,
+    /// False: positions were forgotten or do not fit, so that rows which have arrived may count as new.
+    is_certain: bool,
+}
+
+/// Records the positions of a chunk's rows. None: the runs cannot be matched to the rows, for example because a part of
+/// the chunk was skipped.
+pub fn judge_by_positions(
     arrived: &mut ArrivedPositions,
     runs: &[SourceRun],
-    batch: RecordBatch,
+    row_count: usize,
     site_count: usize,
-) -> Result<RecordBatch> {
-    let labelled_rows = runs.iter().map(|run| run.rows).fold(0, u64::saturating_add);
-
-    // The runs cannot be matched to the rows, for example because a part of the chunk was skipped.
-    if labelled_rows != batch.num_rows() as u64 {
-        return Ok(batch);
+) -> Option<PositionVerdict> {
+    if runs.iter().map(|run| run.rows).fold(0, u64::saturating_add) != row_count as u64 {
+        return None;
     }
 
     let capacity = (SHARED_PARTITIONS_MAX / site_count.max(1)).max(SITE_PARTITIONS_MIN);
-    let mut is_new = Vec::with_capacity(batch.num_rows());
+    let mut verdict = PositionVerdict { is_new: Vec::with_capacity(row_count), is_certain: true };
     for run in runs {
+        verdict.is_certain &= arrived.can_record_exactly(run, capacity);
         let repeated = arrived.record_run_and_count_repeats(run, capacity);
-        is_new.extend((0..run.rows).map(|row| row >= repeated));
+        verdict.is_new.extend((0..run.rows).map(|row| row >= repeated));
     }
+    Some(verdict)
+}
+
+pub fn keep_new_rows(batch: RecordBatch, is_new: Vec<bool>) -> Result<RecordBatch> {
     if !is_new.contains(&false) {
         return Ok(batch);
     }
@@ -72,6 +82,7 @@ impl RepeatedRowDropper {
         &mut self,
         filter: &mut ReplayFilter,
         batch: RecordBatch,
+        positions: Option<PositionVerdict>,
         watermark: Option<i64>,
         site_count: usize,
         now_ms: i64,
@@ -86,18 +97,23 @@ impl RepeatedRowDropper {
         let ticks = as_i64(column, &mut widened);
         let times = RowTimes { column, ticks, ticks_per_ms, offset_ms: self.time.offset_ms };
 
-        let is_new = mark_new_rows(filter, &batch, &times)?;
+        let mut is_new = mark_new_rows(filter, &batch, &times)?;
+        match positions.filter(|positions| positions.is_certain) {
+            Some(positions) => {
+                let positioned_after_ms = filter.begin_positions();
+                for (row, is_new) in is_new.iter_mut().enumerate() {
+                    *is_new |= positions.is_new[row] && times.time_ms(row) > Some(positioned_after_ms);
+                }
+            }
+            None if batch.num_rows() > 0 => filter.end_positions(),
+            None => {}
+        }
+
         let passed_ms = self.find_passed_time_ms(watermark, now_ms);
         self.record_arrived_rows(filter, &batch, &times, &is_new, passed_ms, site_count)?;
 
-        let repeated_rows = is_new.iter().filter(|is_new| !**is_new).count();
-        if repeated_rows == 0 {
-            return Ok(batch);
-        }
-
-        self.dropped += repeated_rows as u64;
-        filter_record_batch(&batch, &BooleanArray::from(is_new))
-            .internal(|| "cannot drop a site's repeated rows".into())
+        self.dropped += is_new.iter().filter(|is_new| !**is_new).count() as u64;
+        keep_new_rows(batch, is_new)
     }
 
     /// The local time up to which the watermark shows that all rows have arrived.
@@ -180,6 +196,8 @@ impl RowTimes<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::SourceSpan;
+    use crate::bridge::source_positions::SourceRunRecorder;
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;
     use arrow_array::{ArrayRef, Int64Array};
@@ -187,12 +205,22 @@ mod tests {
 
     /// Sends rows of a time and a value, and returns the values that are not dropped.
     fn send(filter: &mut ReplayFilter, slice_ms: Option<i64>, rows: &[(i64, i64)], watermark: i64) -> Vec<i64> {
+        send_with_positions(filter, slice_ms, rows, watermark, None)
+    }
+
+    fn send_with_positions(
+        filter: &mut ReplayFilter,
+        slice_ms: Option<i64>,
+        rows: &[(i64, i64)],
+        watermark: i64,
+        positions: Option<PositionVerdict>,
+    ) -> Vec<i64> {
         let times: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.0)));
         let values: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.1)));
         let batch = RecordBatch::try_from_iter([("t", times), ("v", values)]).expect("two columns");
         let time = BridgeRowTime { column: 0, offset_ms: 0, zone: None, slice_ms };
         let mut dropper = RepeatedRowDropper::new(&time).expect("UTC");
-        let kept = dropper.drop_repeated_rows(filter, batch, Some(watermark), 1, 0).expect("integers");
+        let kept = dropper.drop_repeated_rows(filter, batch, positions, Some(watermark), 1, 0).expect("integers");
         *filter = serde_json::from_slice(&serde_json::to_vec(filter).expect("encodes")).expect("decodes");
         kept.column(1).as_primitive::<Int64Type>().values().to_vec()
     }
@@ -207,6 +235,56 @@ mod tests {
         assert_eq!(send(filter, None, &[(30, 2), (25, 3), (25, 3), (22, 5), (50, 6)], 40), [3, 5, 6]);
         assert!(!filter.is_replaying());
         assert_eq!(send(filter, None, &[(10, 7)], 40), [7]);
+    }
+
+    /// A site that reads files of one row per offset.
+    #[derive(Default)]
+    struct FileSite {
+        filter: ReplayFilter,
+        arrived: ArrivedPositions,
+        recorder: SourceRunRecorder,
+    }
+
+    impl FileSite {
+        fn send_file(&mut self, file: u64, rows: &[(i64, i64)]) -> Vec<i64> {
+            let end = rows.len() as u64;
+            self.recorder.span = Some(SourceSpan { partition: file, start: 0, end, available: end });
+            self.recorder.record_rows(end);
+            let positions =
+                judge_by_positions(&mut self.arrived, &std::mem::take(&mut self.recorder.runs), rows.len(), 1);
+            send_with_positions(&mut self.filter, None, rows, rows[rows.len() - 1].0 + 1, positions)
+        }
+
+        fn restore_empty_disk(&mut self) {
+            self.recorder = SourceRunRecorder::default();
+            self.filter.expect_replay();
+            self.arrived.expect_replay();
+        }
+    }
+
+    #[test]
+    fn old_rows_of_a_new_file_are_kept_after_a_restore() {
+        let mut site = FileSite::default();
+        assert_eq!(site.send_file(1, &[(10, 1), (30, 2)]), [1, 2]);
+
+        site.restore_empty_disk();
+        assert_eq!(site.send_file(2, &[(15, 3), (20, 4)]), [3, 4]);
+        assert_eq!(site.send_file(1, &[(10, 1), (30, 2), (40, 5)]), [5]);
+
+        site.restore_empty_disk();
+        assert_eq!(site.send_file(2, &[(15, 3), (20, 4), (25, 6)]), [6]);
+    }
+
+    #[test]
+    fn positions_do_not_let_rows_pass_that_may_have_arrived_without_them() {
+        let mut site = FileSite::default();
+        assert_eq!(send(&mut site.filter, None, &[(10, 1)], 11), [1]);
+        assert_eq!(site.send_file(2, &[(20, 2), (30, 3)]), [2, 3]);
+
+        site.restore_empty_disk();
+        assert_eq!(site.send_file(1, &[(10, 1)]), [0; 0]);
+        assert_eq!(site.send_file(3, &[(15, 4)]), [4]);
+        assert_eq!(site.send_file(2, &[(20, 2)]), [0; 0], "the file was restored with the site, and is shorter");
     }
 
     #[test]

@@ -160,6 +160,10 @@ fn take_source_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
     Ok(runs)
 }
 
+/// The body of the chunk that a site sends in the place of damaged records: three omitted parts, and no event time.
+/// Parents of earlier releases read it as no rows.
+pub const LOST_RECORDS: &[u8] = &[0; 12];
+
 /// Whether this chunk of the log holds no rows, only a watermark or the end of the input.
 pub fn is_rowless_chunk(record_count: u32, body: &[u8]) -> bool {
     record_count == 1 && (body.is_empty() || has_empty_batch(body) == Some(true))

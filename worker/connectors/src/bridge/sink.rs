@@ -22,10 +22,11 @@ use crate::disk_budget::DiskBudget;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::{DurableLog, JournalDirectory};
-use crate::metrics::StallReporter;
+use crate::metrics::{OperatorMetrics, StallReporter};
 use crate::{CommitPermit, PublishProgress, Sink, SourceSpan};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
+use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::SinkBacklog;
 use serde::{Deserialize, Serialize};
@@ -386,6 +387,14 @@ impl Sink for BridgeSink {
 
     fn bytes_written(&self) -> u64 {
         self.written_bytes
+    }
+
+    fn update_metrics(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::Bytes, self.written_bytes);
+        // The parent counts them too, and the counters of a split job are summed over its tiers.
+        if !self.is_split_job {
+            metrics.set(Counter::LostRows, self.progress.count_damaged_records());
+        }
     }
 
     fn backlog(&self) -> Option<SinkBacklog> {

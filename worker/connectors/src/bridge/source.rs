@@ -11,14 +11,14 @@ use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
 use super::read_order;
 use super::receiver::{BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
 use super::replay::ReplayFilter;
-use super::replay_rows::{RepeatedRowDropper, drop_repeated_runs};
+use super::replay_rows::{RepeatedRowDropper, judge_by_positions, keep_new_rows};
 use super::rows::ChunkDecoder;
 use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
 use super::slow_clock::limit_clock_watermark;
 use super::source_positions::ArrivedPositions;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::journal::CHUNK_HEAD;
+use crate::journal::{CHUNK_HEAD, LogDamage};
 use crate::metrics::{OperatorMetrics, SourceNotice};
 use crate::sync::lock;
 use crate::{PartitionTimes, PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
@@ -27,7 +27,7 @@ use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::{LaggingSite, SiteAbsence, SiteRewind};
+use ef_proto::rpc::{InputWarning, LaggingSite, SiteAbsence, SiteRewind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -36,8 +36,8 @@ use std::sync::{Arc, Mutex};
 const VERSION: u32 = 1;
 /// How long `poll` waits when there are no rows.
 const WAIT_MS: u64 = 10;
-/// Number of recent notices about restored sites that are reported with each heartbeat.
-const REWRITE_NOTICES_MAX: usize = 20;
+/// Number of recent notices about restored or damaged sites that are reported with each heartbeat.
+const SITE_NOTICES_MAX: usize = 20;
 
 /// The checkpointed state of a source that receives rows from child sites.
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,14 +77,15 @@ pub struct BridgeSource {
     /// Drops repeated rows by their event time, with one of `replay_filters` per site. None: they have no event time.
     repeat_dropper: Option<RepeatedRowDropper>,
     replay_filters: BTreeMap<String, ReplayFilter>,
-    /// For rows without event time: how far each site's source partitions have arrived, and how many rows were
-    /// repeated.
+    /// How far each site's source partitions have arrived, and how many rows without event time were repeated.
     arrived_positions: BTreeMap<String, ArrivedPositions>,
     rows_dropped_by_position: u64,
     /// The sites' watermarks are readings of their clocks, so one that is ahead of this machine's clock is wrong.
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
     rewrite_notices: Vec<SiteAbsence>,
+    /// The most recent warnings about sites whose logs are damaged.
+    damage_warnings: Vec<InputWarning>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last_read_site: String,
     notices: Vec<SourceNotice>,
@@ -177,6 +178,14 @@ impl BridgeSource {
         restored: &[Vec<u8>],
         clock: ProcessingClock,
     ) -> Result<BridgeSource> {
+        if !options.listen.is_empty() && context.is_last() {
+            return Err(Error::invalid(format!(
+                "table \"{}\": sites delete the rows that this job has checkpointed, but its checkpoints end with this \
+                 process; start it with --state-dir",
+                source.table
+            )));
+        }
+
         let sites =
             if context.index == 0 { RestoredSites::decode(restored, options)? } else { RestoredSites::default() };
 
@@ -190,14 +199,6 @@ impl BridgeSource {
             "" => (None, Some(context.bridges.register_source(&options.stream, hub.clone()))),
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
-
-        if listener.is_some() && context.is_last() {
-            tracing::warn!(
-                "table \"{}\": this job cannot resume, and sites delete the rows that it has received, so a crash loses \
-                 them; start it with --state-dir",
-                source.table
-            );
-        }
 
         let now_ms = clock();
         let uses_site_watermarks = source.watermark.is_none();
@@ -219,6 +220,7 @@ impl BridgeSource {
             rows_dropped_by_position: 0,
             follows_clock: options.follows_clock,
             rewrite_notices: Vec::new(),
+            damage_warnings: Vec::new(),
             last_read_site: String::new(),
             notices: Vec::new(),
             other_sources: Vec::new(),
@@ -256,7 +258,7 @@ impl BridgeSource {
             }
 
             let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
-            if self.rewrite_notices.len() == REWRITE_NOTICES_MAX {
+            if self.rewrite_notices.len() == SITE_NOTICES_MAX {
                 self.rewrite_notices.remove(0);
             }
             self.rewrite_notices.push(SiteAbsence {
@@ -302,7 +304,7 @@ impl BridgeSource {
     }
 
     /// Drops the rows of the last decoded chunk that had arrived before their site was restored. They are recognised by
-    /// their event time, or else by their source positions.
+    /// their event time, their source positions, or both.
     fn drop_repeated_rows(
         &mut self,
         site: &str,
@@ -310,19 +312,24 @@ impl BridgeSource {
         watermark: Option<i64>,
         now_ms: i64,
     ) -> Result<RecordBatch> {
+        let site_count = self.arrived_positions.len();
+        let positions = match self.decoder.runs.as_slice() {
+            [] => None,
+            runs => {
+                let arrived = self.arrived_positions.entry(site.to_owned()).or_default();
+                judge_by_positions(arrived, runs, batch.num_rows(), site_count)
+            }
+        };
+
         if let Some(dropper) = &mut self.repeat_dropper {
             let site_count = self.replay_filters.len();
             let filter = self.replay_filters.entry(site.to_owned()).or_default();
-            return dropper.drop_repeated_rows(filter, batch, watermark, site_count, now_ms);
-        }
-        if self.decoder.runs.is_empty() {
-            return Ok(batch);
+            return dropper.drop_repeated_rows(filter, batch, positions, watermark, site_count, now_ms);
         }
 
-        let site_count = self.arrived_positions.len();
+        let Some(positions) = positions else { return Ok(batch) };
         let row_count = batch.num_rows();
-        let arrived = self.arrived_positions.entry(site.to_owned()).or_default();
-        let new_rows = drop_repeated_runs(arrived, &self.decoder.runs, batch, site_count)?;
+        let new_rows = keep_new_rows(batch, positions.is_new)?;
         self.rows_dropped_by_position += (row_count - new_rows.num_rows()) as u64;
         Ok(new_rows)
     }
@@ -337,6 +344,18 @@ impl BridgeSource {
         );
         lock(&self.hub).reject_last_chunk(site, &reason);
         self.notices.push(SourceNotice { location: format!("site '{site}'"), message: reason });
+    }
+
+    /// Reports that records `from..to` are damaged on a site's disk. The receiver has counted them.
+    fn report_damage(&mut self, site: &str, from: u64, to: u64) {
+        let warning = LogDamage { from, to, copy: None }.to_warning(&format!("the log of site `{site}`"));
+        tracing::warn!("table \"{}\": {}, {}", self.table, warning.subject, warning.detail);
+
+        self.damage_warnings.retain(|known| known.subject != warning.subject);
+        if self.damage_warnings.len() == SITE_NOTICES_MAX {
+            self.damage_warnings.remove(0);
+        }
+        self.damage_warnings.push(warning);
     }
 
     /// Decodes a chunk from its record `first_unread` on, and records the event time that it carries.
@@ -355,6 +374,10 @@ impl BridgeSource {
             // An empty record marks the end of the site's input.
             self.site_watermarks.close_partition(site);
             return Ok(self.site_watermarks.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
+        }
+
+        if chunk.is_lost() {
+            self.report_damage(site, first_unread, chunk.end);
         }
 
         let skipped_rows = first_unread.saturating_sub(chunk.first) as usize;
@@ -488,6 +511,10 @@ impl Source for BridgeSource {
 
     fn take_notices(&mut self) -> Vec<SourceNotice> {
         std::mem::take(&mut self.notices)
+    }
+
+    fn list_warnings(&self) -> Vec<InputWarning> {
+        self.damage_warnings.clone()
     }
 
     fn list_offline_sites(&self) -> Vec<SiteAbsence> {

@@ -1,4 +1,4 @@
-//! Recognises repeated rows without event time by their position in the site's source. No I/O and no clock.
+//! Recognises repeated rows by their position in the site's source. No I/O and no clock.
 //!
 //! A span is a range of offsets in a file or Kafka partition. A run is the rows that the site's query has produced from
 //! one span; a filter may leave fewer rows than offsets.
@@ -92,12 +92,9 @@ impl ArrivedPartition {
     }
 
     /// For a run that is repeated in part: if 50 rows had arrived and it begins with row 45, its first 5 are repeats.
-    fn count_overlapping_rows(&self, run: &SourceRun) -> u64 {
-        match self.rows.checked_sub(run.first_row) {
-            Some(overlap) if overlap <= run.rows => overlap,
-            // The site's row numbers do not match those that have arrived, so all rows are kept.
-            _ => 0,
-        }
+    /// None: the site's row numbers do not match those that have arrived.
+    fn count_overlapping_rows(&self, run: &SourceRun) -> Option<u64> {
+        self.rows.checked_sub(run.first_row).filter(|overlap| *overlap <= run.rows)
     }
 }
 
@@ -113,6 +110,18 @@ impl ArrivedPositions {
         }
     }
 
+    /// Whether recording this run finds all its repeats, and forgets no row that has arrived.
+    pub fn can_record_exactly(&self, run: &SourceRun, capacity: usize) -> bool {
+        let Some(arrived) = self.0.iter().rfind(|partition| partition.id == run.partition) else {
+            return self.0.len() < capacity;
+        };
+
+        let is_new = run.start >= arrived.end;
+        let is_known_repeat =
+            arrived.is_replayed_by(run) && (run.end <= arrived.end || arrived.count_overlapping_rows(run).is_some());
+        self.0.len() <= capacity && (is_new || is_known_repeat)
+    }
+
     /// Records a run, and returns how many of its first rows have arrived before. Remembers `capacity` partitions.
     pub fn record_run_and_count_repeats(&mut self, run: &SourceRun, capacity: usize) -> u64 {
         let ArrivedPositions(partitions) = self;
@@ -125,7 +134,7 @@ impl ArrivedPositions {
                     return run.rows;
                 }
 
-                repeated_rows = arrived.count_overlapping_rows(run);
+                repeated_rows = arrived.count_overlapping_rows(run).unwrap_or(0);
             }
             partitions.remove(index);
         }

@@ -7,10 +7,11 @@
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
 use super::progress::SharedProgress;
+use super::rows::LOST_RECORDS;
 use super::sender::{Action, BridgeSender, Event};
 use super::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
-use crate::journal::{ChunkHeader, JournalReader};
+use crate::journal::{ChunkHeader, JournalReader, seal};
 use crate::metrics::StallReporter;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
@@ -55,10 +56,6 @@ enum DisconnectReason {
 
 impl From<Error> for DisconnectReason {
     fn from(error: Error) -> DisconnectReason {
-        // Retrying does not help with damaged files.
-        if error.code == ErrorCode::Corrupt {
-            return DisconnectReason::Fatal(error);
-        }
         DisconnectReason::Transient(error.message)
     }
 }
@@ -279,8 +276,22 @@ impl BridgeUplink {
                 Ok(Some(PendingChunk { end, bytes }))
             }
             Err(_) if self.progress.sendable_records().start > record => Ok(None),
+            Err(error) if error.code == ErrorCode::Corrupt => self.replace_damaged_records(record).map(Some),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns a chunk without rows that has the numbers of the damaged records, so that the parent counts them.
+    fn replace_damaged_records(&mut self, first: u64) -> Result<PendingChunk> {
+        let end = self.progress.committed_end().min(first + u64::from(u32::MAX));
+        let damage = self.reader.skip_damage(first, end)?;
+        let chunk = PendingChunk { end: damage.to, bytes: seal(first, damage.count_records() as u32, LOST_RECORDS) };
+
+        if self.progress.record_damage(&damage) {
+            let warning = damage.to_warning("the sink's log");
+            tracing::warn!("{}: {}, {}. {}", self.name, warning.subject, warning.detail, warning.remedy);
+        }
+        Ok(chunk)
     }
 
     fn persist_identity(&self, generation: u64, starts: Vec<Start>) -> Result<()> {

@@ -6,9 +6,9 @@
 //! a job starts from scratch, or is allowed to start from an older checkpoint (see `rewind`).
 
 use super::file::cannot;
-use crate::error::{ErrorContext, Result};
+use crate::error::Result;
+use crate::journal::read_or_keep_aside;
 use std::fs::{self};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The marker files in which each subtask of a file sink records the newest checkpoint epoch whose output it has
@@ -23,23 +23,18 @@ impl PublishMarkers<'_> {
         self.directory.join(format!(".published-{}-{subtask}", self.lineage))
     }
 
-    /// The newest epoch of which all files of `subtask` were published.
+    /// The newest epoch of which all files of `subtask` were published. A damaged marker counts as missing.
     pub fn read(&self, subtask: u32) -> Result<Option<u64>> {
         let path = self.path(subtask);
-        let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|e| cannot("read", &path, &e))?,
-        };
-        text.trim()
-            .parse()
-            .map(Some)
-            .corrupt(|| format!("marker file `{}` does not contain an epoch number", path.display()))
+        let parse = |content: &[u8]| str::from_utf8(content).ok()?.trim().parse().ok();
+        let content = read_or_keep_aside(&path, &|content| parse(content).is_some());
+        Ok(content.map_err(|e| cannot("read", &path, &e))?.and_then(|content| parse(&content)))
     }
 
     pub fn write(&self, subtask: u32, epoch: u64) -> Result<()> {
         let path = self.path(subtask);
         let temporary = self.directory.join(format!(".published-{}-{subtask}.tmp", self.lineage));
-        ef_store::replace_file(&path, &temporary, format!("{epoch}\n").as_bytes())
+        ef_store::replace_file(&path, &temporary, &ef_store::append_checksum(format!("{epoch}\n").into_bytes()))
             .map_err(|e| cannot("write", &temporary, &e))
     }
 

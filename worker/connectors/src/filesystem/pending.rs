@@ -100,11 +100,12 @@ impl PendingFile {
     }
 
     /// Checks that this unpublished file, if it still exists, has the bytes that were written: after a crash the disk
-    /// may have lost some.
-    pub fn verify(&self, directory: &Path) -> Result<()> {
+    /// may have lost some. Returns true if it is damaged. It then has another hidden name, and must not be published.
+    pub fn keep_aside_if_damaged(&self, directory: &Path) -> Result<bool> {
         let path = directory.join(&self.hidden);
+        let aside = directory.join(format!(".damaged-{}", self.name));
         let mut file = match File::open(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(aside.exists()),
             opened => opened.map_err(|e| cannot("read", &path, &e))?,
         };
         let mut buffer = vec![0; 64 << 10];
@@ -120,18 +121,17 @@ impl PendingFile {
             bytes += read as u64;
         }
 
-        let crc32 = crc.finalize();
-        if (bytes, crc32) == (self.bytes, self.crc32) {
-            return Ok(());
+        if (bytes, crc.finalize()) == (self.bytes, self.crc32) {
+            return Ok(false);
         }
 
-        Err(Error::corrupt(format!(
-            "pending file `{}` has {bytes} bytes with crc {crc32:08x}, the checkpoint of epoch {} expects {} with {:08x}",
-            path.display(),
-            self.epoch,
-            self.bytes,
-            self.crc32
-        )))
+        fs::rename(&path, &aside).map_err(|e| cannot("rename", &path, &e))?;
+        tracing::warn!(
+            "the sink's file `{}` is damaged and not published; it is kept as `{}`",
+            self.name,
+            aside.display()
+        );
+        Ok(true)
     }
 }
 

@@ -15,10 +15,12 @@ use super::pending::{FileSinkState, PendingFile, PublishHistory, sync_directory}
 use super::rewind::check_rewind;
 use crate::error::{Error, Result};
 use crate::format::encode::{RowEncoder, encoder};
+use crate::metrics::OperatorMetrics;
 use crate::{CommitPermit, Sink, SubtaskContext};
 use arrow_array::RecordBatch;
 use ef_proto::compact::CompactCollect;
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, TableFormat};
+use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::Schema;
@@ -53,6 +55,8 @@ pub struct FileSink {
     moved_from: Option<String>,
     now_ms: i64,
     bytes_written: u64,
+    /// The size of the restored files that were damaged, and so not published.
+    damaged_bytes: u64,
 }
 
 /// The output file that a file sink subtask is writing, with its hidden name and its final name.
@@ -190,10 +194,15 @@ impl FileSink {
             moved_from,
             now_ms: place.now_ms,
             bytes_written: 0,
+            damaged_bytes: 0,
         };
 
-        for file in &sink.pending {
-            file.verify(sink.directory_of(file))?;
+        for file in std::mem::take(&mut sink.pending) {
+            if file.keep_aside_if_damaged(sink.directory_of(&file))? {
+                sink.damaged_bytes += file.bytes;
+            } else {
+                sink.pending.push(file);
+            }
         }
 
         if let Some(permit) = permit {
@@ -333,6 +342,11 @@ impl Sink for FileSink {
             self.roll()?;
         }
         Ok(())
+    }
+
+    fn update_metrics(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::Bytes, self.bytes_written);
+        metrics.set(Counter::LostBytes, self.damaged_bytes);
     }
 
     fn bytes_written(&self) -> u64 {

@@ -66,6 +66,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &source::MAX_SIZE,
     &source::MAX_RATE,
     &source::LOG_SIZE,
+    &source::LOG_ON_GAP,
 ];
 
 /// Headers with credentials: their values must be secrets.

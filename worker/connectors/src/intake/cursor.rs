@@ -1,17 +1,17 @@
 //! The reading side of an ingest log: finds the log of a checkpoint, reads its records, and deletes those that no
 //! retained checkpoint needs.
 //!
-//! A position is the JSON object `{"version":1,"log":ID,"next":RECORD,"generation":ID}`, to which a connector may add
-//! fields. The [generation](generations) is optional.
+//! A position is the JSON object `{"version":1,"log":ID,"next":RECORD,"generation":ID,"needs_log":true}`, to which a
+//! connector may add fields. The last two are optional.
 
-use super::log::{IntakeLog, read_record};
+use super::log::{IntakeLog, read_intact_record};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::generations::{self, LogGenerations};
 use crate::journal::{JournalReader, covered};
 use crate::log_takeover::{LogTakeover, adopt};
-use crate::metrics::SourceNotice;
 use crate::{ProcessingClock, SubtaskContext, check_version};
 use ef_proto::ids::Epoch;
+use ef_proto::rpc::InputWarning;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -28,8 +28,12 @@ struct LogPosition {
     version: u32,
     log: u64,
     next: u64,
+    /// The [generation](generations) of the record before `next`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     generation: Option<u64>,
+    /// The log may have further records: it was not closed and read to its end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    needs_log: bool,
 }
 
 #[derive(Serialize)]
@@ -42,18 +46,19 @@ struct PositionWithState<State> {
 
 /// A task's position in its ingest log.
 pub struct IntakeCursor {
+    table: String,
     log: Arc<IntakeLog>,
     reader: JournalReader,
     generations: LogGenerations,
     next: u64,
     is_restored: bool,
+    lacks_restored_log: bool,
     /// The positions of the checkpoints in progress, and of the retained completed ones.
     snapshots: VecDeque<(Epoch, u64)>,
     floors: VecDeque<u64>,
     retained: usize,
     /// No retained checkpoint needs the records before this one.
     released: u64,
-    pub(super) notices: Vec<SourceNotice>,
 }
 
 impl IntakeCursor {
@@ -75,39 +80,45 @@ impl IntakeCursor {
             }
         }
 
-        let log = Arc::new(IntakeLog::open(&directory, log_bytes, context.disk_budget.clone(), clock)?);
+        let restored_id = position.as_ref().map(|position| position.log);
+        let log = Arc::new(IntakeLog::open(&directory, restored_id, log_bytes, context.disk_budget.clone(), clock)?);
         let own_position = position.as_ref().filter(|position| position.log == log.id);
-        if own_position.is_some_and(|own| own.next < log.first() || own.next > log.durable()) {
+        let earlier_generations = generations::read(&directory);
+        let divergence = own_position.and_then(|own| earlier_generations.find_divergence(own.next, own.generation?));
+        let beyond_end = own_position.filter(|own| own.next > log.durable());
+
+        // A log that has only lost its end is damaged, and continues. One of another history comes from a backup.
+        if own_position.is_some_and(|own| own.next < log.first()) || (beyond_end.is_some() && divergence.is_some()) {
             return Err(Error::corrupt(format!(
-                "the ingest log `{}` no longer has the position of the checkpoint",
+                "the ingest log `{}` no longer has the position of the checkpoint; start from the job's newest \
+                 checkpoint, or without one",
                 directory.display()
             )));
         }
+        if let Some(own) = beyond_end {
+            log.skip_to(own.next);
+        }
 
-        let earlier_generations = generations::read(&directory);
-        let divergence = own_position.and_then(|own| earlier_generations.find_divergence(own.next, own.generation?));
         let restored_next = own_position.filter(|_| divergence.is_none()).map(|position| position.next);
         let next = restored_next.or(divergence).or_else(|| covered::read(&directory, log.id)).unwrap_or(0);
-        let mut cursor = IntakeCursor {
+        let cursor = IntakeCursor {
+            table: context.table.clone(),
             next: next.clamp(log.first(), log.durable()),
             generations: generations::begin(&directory, earlier_generations, log.first()..log.durable()),
             log,
             reader: JournalReader::new(directory),
             is_restored: restored_next.is_some(),
+            lacks_restored_log: own_position.is_none() && position.as_ref().is_some_and(|position| position.needs_log),
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
             retained: context.retained.max(RETAINED),
             released: 0,
-            notices: Vec::new(),
         };
-        if divergence.is_some() {
-            cursor.add_notice(
-                "the ingest log was restored from a backup that is older than the checkpoint; messages that followed the \
-                 checkpoint are missing, and those in the backup may be read again",
-            );
-        } else if position.is_some() && !cursor.is_restored {
-            cursor.add_notice(
-                "the checkpoint's ingest log is not on this worker; messages that arrived after the checkpoint stay there",
+        if divergence.is_some() || beyond_end.is_some() {
+            cursor.report_unknown_gap(
+                "the ingest log is older than the checkpoint",
+                "it was restored from a backup or has lost its end; messages that followed the checkpoint are missing, \
+                 and those in a backup may be read again",
             );
         }
         Ok(cursor)
@@ -122,6 +133,11 @@ impl IntakeCursor {
         self.is_restored
     }
 
+    /// Whether the checkpoint's log is not on this worker, and may have records that were not read.
+    pub fn lacks_restored_log(&self) -> bool {
+        self.lacks_restored_log
+    }
+
     pub fn record_number(&self) -> u64 {
         self.next
     }
@@ -130,9 +146,13 @@ impl IntakeCursor {
         self.next < self.log.durable()
     }
 
-    /// Reads the record at the cursor, which must exist, without advancing.
-    pub fn read_record(&mut self) -> Result<Vec<u8>> {
-        read_record(&mut self.reader, self.next)
+    /// Reads the record at the cursor without advancing. Damaged records are skipped, and count as one lost row each.
+    /// None: no intact record follows.
+    pub fn read_record(&mut self) -> Result<Option<Vec<u8>>> {
+        let IntakeCursor { table, log, reader, next, .. } = self;
+        read_intact_record(reader, next, log.durable(), &mut |damage| {
+            log.status.report_gap(table, damage.count_records(), damage.to_warning("the ingest log"), log.now_ms());
+        })
     }
 
     pub fn advance(&mut self) {
@@ -148,14 +168,17 @@ impl IntakeCursor {
         Error::corrupt(format!("record {} of the ingest log is damaged", self.next))
     }
 
-    pub fn add_notice(&mut self, message: &str) {
-        let location = self.log.directory().display().to_string();
-        self.notices.push(SourceNotice { location, message: message.into() });
+    /// Counts and reports a loss of unknown size.
+    pub fn report_unknown_gap(&self, subject: &str, detail: &str) {
+        let remedy = "Have the senders repeat what is missing, if they can".into();
+        let warning = InputWarning { subject: subject.into(), detail: detail.into(), remedy, is_urgent: true };
+        self.log.status.report_gap(&self.table, 1, warning, self.log.now_ms());
     }
 
     pub(super) fn encode_position(&self, state: impl Serialize) -> Result<Vec<u8>> {
         let generation = self.generations.find_generation(self.next);
-        let position = LogPosition { version: VERSION, log: self.log.id, next: self.next, generation };
+        let needs_log = !self.log.is_closed() || self.has_record();
+        let position = LogPosition { version: VERSION, log: self.log.id, next: self.next, generation, needs_log };
         serde_json::to_vec(&PositionWithState { position, state })
             .internal(|| "cannot encode the position of an ingest log".into())
     }
@@ -210,8 +233,11 @@ mod tests {
         let context = SubtaskContext { scratch: directory.path().into(), ..SubtaskContext::for_table("job", "t") };
         let try_open = |restored: &[Vec<u8>]| IntakeCursor::open("log", 1 << 20, &context, restored, Box::new(|| 0));
         let open = |restored: &[Vec<u8>]| try_open(restored).expect("it opens");
+        let reports_gap = |cursor: &IntakeCursor| {
+            cursor.log.status.list_warnings(0).iter().any(|warning| warning.detail.contains("restored from a backup"))
+        };
         let receive = |mut cursor: IntakeCursor, records: &[&str]| {
-            assert!(cursor.notices.is_empty());
+            assert!(!reports_gap(&cursor));
             for record in records {
                 assert!(cursor.log.append(record.as_bytes()).is_ok());
                 cursor.advance();
@@ -228,16 +254,46 @@ mod tests {
         let savepoint = receive(running, &["lost", "also lost"]);
 
         copy_files(&backup, &log);
-        // The first opening begins a generation. The log ends before the savepoint, whatever its generation is.
+        let mut cursor = open(&savepoint);
+        assert!(reports_gap(&cursor), "the log ends before the savepoint");
+        assert!(cursor.log.append(b"new").is_ok());
+        assert_eq!(cursor.read_record(), Ok(Some(b"new".to_vec())));
+        drop(cursor);
+
+        copy_files(&backup, &log);
+        // The first opening begins a generation, which shows that the log is not merely damaged.
         drop(open(&[]));
         let error = try_open(&savepoint).err().expect("the log is too short");
         assert!(error.to_string().contains("no longer has the position"), "{error}");
 
         receive(open(&[]), &["after restore", "second", "third"]);
-
         let mut cursor = open(&savepoint);
-        assert_eq!(cursor.read_record().expect("a record"), b"after restore");
-        assert!(cursor.notices[0].message.contains("restored from a backup"));
+        assert_eq!(cursor.read_record(), Ok(Some(b"after restore".to_vec())));
+        assert!(reports_gap(&cursor));
+    }
+
+    #[test]
+    fn log_without_an_extent_survives_a_damaged_id() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let context = SubtaskContext { scratch: directory.path().into(), ..SubtaskContext::for_table("job", "t") };
+        let open = |restored: &[Vec<u8>]| {
+            IntakeCursor::open("log", 1 << 20, &context, restored, Box::new(|| 0)).expect("it opens")
+        };
+
+        let mut cursor = open(&[]);
+        assert!(cursor.log.append(b"read").is_ok() && cursor.log.append(b"unread").is_ok());
+        cursor.advance();
+        let checkpoint = [cursor.encode_position(()).expect("JSON")];
+        drop(cursor);
+
+        let log = directory.path().join("log");
+        let file = log.join(crate::journal::segment::name_of(0));
+        let mut bytes = std::fs::read(&file).expect("it exists");
+        bytes[10] ^= 1;
+        std::fs::write(file, bytes).expect("writable");
+        std::fs::remove_file(log.join("extent")).expect("it exists");
+
+        assert_eq!(open(&checkpoint).read_record(), Ok(Some(b"unread".to_vec())));
     }
 
     #[test]

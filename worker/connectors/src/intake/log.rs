@@ -5,9 +5,10 @@ use super::status::IntakeStatus;
 use crate::ProcessingClock;
 use crate::disk_budget::{DiskBudget, DiskUse};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::journal::{self, DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult};
+use crate::journal::{self, DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult, LogDamage};
 use crate::sync::lock;
 use ef_proto::rpc::SubtaskStallKind;
+use serde::de::IgnoredAny;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::OpenOptionsExt;
@@ -55,7 +56,6 @@ struct LogWriter {
     counted: u64,
     /// The number of failed writes, each of which discards all records that were not synced.
     failures: u64,
-    is_closed: bool,
 }
 
 /// The log, shared by the thread that receives input and the task that reads it.
@@ -68,16 +68,35 @@ pub struct IntakeLog {
     directory: PathBuf,
     writer: Mutex<LogWriter>,
     durable: AtomicU64,
+    /// Changes only while the writer is locked.
+    is_closed: AtomicBool,
     budget: DiskBudget,
     clock: Mutex<ProcessingClock>,
 }
 
 impl IntakeLog {
-    pub(super) fn open(directory: &Path, limit: u64, budget: DiskBudget, clock: ProcessingClock) -> Result<IntakeLog> {
+    /// `restored_id`: the log that a checkpoint refers to.
+    pub(super) fn open(
+        directory: &Path,
+        restored_id: Option<u64>,
+        limit: u64,
+        budget: DiskBudget,
+        clock: ProcessingClock,
+    ) -> Result<IntakeLog> {
         let failed = || format!("cannot open the ingest log `{}`", directory.display());
         let limits = JournalLimits { limit, file_bytes: budget.file_bytes(limit) };
         let disk = JournalDirectory::open(directory).unavailable(failed)?;
-        let (mut journal, _) = DurableLog::open(disk, RandomState::new().hash_one(directory), limits)?;
+        let (mut journal, report) = DurableLog::open(disk, RandomState::new().hash_one(directory), limits)?;
+        if let Some(id) = restored_id.filter(|_| report.has_lost_id) {
+            journal.restore_id(id);
+        }
+        if report.cut > 0 {
+            tracing::info!(
+                "the ingest log `{}` ended in an unfinished write of {} bytes",
+                directory.display(),
+                report.cut
+            );
+        }
         if journal.next_record() == 0 && !matches!(journal.write(&journal::seal(0, 1, &[])), JournalWriteResult::Ok) {
             return Err(Error::new(ErrorCode::Unavailable, failed()));
         }
@@ -85,7 +104,8 @@ impl IntakeLog {
         Ok(IntakeLog {
             durable: journal.sync().unavailable(failed)?.into(),
             id: journal.id(),
-            writer: Mutex::new(LogWriter { journal, counted: 0, failures: 0, is_closed: false }),
+            writer: Mutex::new(LogWriter { journal, counted: 0, failures: 0 }),
+            is_closed: false.into(),
             status: IntakeStatus::default(),
             is_short: false.into(),
             task_waker: OnceLock::new(),
@@ -120,8 +140,8 @@ impl IntakeLog {
 
     /// Appends a record, which the task does not see before it is synced.
     pub fn write(&self, record: &[u8]) -> std::result::Result<WrittenRecord, AppendError> {
-        let LogWriter { journal, counted, failures, is_closed } = &mut *lock(&self.writer);
-        if *is_closed {
+        let LogWriter { journal, counted, failures } = &mut *lock(&self.writer);
+        if self.is_closed() {
             return Err(AppendError::Closed);
         }
 
@@ -160,43 +180,63 @@ impl IntakeLog {
         Ok(())
     }
 
-    /// The durable records from number `first` on. Use it before the source is polled, as checkpoints delete records.
+    /// The intact durable records from number `first` on. Use it before the source is polled, as checkpoints delete
+    /// records.
     pub fn read_records(&self, first: u64) -> impl Iterator<Item = Result<Vec<u8>>> {
         let mut reader = JournalReader::new(self.directory.clone());
-        (first.max(self.first())..self.durable()).map(move |number| read_record(&mut reader, number))
+        let mut next = first.max(self.first());
+        let end = self.durable();
+
+        // The cursor counts the damage when it gets there.
+        std::iter::from_fn(move || {
+            let record = read_intact_record(&mut reader, &mut next, end, &mut |_| {}).transpose();
+            next += 1;
+            record
+        })
     }
 
-    /// The newest durable record. It is never deleted, so it can hold the state with which a connector resumes.
+    /// The newest intact record. The newest one is never deleted, so it can hold the state with which a connector resumes.
     pub fn read_last_record(&self) -> Result<Option<Vec<u8>>> {
-        self.read_records(self.durable() - 1).next().transpose()
+        let newest = self.read_records(self.durable() - 1).next();
+        newest.or_else(|| self.read_records(FIRST_RECORD).last()).transpose()
     }
 
-    /// Atomically and durably replaces a file that only this user can read. Checkpoints do not delete it, and it moves
+    /// Atomically and durably replaces a JSON file that only this user can read. Checkpoints do not delete it, and it moves
     /// with the log to a job that starts from a savepoint. The name must not end in `.log`.
     pub fn store_file(&self, name: &str, content: &[u8]) -> Result<()> {
         let path = self.directory.join(name);
         let temporary = self.directory.join(format!("{name}.new"));
 
+        let content = ef_store::append_checksum(content.to_vec());
         let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary);
         created
-            .and_then(|file| ef_store::write_and_rename(&file, &temporary, &path, content))
+            .and_then(|file| ef_store::write_and_rename(&file, &temporary, &path, &content))
             .and_then(|()| ef_store::sync_directory(&self.directory))
             .unavailable(|| format!("cannot write `{}`", path.display()))
     }
 
-    /// Reads a file of [`IntakeLog::store_file`]. None: it does not exist.
+    /// Reads a file of [`IntakeLog::store_file`]. None: it does not exist, or it is damaged.
     pub fn load_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let path = self.directory.join(name);
-        match std::fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            content => content.map(Some).unavailable(|| format!("cannot read `{}`", path.display())),
-        }
+        journal::read_or_keep_aside(&path, &|content| serde_json::from_slice::<IgnoredAny>(content).is_ok())
+            .unavailable(|| format!("cannot read `{}`", path.display()))
+    }
+
+    /// Continues at record `next`, because the disk has lost the end of the log.
+    pub(super) fn skip_to(&self, next: u64) {
+        let journal = &mut lock(&self.writer).journal;
+        journal.skip_to(next);
+        self.durable.store(journal.durable(), Ordering::Release);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Refuses all further records. [`IntakeLog::durable`] is then final.
     pub(super) fn close(&self) {
         let mut writer = lock(&self.writer);
-        writer.is_closed = true;
+        self.is_closed.store(true, Ordering::Release);
         writer.failures += u64::from(writer.journal.sync().is_err());
         self.durable.store(writer.journal.durable(), Ordering::Release);
     }
@@ -209,8 +249,26 @@ impl IntakeLog {
     }
 }
 
-pub(super) fn read_record(reader: &mut JournalReader, number: u64) -> Result<Vec<u8>> {
-    let mut chunk = reader.read_chunk(number)?;
-    chunk.drain(..journal::CHUNK_HEAD);
-    Ok(chunk)
+/// Reads record `next`, which it first moves past any damaged records. None: there is no intact record before `end`.
+pub(super) fn read_intact_record(
+    reader: &mut JournalReader,
+    next: &mut u64,
+    end: u64,
+    report_damage: &mut dyn FnMut(LogDamage),
+) -> Result<Option<Vec<u8>>> {
+    while *next < end {
+        match reader.read_chunk(*next) {
+            Ok(mut chunk) => {
+                chunk.drain(..journal::CHUNK_HEAD);
+                return Ok(Some(chunk));
+            }
+            Err(error) if error.code == ErrorCode::Corrupt => {
+                let damage = reader.skip_damage(*next, end)?;
+                *next = damage.to;
+                report_damage(damage);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }

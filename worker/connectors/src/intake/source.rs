@@ -6,7 +6,7 @@ use super::cursor::IntakeCursor;
 use super::thread::IntakeThread;
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
-use crate::metrics::{OperatorMetrics, SourceNotice};
+use crate::metrics::OperatorMetrics;
 use crate::{PartitionTimes, PollResult, Source, SourceBatch};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
@@ -23,7 +23,7 @@ pub trait IntakeDecoder: Send {
 
     fn state(&self) -> Self::State;
 
-    /// Decodes about `rows_max` rows at most, and advances the cursor past their records. The cursor has a record.
+    /// Decodes about `rows_max` rows at most, and advances the cursor past their records.
     fn decode_batch(&mut self, cursor: &mut IntakeCursor, rows_max: usize) -> Result<SourceBatch>;
 
     /// Whether the record at the cursor is partly decoded, so that there is no position.
@@ -126,10 +126,6 @@ impl<Decoder: IntakeDecoder> Source for IntakeSource<Decoder> {
         let log = self.cursor.log();
         metrics.set(Counter::WaitingRows, log.durable() - self.cursor.record_number());
         log.status.update_metrics(metrics);
-    }
-
-    fn take_notices(&mut self) -> Vec<SourceNotice> {
-        std::mem::take(&mut self.cursor.notices)
     }
 
     fn is_connected(&self) -> bool {

@@ -28,7 +28,7 @@ impl ChunkHeader {
         let head = head.get(..CHUNK_HEAD)?;
         let first = u64::from_le_bytes(head[8..16].try_into().ok()?);
         let count = u32::from_le_bytes(head[16..20].try_into().ok()?);
-        let bytes = CHUNK_HEAD + u32::from_le_bytes(head[4..8].try_into().ok()?) as usize;
+        let bytes = CHUNK_HEAD.checked_add(u32::from_le_bytes(head[4..8].try_into().ok()?) as usize)?;
         let is_head = head.starts_with(MAGIC) && (count > 0 || bytes == CHUNK_HEAD);
         is_head.then_some(ChunkHeader { bytes, first, count })
     }

@@ -3,8 +3,7 @@
 //!
 //! The file is not synced. If a power loss has damaged it, it is ignored, and messages are read again.
 
-use std::fs::File;
-use std::io::Write;
+use super::disk;
 use std::path::Path;
 
 const FILE: &str = "covered";
@@ -12,15 +11,15 @@ const FILE: &str = "covered";
 /// Stores `next`, the number of the first message that no completed checkpoint covers. If writing fails, a fresh
 /// start reads some messages again.
 pub fn write(directory: &Path, log: u64, next: u64) {
-    // One write of a fixed length replaces the content. Unlike a new file, that changes no metadata on the disk.
-    let file = File::options().write(true).create(true).truncate(false).open(directory.join(FILE));
-    let _ = file.and_then(|mut file| file.write_all(format!("{log:016x} {next:020}\n").as_bytes()));
+    let content = ef_store::append_checksum(format!("{log:016x} {next:020}\n").into_bytes());
+    let _ = disk::overwrite(&directory.join(FILE), &content);
 }
 
 /// The stored position. None: no checkpoint has completed with messages of this log.
 pub fn read(directory: &Path, log: u64) -> Option<u64> {
-    let text = std::fs::read_to_string(directory.join(FILE)).ok()?;
-    let (of, next) = text.strip_suffix('\n')?.split_once(' ')?;
+    let bytes = std::fs::read(directory.join(FILE)).ok()?;
+    let (line, _) = str::from_utf8(ef_store::verify_checksum(&bytes)?).ok()?.split_once('\n')?;
+    let (of, next) = line.split_once(' ')?;
     (u64::from_str_radix(of, 16) == Ok(log)).then_some(next)?.parse().ok()
 }
 
@@ -35,9 +34,13 @@ mod tests {
         write(directory.path(), 7, 1234);
         assert_eq!((read(directory.path(), 7), read(directory.path(), 8)), (Some(1234), None));
         let text = std::fs::read(directory.path().join(FILE)).expect("just written");
-        for end in 0..text.len() {
-            std::fs::write(directory.path().join(FILE), &text[..end]).expect("ours");
-            assert_eq!(read(directory.path(), 7), None, "{end} bytes");
+        for at in 0..=text.iter().position(|byte| *byte == b'\n').expect("a line") {
+            let mut changed = text.clone();
+            changed[at] ^= 1;
+            for damaged in [&text[..at], &changed] {
+                std::fs::write(directory.path().join(FILE), damaged).expect("ours");
+                assert_eq!(read(directory.path(), 7), None, "byte {at}");
+            }
         }
     }
 }

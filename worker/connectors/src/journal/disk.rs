@@ -23,6 +23,8 @@ pub trait JournalStorage {
     fn cut(&mut self, name: &str, bytes: u64) -> io::Result<()>;
     /// Deletes a file if it exists, including an unsynced one for this name. The deletion is durable.
     fn delete(&mut self, name: &str) -> io::Result<()>;
+    /// Writes a small file of a fixed length in place, without a sync.
+    fn overwrite(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
 }
 
 /// Temporary name of a new file until its first sync. Under its final name, a crash before the sync would leave an empty file.
@@ -93,7 +95,8 @@ impl JournalStorage for JournalDirectory {
 
     fn cut(&mut self, name: &str, bytes: u64) -> io::Result<()> {
         (self.open, self.begun) = (None, None);
-        let file = OpenOptions::new().write(true).open(self.path.join(name))?;
+        // A file that has gone missing is created, empty.
+        let file = ef_store::write_privately().create(true).truncate(false).open(self.path.join(name))?;
         file.set_len(bytes)?;
         file.sync_all()
     }
@@ -107,6 +110,15 @@ impl JournalStorage for JournalDirectory {
             _ => sync_directory(&self.path),
         }
     }
+
+    fn overwrite(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        overwrite(&self.path.join(name), bytes)
+    }
+}
+
+/// One write of a fixed length replaces the content. Unlike a new file, that needs no free space.
+pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    ef_store::write_privately().create(true).truncate(false).open(path)?.write_all(bytes)
 }
 
 pub fn list(directory: &Path) -> io::Result<Vec<String>> {

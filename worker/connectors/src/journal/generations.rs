@@ -49,7 +49,9 @@ impl LogGenerations {
 /// Reads the generations of a locked log. Without a readable file, no position counts as diverged.
 pub fn read(directory: &Path) -> LogGenerations {
     let path = directory.join(FILE);
-    let stored = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    let stored = std::fs::read(&path).and_then(|bytes| {
+        Ok(serde_json::from_slice(ef_store::verify_checksum(&bytes).ok_or(ErrorKind::InvalidData)?)?)
+    });
 
     stored.unwrap_or_else(|error| {
         if error.kind() != ErrorKind::NotFound {
@@ -66,7 +68,7 @@ pub fn begin(directory: &Path, mut generations: LogGenerations, records: Range<u
     generations.begin_generation(records.end, RandomState::new().hash_one(records.end));
 
     let path = directory.join(FILE);
-    let bytes = serde_json::to_vec(&generations).expect("plain numbers");
+    let bytes = ef_store::append_checksum(serde_json::to_vec(&generations).expect("plain numbers"));
     match ef_store::replace_file(&path, &path.with_extension("new"), &bytes) {
         Ok(()) => generations,
         Err(error) => {

@@ -4,10 +4,15 @@
 //! Record numbers are consecutive. Records are written in sealed chunks ([`seal`]), and a chunk is checked as a whole.
 //! [`DurableLog`] writes any number of chunks, then syncs them all at once; `segment_index` decides about files, capacity and
 //! recovery from a failed write. [`JournalReader`] reads the durable records at its own pace, also from another thread.
+//!
+//! Damage never keeps a log from opening, and costs only the chunks that it has hit. The reader skips them, and returns
+//! a [`LogDamage`] for the connector to count.
 
 mod chunk;
 pub mod covered;
+mod damage;
 mod disk;
+mod extent;
 pub mod generations;
 mod open;
 mod reader;
@@ -17,11 +22,14 @@ mod segment_index;
 pub mod sim;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use crate::error::{Error, ErrorContext, Result};
+use extent::LogExtent;
 use segment::{SegmentHead, name_of, numbers};
 use segment_index::{Action, Event, SegmentIndex};
 use std::io;
+use walk::SegmentFile;
 
 /// The state machine that tracks a log's files, exported for the fleet simulation, which has its own disks.
 pub mod rules {
@@ -29,6 +37,7 @@ pub mod rules {
 }
 
 pub use chunk::{CHUNK_HEAD, ChunkHeader, is_whole, parse_chunk, seal, seal_filled};
+pub use damage::{LogDamage, read_or_keep_aside};
 #[cfg(feature = "mqtt")]
 pub(crate) use disk::list as list_directory;
 pub(crate) use disk::read as read_at;
@@ -63,7 +72,7 @@ impl<D: JournalStorage> DurableLog<D> {
     }
 
     /// Opens or creates the log, and calls `found` with the last file's header and chunks, from which the connector
-    /// that owns the log restores its state.
+    /// that owns the log restores its state. That needs [`JournalSyncMode::Each`]: otherwise the last chunks may be cut.
     pub fn open_with(
         mut disk: D,
         id: u64,
@@ -72,7 +81,25 @@ impl<D: JournalStorage> DurableLog<D> {
         found: &mut dyn FnMut(RecoveredItem),
     ) -> Result<(DurableLog<D>, JournalOpenReport)> {
         let (segments, known, opened) = open::open(&mut disk, syncs, found)?;
-        Ok((DurableLog { disk, index: SegmentIndex::new(segments, size, syncs), id: known.unwrap_or(id) }, opened))
+        let mut log = DurableLog { disk, index: SegmentIndex::new(segments, size, syncs), id: known.unwrap_or(id) };
+        if known.is_some() {
+            log.store_extent();
+        }
+        Ok((log, opened))
+    }
+
+    /// Gives a log that [has lost its id](JournalOpenReport::has_lost_id) the one that a checkpoint remembers.
+    pub fn restore_id(&mut self, id: u64) {
+        self.id = id;
+        self.store_extent();
+    }
+
+    /// An error is ignored: an older extent is still true, and only reveals less damage.
+    fn store_extent(&mut self) {
+        if self.index.has_files() {
+            let extent = LogExtent { log: self.id, first: self.first_record(), end: self.durable() };
+            let _ = self.disk.overwrite(extent::FILE, &extent.encode());
+        }
     }
 
     /// The id stored in the log's files, or the id given to `open` if there were no files.
@@ -181,6 +208,7 @@ impl<D: JournalStorage> DurableLog<D> {
                 return Err(error);
             }
             self.index.step(Event::Synced);
+            self.store_extent();
         }
         Ok(self.durable())
     }
@@ -229,32 +257,39 @@ impl<D: JournalStorage> DurableLog<D> {
             return Err(Error::corrupt(what));
         }
 
-        let Some(segment) = self.index.holder(to) else { return self.delete_behind(None).unavailable(failed) };
-        let at = self.place(segment, to)?;
+        let segment = self.index.holder(to);
+        let at = segment.map(|segment| self.find_cut(segment, to)).transpose()?;
+        // The stored extent must never end after the log.
+        self.disk.delete(extent::FILE).unavailable(failed)?;
+        let Some(at) = at else { return self.delete_behind(None).unavailable(failed) };
         for action in self.index.step(Event::Rewind { to, at }) {
             self.shorten(action).unavailable(failed)?;
         }
 
         self.index.step(Event::Rewound { to, at });
+        self.store_extent();
         Ok(())
     }
 
-    /// The byte offset, within its file, of the chunk that begins with record `to`.
-    fn place(&self, segment: u64, to: u64) -> Result<u64> {
+    /// The length that a file has without record `to` and all later ones. Damaged bytes of earlier records stay.
+    fn find_cut(&self, segment: u64, to: u64) -> Result<u64> {
         let name = name_of(segment);
         let failed = || format!("log, file `{name}`");
-        let mut at = segment::head(&self.disk, segment)?.1;
-        let mut next = segment;
+        let length = match self.disk.length(&name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            length => length.unavailable(failed)?,
+        };
 
-        while next < to {
-            let head = ChunkHeader::read(&self.disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
-            let Some(head) = head.filter(|head| head.first == next && head.end() <= to) else {
-                return Err(Error::corrupt(format!("{}: no chunk begins with record {to}", failed())));
-            };
-            at += head.bytes as u64;
-            next = head.end();
+        let file = SegmentFile { first: segment, length, read: &|at, bytes| self.disk.read(&name, at, bytes) };
+        let place = file.locate_record(to).unavailable(failed)?;
+        match place.chunk {
+            _ if place.intact_end == to => Ok(place.intact_bytes),
+            Some((_, head)) if head.first < to => {
+                Err(Error::corrupt(format!("{}: no chunk begins with record {to}", failed())))
+            }
+            Some((at, _)) => Ok(at),
+            None => Ok(length),
         }
-        Ok(at)
     }
 
     /// Allows the durable records before number `floor` to be deleted. A failed deletion is retried on the next call.
@@ -262,12 +297,14 @@ impl<D: JournalStorage> DurableLog<D> {
         while let [Action::Delete { segment }] = self.index.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;
             self.index.step(Event::Deleted);
+            self.store_extent();
         }
         Ok(())
     }
 
-    /// Continues the record numbering at `next`, because the disk has lost records that the connector has already read.
+    /// Continues the record numbering at `next`, because the disk has lost records that a checkpoint knows of.
     pub fn skip_to(&mut self, next: u64) {
         self.index.step(Event::Skip(next));
+        self.store_extent();
     }
 }

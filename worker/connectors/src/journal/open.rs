@@ -1,13 +1,16 @@
-//! Opens the files of a log: checks the newest one, and removes an incomplete end.
+//! Opens the files of a log: finds its id and its end, and removes an incomplete write.
 //!
-//! Damage at the end is an incomplete write if nothing after it proves that the records were durable. Otherwise
-//! records are lost that the log had promised to keep, which is an error with their numbers.
+//! Unreadable bytes at the end are an incomplete write if nothing proves that their records were durable: neither the
+//! log's [extent](super::extent), nor a later chunk. Otherwise they are damage, and stay in the log with their numbers,
+//! so that its reader counts them.
 
-use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::disk::JournalStorage;
-use super::segment::{self, SegmentHead, name_of, numbers};
+use super::extent::{self, LogExtent};
+use super::segment::{self, name_of, numbers};
 use super::segment_index::JournalSegment;
-use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use super::walk::SegmentFile;
+use crate::error::{Error, ErrorContext, Result};
+use std::io;
 
 /// Whether a log is synced to disk after each chunk of records, or after several. This determines how recovery detects
 /// that a chunk was durable.
@@ -21,7 +24,8 @@ pub enum JournalSyncMode {
 
 /// A file header or chunk of records that is read from a log's newest file when the log is opened.
 pub enum RecoveredItem<'a> {
-    /// The state that the connector which owns the log has stored in the file header.
+    /// The state that the connector which owns the log has stored in the file header. An empty one follows damage,
+    /// after which that state is unknown.
     Head(&'a [u8]),
     Chunk(&'a [u8]),
 }
@@ -32,104 +36,99 @@ pub struct JournalOpenReport {
     /// Number of bytes of an incomplete write that were removed from the end of the log.
     pub cut: u64,
     pub files: usize,
+    /// The log has files, but damage has destroyed its id; see [`DurableLog::restore_id`](super::DurableLog::restore_id).
+    pub has_lost_id: bool,
 }
 
-/// Returns the log's files, and its id if there are any.
+/// Returns the log's files, and its id if one of them has it.
 pub fn open<D: JournalStorage>(
     disk: &mut D,
     syncs: JournalSyncMode,
     found: &mut dyn FnMut(RecoveredItem),
 ) -> Result<(Vec<JournalSegment>, Option<u64>, JournalOpenReport)> {
     let failed = || "log".to_string();
-    let mut firsts = numbers(disk).unavailable(failed)?;
-    let mut cut = 0;
-    let mut heads: Vec<(SegmentHead, u64)> = Vec::with_capacity(firsts.len());
+    let mut segments: Vec<JournalSegment> = Vec::new();
+    let mut id = None;
+    let mut owner = Vec::new();
 
-    for (at, first) in firsts.iter().copied().enumerate() {
-        match segment::head(disk, first) {
-            Ok(head) => heads.push(head),
-            // The header of the last file was never written, so none of its records was durable.
-            Err(error) if error.code == ErrorCode::Corrupt && at + 1 == firsts.len() => {
-                cut += disk.length(&name_of(first)).unavailable(failed)?;
-                disk.delete(&name_of(first)).unavailable(failed)?;
-            }
-            Err(error) => return Err(error),
+    for first in numbers(disk).unavailable(failed)? {
+        let name = name_of(first);
+        let head = segment::read_head(disk, first).unavailable(failed)?;
+        if head.as_ref().is_some_and(|head| *id.get_or_insert(head.log) != head.log) {
+            return Err(Error::corrupt(format!("log: file `{name}` belongs to another log than the files before it")));
         }
+
+        owner = head.map_or_else(Vec::new, |head| head.owner);
+        if let Some(previous) = segments.last_mut() {
+            previous.end = first;
+        }
+        segments.push(JournalSegment { first, end: first, bytes: disk.length(&name).unavailable(failed)? });
     }
 
-    firsts.truncate(heads.len());
-    if let Some(other) = heads.windows(2).find(|pair| pair[0].0.log != pair[1].0.log) {
-        let name = name_of(other[1].0.first);
-        return Err(Error::corrupt(format!("log: file `{name}` belongs to another log than the files before it")));
-    }
+    let extent = match disk.read(extent::FILE, 0, extent::BYTES) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        bytes => LogExtent::decode(&bytes.unavailable(failed)?).filter(|extent| id.is_none_or(|id| id == extent.log)),
+    };
 
-    let mut segments = Vec::with_capacity(heads.len());
-    for (at, first) in firsts.iter().copied().enumerate() {
-        let length = disk.length(&name_of(first)).unavailable(failed)?;
-        segments.push(JournalSegment { first, end: firsts.get(at + 1).copied().unwrap_or(first), bytes: length });
-    }
+    let mut cut = 0;
+    if let Some(last) = segments.last_mut() {
+        found(RecoveredItem::Head(&owner));
+        let name = name_of(last.first);
+        let file =
+            SegmentFile { first: last.first, length: last.bytes, read: &|at, bytes| disk.read(&name, at, bytes) };
+        *last = scan(&file, extent.map_or(0, |extent| extent.end), syncs, found).unavailable(failed)?;
+        cut = file.length - last.bytes;
 
-    if let (Some(last), Some((head, start))) = (segments.last_mut(), heads.last()) {
-        found(RecoveredItem::Head(&head.owner));
-        let length = last.bytes;
-        scan(disk, last, *start, syncs, found)?;
-        cut += length - last.bytes;
         // Truncating also syncs the file, even if no byte is removed, so records that a killed process has written
         // become durable.
-        disk.cut(&name_of(last.first), last.bytes).unavailable(failed)?;
+        disk.cut(&name, last.bytes).unavailable(failed)?;
     }
 
-    let id = heads.first().map(|(head, _)| head.log);
-    Ok((segments, id, JournalOpenReport { cut, files: heads.len() }))
+    if let Some(extent) = extent {
+        id = Some(extent.log);
+        // Missing files at the front count as one empty file, in which the reader finds no record.
+        let end = segments.first().map_or(extent.end, |oldest| oldest.first);
+        if extent.first < end {
+            segments.insert(0, JournalSegment { first: extent.first, end, bytes: 0 });
+        }
+    }
+
+    let report = JournalOpenReport { cut, files: segments.len(), has_lost_id: id.is_none() && !segments.is_empty() };
+    Ok((segments, id, report))
 }
 
-/// Scans the newest file for the end of its last complete chunk, and sets the end of `last` to it.
-fn scan<D: JournalStorage>(
-    disk: &D,
-    last: &mut JournalSegment,
-    mut at: u64,
+/// Finds the end of the newest file. The records before `durable` are known to have been synced.
+fn scan(
+    file: &SegmentFile<'_>,
+    durable: u64,
     syncs: JournalSyncMode,
     found: &mut dyn FnMut(RecoveredItem),
-) -> Result<()> {
-    let name = name_of(last.first);
-    let failed = || format!("log, file `{name}`");
-    let length = last.bytes;
-    while at < length {
-        let head = ChunkHeader::read(&disk.read(&name, at, CHUNK_HEAD).unavailable(failed)?);
-        let chunk = match head.filter(|head| head.first == last.end && at + head.bytes as u64 <= length) {
-            Some(head) => disk.read(&name, at, head.bytes).unavailable(failed)?,
-            None => Vec::new(),
-        };
+) -> io::Result<JournalSegment> {
+    let mut intact = JournalSegment { first: file.first, end: file.first, bytes: 0 };
+    // The part before the first missing records that may never have been durable.
+    let mut before_torn_write = None;
 
-        let Some(head) = head.filter(|_| chunk::is_whole(&chunk)) else {
-            let rest = disk.read(&name, at, (length - at) as usize).unavailable(failed)?;
-            let Some(durable) = durable_in(&rest, last.end, syncs) else { break };
-            return Err(Error::corrupt(format!(
-                "{}: damaged at byte {at}, ahead of an intact chunk; records {} to {} were durable and \
-                 cannot be read",
-                failed(),
-                last.end,
-                durable - 1
-            )));
-        };
-
-        if head.count > 0 {
-            found(RecoveredItem::Chunk(&chunk));
+    let header_bytes = file.visit_intact_chunks(&mut |at, head, chunk| {
+        if head.first > intact.end {
+            found(RecoveredItem::Head(&[]));
+            if intact.end >= durable {
+                before_torn_write.get_or_insert(intact);
+            }
         }
-        (at, last.end) = (at + chunk.len() as u64, head.end());
+        if syncs == JournalSyncMode::Each || head.count == 0 {
+            before_torn_write = None;
+        }
+        if head.count > 0 {
+            found(RecoveredItem::Chunk(chunk));
+        }
+        intact.end = head.end();
+        intact.bytes = at + head.bytes as u64;
+    })?;
+
+    let kept = before_torn_write.unwrap_or(intact);
+    if kept.end < durable {
+        found(RecoveredItem::Head(&[]));
+        return Ok(JournalSegment { end: durable, bytes: file.length, ..kept });
     }
-
-    last.bytes = at;
-    Ok(())
-}
-
-/// Searches the bytes after a damaged chunk for a complete chunk that proves that records from `expected` on were
-/// durable. Returns the end of those records.
-fn durable_in(bytes: &[u8], expected: u64, syncs: JournalSyncMode) -> Option<u64> {
-    memchr::memmem::find_iter(bytes, chunk::MAGIC).find_map(|at| {
-        let head = ChunkHeader::read(&bytes[at..])?;
-        let chunk = bytes.get(at..at.checked_add(head.bytes)?)?;
-        let shows = head.first > expected && (syncs == JournalSyncMode::Each || head.count == 0);
-        (shows && chunk::is_whole(chunk)).then_some(head.first)
-    })
+    Ok(JournalSegment { bytes: kept.bytes.max(header_bytes), ..kept })
 }

@@ -1,19 +1,34 @@
 //! Reads the log's files from any record on, chunk by chunk, while the [`DurableLog`](super::DurableLog) writes them.
 
 use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
+use super::damage::LogDamage;
 use super::disk;
 use super::segment::{SEGMENT_FRONT, SegmentHead, first_of, name_of};
+use super::walk::{RecordPlace, SegmentFile};
 use crate::error::{Error, ErrorContext, Result};
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+
+/// The length in a header is compared with that of the file only above this, which saves a call for most chunks.
+const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
 /// Reads chunks of records from the files of an append-only log, possibly on another thread than the writer.
 #[derive(Debug)]
 pub struct JournalReader {
     directory: PathBuf,
-    /// The open file, its name, the position in it, and the number of the next chunk's first record.
-    open: Option<(File, String, u64, u64)>,
+    open: Option<OpenSegment>,
+}
+
+#[derive(Debug)]
+struct OpenSegment {
+    file: File,
+    /// The number of the file's first record.
+    first: u64,
+    /// The offset of the next chunk, and the number of its first record.
+    at: u64,
+    next: u64,
 }
 
 impl JournalReader {
@@ -22,78 +37,117 @@ impl JournalReader {
     }
 
     /// The chunk with record `next`. The caller makes sure that it is durable, and not removed by a rewind meanwhile.
+    /// After an error with the code `Corrupt`, [`Self::skip_damage`] finds the next record that can be read.
     pub fn read_chunk(&mut self, next: u64) -> Result<Vec<u8>> {
-        // First read from the file that is already open; if that has ended, look for the file that has the record.
-        for fresh in [false, true] {
-            // Prefer another file that begins with this record: the end of the open file may be left over from a failed
-            // write, or a rewind may have deleted that file.
-            let elsewhere = |(file, name, _, first): &(File, String, u64, u64)| {
-                *first > next
-                    || file.metadata().is_ok_and(|file| file.nlink() == 0)
-                    || (*first == next && *name != name_of(next) && self.directory.join(name_of(next)).exists())
-            };
-            if fresh || self.open.as_ref().is_none_or(elsewhere) {
-                self.seek(next)?;
+        let chunk = self.find_chunk(next).unavailable(|| self.describe_log())?;
+        chunk.ok_or_else(|| Error::corrupt(format!("{}: record {next} is damaged or missing", self.describe_log())))
+    }
+
+    /// Finds the end of the damage that has destroyed record `next`, and keeps the damaged bytes aside. `durable`: the
+    /// end of the log, which must be after `next`.
+    pub fn skip_damage(&mut self, next: u64, durable: u64) -> Result<LogDamage> {
+        let (end, bytes) = self.read_damage(next).unavailable(|| self.describe_log())?;
+        Ok(LogDamage::keep_aside(&self.directory, next, end.min(durable).max(next + 1), &bytes))
+    }
+
+    fn describe_log(&self) -> String {
+        format!("log `{}`", self.directory.display())
+    }
+
+    fn find_chunk(&mut self, next: u64) -> io::Result<Option<Vec<u8>>> {
+        // Prefer another file that begins with this record: the end of the open file may be left over from a failed
+        // write, or a rewind may have deleted that file.
+        let is_elsewhere = |open: &OpenSegment| {
+            open.next > next
+                || open.file.metadata().is_ok_and(|file| file.nlink() == 0)
+                || (open.next == next && open.first != next && self.directory.join(name_of(next)).exists())
+        };
+        if let Some(open) = self.open.as_mut().filter(|open| !is_elsewhere(open))
+            && let Some(chunk) = open.read_chunk(next)?
+        {
+            return Ok(Some(chunk));
+        }
+
+        self.seek(next)?;
+        let Some(open) = &mut self.open else { return Ok(None) };
+        if let Some(chunk) = open.read_chunk(next)? {
+            return Ok(Some(chunk));
+        }
+
+        // The record may be intact behind damaged ones.
+        let Some((at, head)) = open.locate_record(next)?.chunk.filter(|(_, head)| head.first <= next) else {
+            return Ok(None);
+        };
+        open.at = at;
+        open.next = head.first;
+        open.read_chunk(next)
+    }
+
+    /// Returns the first intact record after `next`, or `u64::MAX`, and the bytes in the place of the lost ones.
+    fn read_damage(&mut self, next: u64) -> io::Result<(u64, Vec<u8>)> {
+        let following_file = self.seek(next)?;
+        let Some(open) = &self.open else { return Ok((following_file, Vec::new())) };
+
+        let place = open.locate_record(next)?;
+        let (end_bytes, end) = match place.chunk {
+            Some((at, head)) => (at, head.first),
+            None => (open.file.metadata()?.len(), u64::MAX),
+        };
+        let bytes = disk::read(&open.file, place.intact_bytes, end_bytes.saturating_sub(place.intact_bytes) as usize)?;
+        Ok((end.min(following_file), bytes))
+    }
+
+    /// Opens the file that should have record `next`, if it exists. Returns the first record of the file after it, or
+    /// `u64::MAX`.
+    fn seek(&mut self, next: u64) -> io::Result<u64> {
+        self.open = None;
+        let mut holder = None;
+        let mut following = u64::MAX;
+        for first in disk::list(&self.directory)?.iter().filter_map(|name| first_of(name)) {
+            if first <= next {
+                holder = holder.max(Some(first));
+            } else {
+                following = following.min(first);
             }
-            if let Some(chunk) = self.read(next)? {
+        }
+
+        if let Some(first) = holder {
+            let file = File::open(self.directory.join(name_of(first)))?;
+            let at = SegmentHead::read(&disk::read(&file, 0, SEGMENT_FRONT)?).map_or(0, |(_, length)| length);
+            self.open = Some(OpenSegment { file, first, at, next: first });
+        }
+        Ok(following)
+    }
+}
+
+impl OpenSegment {
+    /// Follows the headers to the chunk with this record. None: the file ends before it, or is damaged on the way.
+    fn read_chunk(&mut self, record: u64) -> io::Result<Option<Vec<u8>>> {
+        while let Some(head) = ChunkHeader::read(&disk::read(&self.file, self.at, CHUNK_HEAD)?)
+            && head.first == self.next
+        {
+            let mut chunk = None;
+            if head.end() > record {
+                if head.bytes > UNCHECKED_BYTES_MAX && head.bytes as u64 > self.file.metadata()?.len() {
+                    break;
+                }
+                if !chunk::is_whole(chunk.insert(disk::read(&self.file, self.at, head.bytes)?)) {
+                    break;
+                }
+            }
+
+            self.at += head.bytes as u64;
+            self.next = head.end();
+            if chunk.is_some() {
                 return Ok(chunk);
             }
         }
-
-        let place = self.directory.display();
-        Err(Error::corrupt(format!("log `{place}`: record {next} was synced to disk but is not in its file")))
+        Ok(None)
     }
 
-    /// The first record of the file after the one that should have record `next`.
-    pub fn file_behind(&self, next: u64) -> Result<Option<u64>> {
-        let names = disk::list(&self.directory).unavailable(|| format!("log `{}`", self.directory.display()))?;
-        Ok(names.iter().filter_map(|name| first_of(name)).filter(|first| *first > next).min())
-    }
-
-    fn seek(&mut self, next: u64) -> Result<()> {
-        let shown = || format!("log `{}`", self.directory.display());
-        let names = disk::list(&self.directory).unavailable(shown)?;
-        let first = names.iter().filter_map(|name| first_of(name)).filter(|first| *first <= next).max();
-        let Some(first) = first else {
-            return Err(Error::corrupt(format!("{}: no file holds record {next}", shown())));
-        };
-
-        let name = name_of(first);
-        let file = File::open(self.directory.join(&name)).unavailable(shown)?;
-        let front = disk::read(&file, 0, SEGMENT_FRONT).unavailable(shown)?;
-        let Some((_, at)) = SegmentHead::read(&front) else {
-            return Err(Error::corrupt(format!("{}: the header of file `{name}` is damaged", shown())));
-        };
-
-        self.open = Some((file, name, at, first));
-        Ok(())
-    }
-
-    /// Reads the chunk with record `next` from the open file. None: the file ends before this record, or is damaged.
-    fn read(&mut self, next: u64) -> Result<Option<Vec<u8>>> {
-        let Some((file, name, at, first)) = &mut self.open else { return Ok(None) };
-        let failed = || format!("log `{}`, file `{name}`", self.directory.display());
-        loop {
-            let Some(head) = ChunkHeader::read(&disk::read(file, *at, CHUNK_HEAD).unavailable(failed)?) else {
-                return Ok(None);
-            };
-
-            if head.first != *first {
-                return Ok(None);
-            }
-
-            if head.end() > next {
-                let chunk = disk::read(file, *at, head.bytes).unavailable(failed)?;
-                if !chunk::is_whole(&chunk) {
-                    return Ok(None);
-                }
-                *at += head.bytes as u64;
-                *first = head.end();
-                return Ok(Some(chunk));
-            }
-
-            *at += head.bytes as u64;
-            *first = head.end();
-        }
+    fn locate_record(&self, record: u64) -> io::Result<RecordPlace> {
+        let length = self.file.metadata()?.len();
+        SegmentFile { first: self.first, length, read: &|at, bytes| disk::read(&self.file, at, bytes) }
+            .locate_record(record)
     }
 }

@@ -1,7 +1,8 @@
 //! A segment file of the log: its name is the number of its first record, and its header has the log's id.
 
 use super::disk::{self, JournalStorage};
-use crate::error::{Error, ErrorContext, Result};
+use super::extent::{self, LogExtent};
+use crate::error::{ErrorContext, Result};
 use ef_proto::compact::CompactSort;
 use std::fs::File;
 use std::io;
@@ -72,12 +73,9 @@ impl SegmentHead {
     }
 }
 
-/// The header of the file that begins with this record, and its length.
-pub fn head<D: JournalStorage>(disk: &D, first: u64) -> Result<(SegmentHead, u64)> {
-    let name = name_of(first);
-    let front = disk.read(&name, 0, SEGMENT_FRONT).unavailable(|| format!("log, file `{name}`"))?;
-    let head = SegmentHead::read(&front).filter(|(head, _)| head.first == first);
-    head.ok_or_else(|| Error::corrupt(format!("log: the header of file `{name}` is damaged")))
+/// The header of the file that begins with this record. None: it is damaged.
+pub fn read_head<D: JournalStorage>(disk: &D, first: u64) -> io::Result<Option<SegmentHead>> {
+    Ok(SegmentHead::read(&disk.read(&name_of(first), 0, SEGMENT_FRONT)?).map(|(head, _)| head))
 }
 
 /// The id of the log in a directory; None: there is none.
@@ -91,14 +89,21 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
         Err(error) => return Err(error).unavailable(shown),
     };
 
-    let Some(first) = names.iter().filter_map(|name| first_of(name)).min() else { return Ok(None) };
-    let file = match File::open(directory.join(name_of(first))) {
-        // The log was deleted, or taken over by another job.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file.unavailable(shown)?,
-    };
-    let front = disk::read(&file, 0, SEGMENT_FRONT).unavailable(shown)?;
-    Ok(SegmentHead::read(&front).map(|(head, _)| head.log))
+    let mut extent_id = None;
+    for name in names.iter().filter(|name| first_of(name).is_some() || *name == extent::FILE) {
+        let file = match File::open(directory.join(name)) {
+            // The file was deleted, or the log was taken over by another job.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            file => file.unavailable(shown)?,
+        };
+
+        let front = disk::read(&file, 0, SEGMENT_FRONT).unavailable(shown)?;
+        if let Some((head, _)) = SegmentHead::read(&front) {
+            return Ok(Some(head.log));
+        }
+        extent_id = extent_id.or(LogExtent::decode(&front).map(|extent| extent.log));
+    }
+    Ok(extent_id)
 }
 
 /// The first record of each file, in order.

@@ -236,6 +236,10 @@ impl SegmentIndex {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
+    pub fn has_files(&self) -> bool {
+        !self.segments.is_empty()
+    }
+
     pub fn first(&self) -> u64 {
         self.segments.front().map_or(self.next, |segment| segment.first)
     }

@@ -2,6 +2,7 @@
 
 use super::chunk::{ChunkHeader, is_whole};
 use super::disk::JournalStorage;
+use super::extent;
 use super::segment::{SegmentHead, name_of, numbers};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -20,6 +21,8 @@ struct SimFile {
 #[derive(Default)]
 struct SimDiskState {
     files: BTreeMap<String, SimFile>,
+    /// Each content that the file `extent` has had. A crash may bring back any of them.
+    extents: Vec<Vec<u8>>,
     open: Option<String>,
     /// The newly created file that is being written, until its first sync gives it its final name.
     begun: Option<SimFile>,
@@ -86,7 +89,14 @@ impl SimDisk {
             }
             file.synced = file.bytes.len();
         }
+        let extent_count = self.0.borrow().extents.len();
+        self.0.borrow_mut().extents.truncate(random.random_range(0..=extent_count));
         self.kill();
+    }
+
+    /// Removes the file `extent`, which earlier releases did not write.
+    pub fn forget_extent(&self) {
+        self.0.borrow_mut().extents.clear();
     }
 
     /// Simulates a killed process: the kernel keeps what was written.
@@ -157,7 +167,11 @@ impl JournalStorage for SimDisk {
     fn read(&self, name: &str, at: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let mut platter = self.0.borrow_mut();
         platter.fate().1?;
-        let file = &platter.files.get(name).ok_or(io::ErrorKind::NotFound)?.bytes;
+        let file = match name {
+            extent::FILE => platter.extents.last(),
+            _ => platter.files.get(name).map(|file| &file.bytes),
+        };
+        let file = file.ok_or(io::ErrorKind::NotFound)?;
         let from = file.len().min(at as usize);
         Ok(file[from..file.len().min(from + bytes)].to_vec())
     }
@@ -228,7 +242,16 @@ impl JournalStorage for SimDisk {
         let (whole, returned) = platter.fate();
         if whole {
             platter.files.remove(name);
+            platter.extents.retain(|_| name != extent::FILE);
         }
+        returned
+    }
+
+    fn overwrite(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        assert_eq!(name, extent::FILE);
+        let mut platter = self.0.borrow_mut();
+        let (whole, returned) = platter.fate();
+        platter.extents.push(if whole { bytes.to_vec() } else { Vec::new() });
         returned
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Negative control: a disk that only pretends to sync must be caught.
 
+mod damage;
+
 use super::sim::SimDisk;
 use super::*;
 use rand::rngs::SmallRng;
@@ -244,19 +246,21 @@ fn six_records(disk: &SimDisk) -> DurableLog<SimDisk> {
 }
 
 #[test]
-fn damage_of_durable_records_is_an_error_with_their_numbers_and_a_torn_batch_is_cut() {
+fn damaged_records_keep_their_numbers_if_they_were_durable_and_a_torn_batch_is_cut() {
     let chunk = CHUNK_HEAD + 4;
-    let disk = SimDisk::default();
-    drop(six_records(&disk));
-    // Damage the last synced chunks. No sync marker follows them, so the damage looks like an incomplete write.
-    disk.damage(0, chunk + 1);
-    assert_eq!(open(&disk).expect("its end is torn").next_record(), 4);
-    let disk = SimDisk::default();
-    drop(six_records(&disk));
-    // Damage the second of three synced groups of chunks. The sync marker after it proves that it was durable.
-    disk.damage(0, 2 * chunk + CHUNK_HEAD + 1);
-    let error = open(&disk).err().expect("it is damaged");
-    assert!(error.message.contains("records 3 to 3 were durable"), "{error}");
+    let last_batch = chunk + 1;
+    let second_batch = 2 * chunk + CHUNK_HEAD + 1;
+
+    // Without the extent, only a sync mark after the damage distinguishes it from an incomplete write.
+    for (from_end, has_extent, end) in [(last_batch, true, 6), (last_batch, false, 4), (second_batch, false, 6)] {
+        let disk = SimDisk::default();
+        drop(six_records(&disk));
+        disk.damage(0, from_end);
+        if !has_extent {
+            disk.forget_extent();
+        }
+        assert_eq!(open(&disk).expect("it opens").next_record(), end, "{from_end} bytes before the end");
+    }
 }
 
 #[test]

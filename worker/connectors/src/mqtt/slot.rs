@@ -23,11 +23,13 @@ use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Optio
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
+use ef_proto::rpc::InputWarning;
 use member::SharedReading;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Default session expiry for a job that cannot be resumed: long enough to survive a lost connection, but short,
 /// because an abandoned session keeps getting its share of a shared subscription's messages.
@@ -51,6 +53,8 @@ pub struct MqttSessionSlot {
     /// The lock on the client id. Declared after the connection, which must be closed before another process may use the id.
     _orphan: Option<orphan::LockedClientId>,
     pub(super) reader: Option<JournalReader>,
+    /// Describes the last damage of the log that has cost messages.
+    pub(super) damage_warning: Option<InputWarning>,
     /// The number of the next log record to read.
     pub(super) next: u64,
     /// The first log record whose row is emitted. Earlier ones are replayed only for their deduplication keys.
@@ -178,6 +182,7 @@ impl MqttSessionSlot {
             ingest,
             _orphan: orphan,
             reader,
+            damage_warning: None,
             next,
             emit_from,
             keep,
@@ -247,7 +252,7 @@ impl MqttSessionSlot {
                 }
             };
             if !(CLUSTER && self.skip_dropped_records()?) {
-                self.leap(failed)?;
+                self.skip_damaged_records(failed)?;
             }
         };
 
@@ -260,34 +265,21 @@ impl MqttSessionSlot {
         Ok(Some((chunk, at)))
     }
 
-    /// Skips records that the disk has lost, as reported by `error`. Before the checkpoint's position only
-    /// deduplication keys are lost; after it, messages.
-    fn leap(&mut self, error: Error) -> Result<()> {
-        let behind = self.reader.as_ref().map(|reader| reader.file_behind(self.next)).transpose()?.flatten();
-        let from = self.next;
-        let to = behind.unwrap_or(u64::MAX);
-        if error.code == ErrorCode::Corrupt && from < self.emit_from {
-            self.next = to.min(self.emit_from);
-            let to = self.next;
-            tracing::warn!(
-                "{}: {error}; the deduplication keys of messages {from} to {to} are not known any more",
-                self.name
-            );
-            return Ok(());
-        }
+    /// Skips the records that `error` reports as damaged. Before the checkpoint's position only deduplication keys are
+    /// lost; after it, messages.
+    fn skip_damaged_records(&mut self, error: Error) -> Result<()> {
+        let Some(reader) = self.reader.as_mut().filter(|_| error.code == ErrorCode::Corrupt) else { return Err(error) };
+        let damage = reader.skip_damage(self.next, self.ingest.shared.end())?;
+        let position = self.position();
+        self.next = damage.to;
 
-        match (error.code, self.on_gap, behind) {
-            (ErrorCode::Corrupt, MqttGapPolicy::Continue, Some(to)) => {
-                self.next = to;
-                tracing::error!(
-                    "{}: {error}; {} messages are lost, 'ingest.log.on-gap' is 'continue'",
-                    self.name,
-                    to - from
-                );
-                Ok(())
-            }
-            _ => Err(error),
+        let warning = damage.to_warning("the ingest log");
+        tracing::warn!("{}: {}, {}. {}", self.name, warning.subject, warning.detail, warning.remedy);
+        if damage.to > position {
+            self.ingest.shared.lost.fetch_add(damage.to - position, Ordering::Relaxed);
+            self.damage_warning = Some(warning);
         }
+        Ok(())
     }
 
     fn count_span(&mut self, first: u64, bytes: u64) {
@@ -351,6 +343,9 @@ fn open_log(
     let id = known.unwrap_or(begun);
     let size = JournalLimits { limit: options.log_bytes, file_bytes: place.disk_budget.file_bytes(options.log_bytes) };
     let (mut log, opened) = IngestLog::open(disk, id, size).map_err(in_log)?;
+    if let Some(id) = old.and_then(|old| old.log).filter(|_| opened.has_lost_id) {
+        log.journal.restore_id(id);
+    }
     if opened.cut > 0 {
         tracing::warn!("{}: {} bytes at the end of the log were not synced, and are cut off", shown(), opened.cut);
     }

@@ -575,7 +575,9 @@ impl Source for MqttSourceReader {
     }
 
     fn list_warnings(&self) -> Vec<InputWarning> {
-        self.decoder.format.list_warnings()
+        let mut warnings = self.decoder.format.list_warnings();
+        warnings.extend(self.slots.iter().find_map(|slot| slot.damage_warning.clone()));
+        warnings
     }
 }
 

@@ -292,7 +292,7 @@ fn extract_parked_rows(op: &PlanOperator, subtask_index: u32, positions: &mut [V
     Ok(if subtask_index == 0 { parked } else { ParkedLateRows::default() })
 }
 
-/// The sinks that send a source's rows to the parent site in the order of reading, and without their event time. They
+/// The sinks that send a source's rows to the parent site in the order of reading, and without delay. They
 /// label the rows with source offsets, by which the parent recognises those that a restored site sends again.
 fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &Source) -> Vec<OperatorId> {
     let mut sinks = Vec::new();
@@ -306,10 +306,14 @@ fn list_sinks_needing_source_positions(plan: &Plan, op: &PlanOperator, source: &
     while let Some(sender) = senders.pop() {
         let edges = plan.outputs_of(sender).filter(|edge| edge.output == EdgeOutput::Main && plan.is_fused(edge));
         for next in edges.filter_map(|edge| plan.operator(edge.to)) {
-            let has_time = source.watermark.is_some() && next.schema.fields.iter().any(|field| field.ty.is_timestamp());
             match &next.kind {
-                OperatorKind::Calc(_) | OperatorKind::Unnest(_) => senders.push(next.id),
-                kind if kind.is_bridge() && !has_time => sinks.push(next.id),
+                OperatorKind::Calc(_) | OperatorKind::Unnest(_) | OperatorKind::Predict(_) | OperatorKind::Score(_) => {
+                    senders.push(next.id);
+                }
+                OperatorKind::Over(over) if over.time == TimeDomain::Processing && over.ties.is_empty() => {
+                    senders.push(next.id);
+                }
+                kind if kind.is_bridge() => sinks.push(next.id),
                 _ => {}
             }
         }

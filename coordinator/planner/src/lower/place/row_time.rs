@@ -37,6 +37,11 @@ pub fn list_row_time_columns(graph: &OperatorGraph, port: OutputPort) -> Vec<Bri
                 })
                 .collect()
         }
+        // These append columns to their input, and emit a row no later than the watermark that passes it.
+        OperatorKind::Over(_) | OperatorKind::Predict(_) | OperatorKind::Score(_) => match node.inputs.concat()[..] {
+            [input] => list_row_time_columns(graph, input),
+            _ => Vec::new(),
+        },
         _ => Vec::new(),
     }
 }

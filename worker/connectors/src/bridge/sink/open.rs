@@ -7,7 +7,7 @@
 use super::{BridgeInputEnd, BridgeSink, Position, VERSION};
 use crate::bridge::bridges::ParentEndpoint;
 use crate::bridge::dropped::DroppedRecords;
-use crate::bridge::history::append_job_start;
+use crate::bridge::history::{append_job_start, find_divergence_point};
 use crate::bridge::identity::StreamIdentity;
 use crate::bridge::open_log::{open_and_rewind_log, random_id};
 use crate::bridge::progress::SharedProgress;
@@ -65,11 +65,14 @@ impl BridgeSink {
         let end = position.as_ref().map_or(0, |position| position.end);
         let released = position.as_ref().map_or(0, |position| position.released.min(end));
         let since_ms = position.as_ref().map_or(0, |position| position.since_ms);
+        let is_rewritten = position
+            .as_ref()
+            .is_some_and(|position| find_divergence_point(&identity.starts, &position.identity.starts, end) < end);
         let sent_rows = position.map(|position| position.sent_rows).unwrap_or_default();
 
         let disk_budget = &context.disk_budget;
         let limits = JournalLimits { limit: options.log_bytes, file_bytes: disk_budget.file_bytes(options.log_bytes) };
-        let journal = open_and_rewind_log(&name, &log_path, limits, restored_log_id, end)?;
+        let journal = open_and_rewind_log(&name, &log_path, limits, restored_log_id, end, is_rewritten)?;
         let log_bytes = journal.size_bytes();
 
         // Store the log's identity, which lists this job start, before any record number is reused for other rows.

@@ -229,23 +229,39 @@ fn open(directory: &Path, blobs: &[Vec<u8>], incarnation: u64) -> Result<FileSin
     FileSink::open(&options, &format(), &schema(), false, &place(0, 1, incarnation), blobs, Some(&permit), false)
 }
 
+/// Returns the state of a sink that has crashed with one pending file, and that file.
+fn crash_with_pending_file(directory: &Path) -> (Vec<u8>, PendingFile) {
+    let mut sink = open(directory, &[], 1).expect("opens");
+    sink.write(&batch(0..3)).expect("writes");
+    let blob = sink.prepare(Epoch(1)).expect("prepares");
+    let file = FileSinkState::decode(&blob).expect("decodes").pending.remove(0);
+    (blob, file)
+}
+
 #[test]
-fn a_lost_or_damaged_pending_file_stops_the_restore() {
-    for damage in [false, true] {
-        let directory = tempfile::tempdir().expect("a directory");
-        let mut sink = open(directory.path(), &[], 1).expect("opens");
-        sink.write(&batch(0..3)).expect("writes");
-        let blob = sink.prepare(Epoch(1)).expect("prepares");
-        drop(sink);
-        let hidden = directory.path().join(&FileSinkState::decode(&blob).expect("decodes").pending[0].hidden);
-        if damage {
-            fs::write(&hidden, b"{}\n").expect("writes");
-        } else {
-            fs::remove_file(&hidden).expect("deletes");
-        }
-        let error = open(directory.path(), &[blob], 2).err().expect("does not open");
-        assert_eq!(error.code, crate::error::ErrorCode::Corrupt, "{error}");
-        assert!(error.message.contains(if damage { "expects" } else { "lost pending file" }), "{error}");
+fn a_lost_pending_file_stops_the_restore() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (blob, file) = crash_with_pending_file(directory.path());
+    fs::remove_file(directory.path().join(file.hidden)).expect("deletes");
+
+    let error = open(directory.path(), &[blob], 2).err().expect("does not open");
+    assert_eq!(error.code, crate::error::ErrorCode::Corrupt, "{error}");
+    assert!(error.message.contains("lost pending file"), "{error}");
+}
+
+#[test]
+fn a_damaged_pending_file_is_counted_and_kept_aside() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (blob, file) = crash_with_pending_file(directory.path());
+    fs::write(directory.path().join(&file.hidden), b"{}\n").expect("writes");
+
+    // The job may crash again before its next checkpoint.
+    for incarnation in [2, 3] {
+        let metrics = OperatorMetrics::new();
+        open(directory.path(), std::slice::from_ref(&blob), incarnation).expect("opens").update_metrics(&metrics);
+        assert_eq!(metrics.get(Counter::LostBytes), file.bytes);
+        assert!(!directory.path().join(&file.name).exists());
+        assert_eq!(fs::read(directory.path().join(format!(".damaged-{}", file.name))).expect("it is kept"), b"{}\n");
     }
 }
 

@@ -47,6 +47,12 @@ pub const LOG_SIZE: OptionSpec = OptionSpec::new(
     "Maximum size of a source's on-disk log of messages; while it is full, a webhook responds with 503.",
 )
 .or("1 gb");
+pub const LOG_ON_GAP: OptionSpec = OptionSpec::new(
+    "ingest.log.on-gap",
+    "'fail' or 'continue'",
+    "What a webhook does when it restores a checkpoint whose log of messages is not on its worker.",
+)
+.or("fail");
 pub const METADATA: &[&str] = &["timestamp", "path"];
 
 pub fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
@@ -63,6 +69,7 @@ pub struct HttpSourceOptions {
     pub input: HttpInput,
     pub message_bytes: usize,
     pub log_bytes: u64,
+    pub continues_after_gap: bool,
     pub format: TableFormat,
 }
 
@@ -114,7 +121,8 @@ impl HttpSourceOptions {
         let message_bytes = MAX_SIZE.get(options, size)? as usize;
         let log_bytes =
             LOG_SIZE.get(options, |text| units::parse_memory_bytes(text).filter(|bytes| *bytes >= 64 << 20))?;
-        Ok(HttpSourceOptions { input, message_bytes, log_bytes, format })
+        let continues_after_gap = LOG_ON_GAP.choice(options, [("fail", false), ("continue", true)])?;
+        Ok(HttpSourceOptions { input, message_bytes, log_bytes, continues_after_gap, format })
     }
 }
 

@@ -59,12 +59,18 @@ pub fn open(
         return Ok(Box::new(IdleSubtask::new(is_bounded)));
     }
 
+    let is_webhook = matches!(options.input, HttpInput::Webhook(_));
+    if is_webhook && place.durable.is_none() {
+        return Err(Error::invalid(format!(
+            "table \"{}\": a webhook acknowledges requests once they are on this machine's disk, but this process keeps \
+             nothing there; start it with --state-dir set to a directory",
+            source.table
+        )));
+    }
+
     let mut cursor = IntakeCursor::open("messages", options.log_bytes, place, restored, clock)?;
-    if place.durable.is_none() && matches!(options.input, HttpInput::Webhook(_)) {
-        cursor.add_notice(
-            "the job has no local state directory, so a crash loses requests that were acknowledged and not yet \
-             processed",
-        );
+    if is_webhook && cursor.lacks_restored_log() {
+        accept_missing_log(&options, &source.table, &cursor)?;
     }
     // A bounded source that starts fresh must not take the response of an earlier run.
     if is_bounded && !cursor.is_restored() {
@@ -112,6 +118,21 @@ pub fn open(
     Ok(Box::new(IntakeSource::new(IntakeThread::start("http-source", work)?, cursor, decoder)))
 }
 
+/// Fails unless the table accepts that the requests in another worker's log stay unread.
+fn accept_missing_log(options: &HttpSourceOptions, table: &str, cursor: &IntakeCursor) -> Result<()> {
+    let subject = "the checkpoint's ingest log is not on this worker";
+    let detail = "it has the only copy of the requests that were acknowledged after the checkpoint";
+    if !options.continues_after_gap {
+        return Err(Error::invalid(format!(
+            "table \"{table}\": {subject}, and {detail}. Run the job on the worker that has the log, or set \
+             'ingest.log.on-gap' = 'continue' to continue without it"
+        )));
+    }
+
+    cursor.report_unknown_gap(subject, detail);
+    Ok(())
+}
+
 fn add_unread_pages(mut state: PollState, cursor: &IntakeCursor) -> Result<PollState> {
     for record in cursor.log().read_records(cursor.record_number()) {
         let record = record?;
@@ -145,12 +166,9 @@ impl IntakeDecoder for HttpMessageDecoder {
         let mut errors = ErrorRows::default();
         let mut nulled = NulledFieldErrors::default();
         let mut bytes = 0;
-        while cursor.has_record()
-            && self.decoder.format.rows() + errors.len() < rows_max
-            && bytes < BATCH_BYTES
-            && !self.decoder.is_full()
-        {
-            let record = self.unfinished.take().map_or_else(|| cursor.read_record(), Ok)?;
+        while self.decoder.format.rows() + errors.len() < rows_max && bytes < BATCH_BYTES && !self.decoder.is_full() {
+            let unfinished = self.unfinished.take().map(Ok);
+            let Some(record) = unfinished.or_else(|| cursor.read_record().transpose()).transpose()? else { break };
             let message = LoggedMessage::read(&record).ok_or_else(|| cursor.report_damage())?;
             let (path, _) = message.split_path();
 

@@ -123,8 +123,8 @@ impl IntakeDecoder for ReadingDecoder {
         let mut records = Vec::new();
         let mut rows = 0;
         let mut bytes: usize = 0;
-        while cursor.has_record() && rows < rows_max && bytes.max(rows * self.columns.len()) < BATCH_SIZE_MAX {
-            let record = cursor.read_record()?;
+        while rows < rows_max && bytes.max(rows * self.columns.len()) < BATCH_SIZE_MAX {
+            let Some(record) = cursor.read_record()? else { break };
             rows += PollRecord::parse(&record).ok_or_else(|| cursor.report_damage())?.readings.len();
             bytes += record.len();
             records.push(record);

@@ -295,7 +295,7 @@ fn acknowledging_before_the_sync_is_caught() {
 }
 
 #[test]
-fn damage_before_a_whole_chunk_is_an_error_with_the_messages() {
+fn damage_before_a_whole_chunk_keeps_the_numbers_of_all_messages() {
     let disk = SimDisk::default();
     let (mut log, _) = IngestLog::open(disk.clone(), 1, 1_u64 << 30).unwrap();
     for first in [0, 1, 2] {
@@ -306,8 +306,9 @@ fn damage_before_a_whole_chunk_is_an_error_with_the_messages() {
     // Damage the second of three equal chunks.
     let chunk = CHUNK_HEAD + 22;
     disk.damage(0, 2 * chunk - 30);
-    let Err(error) = IngestLog::open(disk, 1, 1_u64 << 30) else { panic!("it is damaged") };
-    assert!(error.message.contains("records 1 to 1 were durable"), "{error}");
+    disk.forget_extent();
+    let (log, opened) = IngestLog::open(disk, 1, 1_u64 << 30).unwrap();
+    assert_eq!((log.journal.next_record(), opened.cut), (3, 0));
 }
 
 #[test]

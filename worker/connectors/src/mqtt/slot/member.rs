@@ -36,6 +36,7 @@ impl MqttSessionSlot {
             ingest: MqttIngest::without_connection(handle.member.state.clone()),
             _orphan: None,
             reader: Some(JournalReader::new(handle.session.directory.path.clone())),
+            damage_warning: None,
             next: handle.position,
             emit_from: handle.position,
             keep: handle.position,

@@ -125,7 +125,10 @@ impl IntakeDecoder for ReadingDecoder {
     }
 
     fn decode_batch(&mut self, cursor: &mut IntakeCursor, _rows_max: usize) -> Result<SourceBatch> {
-        let record = cursor.read_record()?;
+        let Some(record) = cursor.read_record()? else {
+            let batch = self.finish_batch(0)?;
+            return Ok(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 });
+        };
         let logged = LoggedReadings::parse(&record).ok_or_else(|| cursor.report_damage())?;
         let rows = self.append_rows(&logged).ok_or_else(|| cursor.report_damage())?;
         cursor.advance();
