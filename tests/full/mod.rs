@@ -5,6 +5,7 @@ pub mod cameras;
 pub mod cluster;
 pub mod connectors;
 pub mod contract;
+pub mod damage;
 pub mod device_input;
 pub mod edge;
 pub mod modbus;

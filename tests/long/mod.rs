@@ -4,6 +4,7 @@ mod access;
 mod cameras;
 mod cluster;
 mod connectors;
+mod damage;
 mod database_examples;
 mod edge;
 mod examples;
