@@ -14,7 +14,7 @@ use ef_tests::{EfctlRun, onnx, program, shared};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The releases whose interfaces were recorded.
-const RELEASES: [&str; 2] = ["3-1729d1c9", "4-6cf3ae30"];
+const RELEASES: [&str; 3] = ["3-1729d1c9", "4-6cf3ae30", "5-11afbfd2"];
 
 fn read_list(release: &str, name: &str) -> String {
     let text = shared::text(&ef_tests::data("compat").join(release).join(name));

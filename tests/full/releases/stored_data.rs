@@ -2,6 +2,7 @@
 //! cluster's data, its savepoint, and the data of a cloud and its site. The samples are in `tests/data/compat`, one
 //! folder per release.
 
+mod fifth_release;
 pub mod fourth_release;
 
 use ef_tests::cluster::{TestCluster, TestClusterOptions};
@@ -51,8 +52,15 @@ fn files(directory: &Path) -> impl Iterator<Item = PathBuf> {
 
 #[track_caller]
 pub fn assert_whole(what: &str, found: &[String], expected: &[String]) {
-    let missing = expected.iter().filter(|row| found.binary_search(row).is_err()).count();
-    assert!(found == expected, "{what}: {} rows of {}, {missing} missing", found.len(), expected.len());
+    let mut surplus: BTreeMap<&str, i64> = BTreeMap::new();
+    for (rows, sign) in [(found, 1), (expected, -1)] {
+        rows.iter().for_each(|row| *surplus.entry(row).or_default() += sign);
+    }
+    let differences = Vec::from_iter(surplus.into_iter().filter(|(_, count)| *count != 0));
+    let examples = differences.iter().step_by(differences.len() / 20 + 1);
+    let examples = Vec::from_iter(examples.map(|(row, count)| format!("{count:+} {row:.200}"))).join("\n");
+
+    assert!(found == expected, "{what}: {} rows of {}; they differ as in\n{examples}", found.len(), expected.len());
 }
 
 #[test]
